@@ -7,16 +7,16 @@
     reason = "a benchmark prints its results and panics on errors"
 )]
 
-#[path = "../tests/awaiting.rs"]
-mod awaiting;
-#[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod cluster;
+#[path = "../tests/support"]
+mod support {
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod cluster;
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod process;
+    pub(crate) mod wait;
+}
 mod keep_alive;
 mod line;
-#[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod running;
 
 use std::{
     net::SocketAddr,
@@ -27,10 +27,10 @@ use clap::Parser;
 use serde_json::{Value, json};
 
 use self::{
-    awaiting::{now, poll_until},
     keep_alive::KeepAliveConnection,
     line::{BenchResultLine, quantile, rounded},
-    running::AgentProcess,
+    support::process::AgentProcess,
+    support::wait::{now, poll_until},
 };
 
 /// Benchmarks the HTTP API of one agent in a cluster of real agents.
@@ -62,15 +62,16 @@ fn main() {
 
 /// Starts `count` agents, and waits until the first and the last list all of them.
 fn start_cluster(count: usize) -> (Vec<AgentProcess>, Duration) {
-    let (addrs, _) = cluster::addrs(count);
+    let (addrs, _) = support::cluster::addrs(count);
     let flags = ["--join", &addrs[0]];
     let agents: Vec<_> = (0..)
         .zip(&addrs)
-        .map(|(number, addr): (usize, _)| cluster::start(&format!("n{number}"), addr, &flags))
+        .map(|(number, addr): (usize, _)| support::cluster::start(&format!("n{number}"), addr, &flags))
         .collect();
     let all = || {
         for agent in [&agents[0], &agents[count - 1]] {
-            let alive = cluster::statuses(agent).values().filter(|status| *status == "alive").count();
+            let alive =
+                support::cluster::statuses(agent).values().filter(|status| *status == "alive").count();
             if alive != count {
                 return Err(format!("{alive} of {count} are alive"));
             }

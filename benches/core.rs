@@ -10,9 +10,11 @@
 
 #[path = "core/api.rs"]
 mod api;
-#[path = "../tests/awaiting.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod awaiting;
+#[path = "../tests/support"]
+mod support {
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod wait;
+}
 mod keep_alive;
 mod line;
 #[path = "core/nodes.rs"]
@@ -27,9 +29,9 @@ use clap::Parser;
 use serde_json::json;
 
 use self::{
-    awaiting::now,
     line::{BenchResultLine, quantile, rounded},
     nodes::HubCluster,
+    support::wait::now,
 };
 
 /// Benchmarks the core's hot paths.

@@ -8,15 +8,15 @@
     reason = "a benchmark prints its results and panics on errors"
 )]
 
-#[path = "../tests/awaiting.rs"]
-mod awaiting;
-#[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod cluster;
+#[path = "../tests/support"]
+mod support {
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod cluster;
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod process;
+    pub(crate) mod wait;
+}
 mod line;
-#[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod running;
 
 use std::{
     process::ExitCode,
@@ -30,8 +30,8 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::{Value, json};
 
 use self::{
-    awaiting::{now, poll_until},
     line::{BenchResultLine, quantile, rounded},
+    support::wait::{now, poll_until},
 };
 
 /// Limit on the time from the last start until every agent has decided, in seconds.
@@ -109,7 +109,7 @@ fn measure_bootstrap(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
 
 /// Starts an agent at each offset and reads its decision. All agents run until all have decided.
 fn read_decisions(offsets: &[f64]) -> Vec<TimedDecision> {
-    let (addrs, seeds) = cluster::addrs(offsets.len());
+    let (addrs, seeds) = support::cluster::addrs(offsets.len());
     let begin = now();
     let done = AtomicUsize::new(0);
     thread::scope(|scope| {
@@ -137,7 +137,7 @@ fn read_decision(
     let expect = SERVERS.to_string();
     let endpoint = format!("raft=:{}", 5001 + number);
     let flags = ["--join", seeds, "--bootstrap-expect", &expect, "--endpoint", &endpoint];
-    let agent = cluster::start(&format!("n{number}"), addr, &flags);
+    let agent = support::cluster::start(&format!("n{number}"), addr, &flags);
     let mut index = 0;
     let answer = loop {
         let answer = agent.get(&format!("/v1/bootstrap?index={index}&wait=20s")).json();

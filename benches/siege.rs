@@ -8,21 +8,22 @@
     reason = "a benchmark prints its results and panics on errors"
 )]
 
-#[path = "../tests/awaiting.rs"]
-mod awaiting;
-#[path = "../tests/cluster.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod cluster;
+#[path = "../tests/faults"]
+mod faults {
+    pub(crate) mod dos;
+}
+#[path = "../tests/support"]
+mod support {
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod cluster;
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod memory;
+    #[expect(dead_code, reason = "shared with the tests, which use more of it")]
+    pub(crate) mod process;
+    pub(crate) mod wait;
+}
 #[expect(dead_code, reason = "shared with other benchmarks, which use more of it")]
 mod line;
-#[path = "../tests/memory.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod memory;
-#[path = "../tests/running.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use more of it")]
-mod running;
-#[path = "../tests/siege.rs"]
-mod siege;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -30,8 +31,8 @@ use clap::Parser;
 use serde_json::json;
 
 use self::{
+    faults::dos::{AGENTS, AttackKeyMode, LimitMeasurement, run_attacks},
     line::{BenchResultLine, rounded},
-    siege::{AGENTS, AttackKeyMode, LimitMeasurement, run_attacks},
 };
 
 /// Runs denial-of-service attacks on a cluster of five agents.
@@ -54,7 +55,7 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(corpus) = args.corpus {
-        siege::envelope::CORPUS.set(corpus).unwrap();
+        faults::dos::envelope::CORPUS.set(corpus).unwrap();
     }
     let mut all_hold = true;
     let sieges =

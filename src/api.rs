@@ -1,10 +1,11 @@
 //! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
+pub mod bootstrap;
 pub mod configuration;
 pub(crate) mod diagnosis;
+pub mod directives;
 mod discovery;
 pub(crate) mod former_id;
-pub mod founding;
 pub mod keys;
 pub mod notices;
 pub mod reachability;
@@ -12,7 +13,6 @@ pub mod rtt;
 pub(crate) mod status;
 mod time;
 pub mod voters;
-pub mod words;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,6 +31,8 @@ use crate::{
 };
 
 pub use crate::counters::Counters;
+
+pub use crate::compat::api::*;
 
 /// The response header that carries the change index, which a client passes to its next long poll.
 pub const INDEX_HEADER: &str = "x-chronik-index";
@@ -118,7 +120,7 @@ pub struct Member {
     pub epoch: Epoch,
     /// The state of the member's server; null if that server neither sends heartbeats nor is polled by its agent.
     #[serde(default)]
-    pub server: Option<founding::ServerState>,
+    pub server: Option<bootstrap::ServerState>,
     /// The time of the last status change.
     pub since: Time,
     /// Seconds since the last direct contact with the member; null if it is known only through other members.
@@ -239,10 +241,10 @@ pub struct LocalAgentInfo {
     #[serde(default)]
     pub coordinate: Option<Coordinate>,
     /// The local server's last report; null before the first one.
-    pub server: Option<founding::Server>,
+    pub server: Option<bootstrap::Server>,
     /// The local server's state when its driver last polled it; null without `--server`.
     #[serde(default)]
-    pub driver: Option<founding::Driver>,
+    pub driver: Option<bootstrap::Driver>,
 }
 
 /// The response to `GET /v1/info`.
@@ -275,7 +277,7 @@ pub struct Info {
 #[schemars(rename = "Founding")]
 pub struct BootstrapOverview {
     /// The decision: what the local server should do.
-    pub decision: founding::DecisionName,
+    pub decision: bootstrap::DecisionName,
     /// The id of the cluster known to this agent; null if it knows none yet.
     pub cluster_id: Option<ClusterId>,
     /// True once a server has reported that the cluster has formed.

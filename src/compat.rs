@@ -1,4 +1,4 @@
-//! Items of release 9312a66 that have since been moved or removed, kept so that its users still compile.
+//! Items of earlier releases that have since been moved, renamed or removed, kept so that their users still compile.
 //!
 //! Each submodule is re-exported by the module that had its items. A module that imports a moved item for its own use re-exports
 //! it there instead, because a private import would hide the name. The core has a file like this one.
@@ -8,16 +8,79 @@ use std::ops::DerefMut;
 use clap::{ValueEnum, builder::PossibleValue};
 
 use crate::{
-    advertise::{AdvertiseError, Advertised},
-    choice::StringEnum,
     config::{Config, ConfigBuilder, ConfigError, Host, LogFormat, Options, Profile, sources::Sources},
+    net::advertise::{AdvertiseError, Advertised},
+    string_enum::StringEnum,
 };
 
+pub(crate) mod agent {
+    pub use crate::agent::AgentExit as Ended;
+}
+
+pub(crate) mod api {
+    pub use crate::api::{
+        BootstrapOverview as Founding, ForgetResponse as ForgetAnswer, JoinResponse as JoinAnswer,
+        LeaveResponse as LeaveAnswer, LocalAgentInfo as Myself, RemovedMember as Gone,
+        UnavailableVoter as Missing, bootstrap as founding, directives as words,
+    };
+}
+
+pub(crate) mod api_bootstrap {
+    pub use crate::api::bootstrap::{
+        LocalClusterRole as Me, OverrideResponse as OverrideAnswer, ResetScope as Forgotten,
+    };
+}
+
+pub(crate) mod api_configuration {
+    pub use crate::api::configuration::ConfigChangeResponse as Changed;
+}
+
+pub(crate) mod api_directives {
+    pub use crate::api::directives::{
+        DirectiveOrigin as Said, GoneAgentDirective as Vouched, OperatorDirectives as Words,
+        OverrideDirective as Offer, ResolveDirective as Resolved,
+    };
+}
+
+pub(crate) mod api_keys {
+    pub use crate::api::keys::KeysResponse as KeysAnswer;
+}
+
+pub(crate) mod api_voters {
+    pub use crate::api::voters::{
+        VoterChangeRequest as WishRequest, VoterChangeResponse as WishAnswer,
+        VoterChangeStatus as VerdictName, WaitingServerEntry as Wait,
+    };
+}
+
+pub(crate) mod cli {
+    pub use crate::cli::{
+        KeyInstallInputError as KeyFault, VerifyInputError as ProofFault, commands::bootstrap,
+        commands::check as plan, commands::completions_and_man as generate,
+        commands::config_and_tags as settings, commands::debug, commands::demo, commands::discover,
+        commands::exec, commands::forget, commands::join_leave as act, commands::keys, commands::members,
+        commands::monitor, commands::reachability, commands::rtt, commands::show_endpoint as show,
+        commands::voters, commands::wait,
+    };
+}
+
+pub(crate) mod cli_commands_keys {
+    pub use crate::cli::commands::keys::KeyInstallInputError as KeyFault;
+}
+
+pub(crate) mod config {
+    pub use crate::config::{ConfigBuilder as Draft, EventHook as Reaction};
+}
+
 pub(crate) mod config_flags {
+    pub use crate::config::flags::RawFlagValues as Given;
     pub use crate::config::{Options, variable};
 }
 
 pub(crate) mod handle {
+    pub use crate::handle::{
+        ClusterResolution as Verdict, HandleError as NotDone, MembershipRpcCommand as CouncilCommand,
+    };
     use crate::node::NodeId;
 
     /// The former result of [`Handle::reset`](crate::handle::Handle::reset), which now returns the new id.
@@ -33,11 +96,58 @@ pub(crate) mod handle {
     }
 }
 
+pub(crate) mod handle_live_config {
+    pub use crate::handle::live_config::{
+        ActiveConfig as InUse, ConfigUpdate as Wanted, ConfigUpdateResult as Answered,
+        LiveConfig as Configuration,
+    };
+}
+
 pub(crate) mod http {
     pub use crate::api::INDEX_HEADER;
 }
 
+pub(crate) mod net_transport {
+    pub use crate::net::transport::{
+        CompletedDial as Dialled, TcpResponse as Answer, TransportQuotas as Budgets,
+    };
+}
+
+pub(crate) mod os_quota {
+    pub use crate::os::quota::{Quota as Budget, QuotaReservation as Held, QuotaUsage as Use};
+}
+
+pub(crate) mod retry_join {
+    pub use crate::retry_join::ProviderPoller as Source;
+}
+
+pub(crate) mod root {
+    pub use crate::{
+        escape as shown,
+        handle::live_config as configuration,
+        membership_rpc as council,
+        net::{advertise, sockets, transport},
+        os::{log, quota as budget, signals as shutdown, systemd as service_manager},
+        preflight as rehearsal,
+        storage::{api_token as token, key_file, state_dir},
+        string_enum as choice,
+    };
+}
+
+pub(crate) mod servers {
+    pub use crate::servers::{
+        ClusterMatch as Belonging, LogDirSettings as DataWords, PolledMemberStatus as SeenMember,
+        PolledServerStatus as Seen, ServerChangeFuture as Changing, ServerDataDirs as DataPlace,
+        ServerKindProperties as Facts, ServerPollFuture as Ask, ServerPollResult as Answer,
+        ServerRequestError as AskError, StartBlockerFuture as Lack, UpMembersFuture as Sight,
+        WaitingServerStatus as SeenWait,
+    };
+}
+
 pub(crate) mod snapshot {
+    pub use crate::snapshot::{
+        AgentStartupInfo as About, EncryptionStatus as Secrecy, StateWriteStats as Writes,
+    };
     use std::sync::OnceLock;
 
     use bytes::Bytes;
@@ -60,7 +170,7 @@ pub(crate) mod snapshot {
 }
 
 pub(crate) mod transport {
-    pub use crate::sockets::{BindError, Datagrams, Sockets, bind};
+    pub use crate::net::sockets::{BindError, Datagrams, Sockets, bind};
 }
 
 impl Config {
@@ -74,9 +184,9 @@ impl Config {
     }
 
     /// Returns the text that `--check` prints.
-    #[deprecated(note = "use `cli::plan::plan`")]
+    #[deprecated(note = "use `cli::commands::check::plan`")]
     pub fn plan(&self, advertised: &Result<Advertised, AdvertiseError>) -> String {
-        crate::cli::plan::plan(self, advertised)
+        crate::cli::commands::check::plan(self, advertised)
     }
 }
 
@@ -90,7 +200,7 @@ impl DerefMut for Config {
 
 impl Profile {
     /// Returns the name on the command line.
-    #[deprecated(note = "use `Choice::word`")]
+    #[deprecated(note = "use `StringEnum::word`")]
     pub fn name(self) -> &'static str {
         self.word()
     }

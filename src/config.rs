@@ -2,22 +2,22 @@
 //! so code that receives a `Config` can assume that it is valid.
 
 mod address;
-mod change;
-mod choices;
-mod draft;
-mod environment;
+mod builder;
+mod enums;
 mod error;
+mod event_hook;
 mod file;
-mod flag;
+mod flag_definition;
 pub mod flags;
-mod following;
-mod host;
-mod options;
-mod reaction;
-mod replacement;
-mod rules;
+mod host_defaults;
+pub(crate) mod parse_value;
+mod raw_values;
+mod reloadable;
+mod runtime_change;
 pub mod sources;
-pub(crate) mod value;
+mod timeouts;
+mod unknown_variables;
+mod validate;
 
 use std::{collections::BTreeMap, ops::Deref, path::PathBuf, time::Duration};
 
@@ -25,21 +25,23 @@ use chronik_providers::Spec;
 
 pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
-    change::Change,
-    choices::{LogFormat, Profile},
-    draft::ConfigBuilder,
+    builder::ConfigBuilder,
+    enums::{LogFormat, Profile},
     error::ConfigError,
-    flag::{Flag, variable},
+    event_hook::EventHook,
+    flag_definition::{Flag, variable},
     flags::{FLAGS, words},
-    host::Host,
-    options::Options,
-    reaction::EventHook,
-    replacement::{ReapAfter, ReplaceFailed},
+    host_defaults::Host,
+    raw_values::Options,
+    runtime_change::Change,
+    timeouts::{ReapAfter, ReplaceFailed},
 };
 use crate::{
     bootstrap::{BootstrapPolicy, FounderExpectation},
     node::NodeName,
 };
+
+pub use crate::compat::config::*;
 
 /// Maximum total duration of a graceful shutdown.
 pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
@@ -92,7 +94,7 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn new(draft: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
-        rules::check(&draft)?;
+        validate::check(&draft)?;
         let draft = with_default_endpoints(draft);
         Ok(Self {
             node_name: node_name(&draft, host)?,
@@ -100,7 +102,9 @@ impl Config {
             retry_join: retry_join(&draft)?,
             replace_failed: replace_failed(&draft),
             admission: admission(&draft),
-            ignored_variables: environment::unknown_variables(&host.variables).map(str::to_owned).collect(),
+            ignored_variables: unknown_variables::unknown_variables(&host.variables)
+                .map(str::to_owned)
+                .collect(),
             origins: BTreeMap::new(),
             draft,
         })

@@ -7,7 +7,7 @@ mod replay;
 
 /// Parses `data` as a state directory record, both as it is and with a valid checksum added.
 pub fn record(data: &[u8]) {
-    crate::state_dir::fuzzing::record(data);
+    crate::storage::state_dir::fuzzing::record(data);
 }
 
 #[cfg(test)]

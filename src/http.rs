@@ -1,48 +1,19 @@
 //! Serves the local HTTP API. It accesses the agent only through a `Handle`, by reading snapshots and sending commands.
 
-mod about;
-mod act;
-mod answer;
-mod body;
-mod bounds;
-mod configuration;
-mod contract;
-mod discovery;
-mod events;
-mod founding;
-mod front;
-mod group;
-mod host_check;
-mod json;
-mod keys;
-mod last_report;
-mod listener;
-mod local_server;
-mod members;
-mod metrics;
-mod notices;
-mod offers;
-mod person;
-mod problem;
-mod query;
-mod quorum;
-mod reachability;
-mod rendered;
-mod requests;
-mod routes;
-mod rtt;
+mod clock_fallback;
+mod endpoints;
 #[cfg(test)]
-mod sample;
+mod fixture;
+mod limits;
+mod listener;
+mod middleware;
+mod openapi;
+mod request;
+mod response;
+mod routes;
 mod server;
-mod settings;
+mod shutdown;
 mod state;
-mod status;
-mod stopping;
-mod token_check;
-mod ui;
-mod undated;
-mod untaken;
-mod voters;
 
 use std::{future::Future, sync::Arc};
 
@@ -53,13 +24,16 @@ use tokio::{
 
 pub use self::listener::{BindError, Listener, bind, try_bind};
 use self::{
-    bounds::ApiConcurrencyLimits,
-    front::ApiMiddleware,
+    limits::ApiConcurrencyLimits,
     listener::ListenerExposure,
+    middleware::ApiMiddleware,
+    shutdown::ApiShutdownSignal,
     state::{Api, SharedApiState},
-    stopping::ApiShutdownSignal,
 };
-use crate::{configuration::LiveConfig, descriptors, handle::Handle};
+use crate::{
+    handle::{Handle, live_config::LiveConfig},
+    os::fd_limit,
+};
 
 pub use crate::compat::http::*;
 
@@ -76,7 +50,7 @@ pub async fn serve(
 ) {
     let (stop, stopping) = watch::channel(false);
     let stopping = ApiShutdownSignal::new(stopping);
-    let capacity = ApiConcurrencyLimits::from_fd_limit(descriptors::soft_limit());
+    let capacity = ApiConcurrencyLimits::from_fd_limit(fd_limit::soft_limit());
     let shared = Arc::new(SharedApiState::new(configuration, capacity, stopping.clone()));
     let front = Arc::new(ApiMiddleware::new(Api { handle: handle.into(), shared }));
     let places = || Arc::new(Semaphore::new(capacity.connections));

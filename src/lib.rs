@@ -5,6 +5,7 @@
 //! [`handle::Handle::snapshot`] returns all other state. `examples/embedded` bootstraps a real Raft group this way.
 #![doc = include_str!("ARCHITECTURE.md")]
 
+pub mod agent;
 pub mod api;
 pub mod cli;
 mod compat;
@@ -12,20 +13,21 @@ pub mod config;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod host;
+pub mod handle;
 pub mod http;
+pub mod net;
 pub mod notice;
+pub mod os;
+pub mod preflight;
+mod reconciler;
+pub mod retry_join;
 pub mod servers;
 pub mod snapshot;
+pub mod storage;
 
 pub use chronik_core::{
-    admission, backoff, bootstrap, choice, council, counters, gossip, machine, membership, node, quorum,
-    shown, signing, wire,
+    admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc, node,
+    quorum, signing, string_enum, wire,
 };
-use host::{
-    accepting, descriptors, durable, hindrance, private_file, process, reactions, reporter, watchdog,
-};
-pub use host::{
-    advertise, agent, budget, configuration, handle, key_file, log, rehearsal, retry_join, service_manager,
-    shutdown, sockets, state_dir, token, transport,
-};
+
+pub use crate::compat::root::*;

@@ -7,13 +7,14 @@ use std::{
 };
 
 use chronik_agent::{
-    advertise, agent,
-    cli::{AnyCommand, CliError, ExecError, Invocation, Outcome, Output, plan::plan},
+    agent,
+    cli::{AnyCommand, CliError, ExecError, Invocation, Outcome, Output, commands::check::plan},
     config::{Config, DEFAULT_GOSSIP_PORT, Host, LogFormat, Options, sources::Sources},
-    key_file, log,
-    rehearsal::{self, obstacles},
-    shown::shown,
-    token::Token,
+    escape::shown,
+    net::advertise,
+    os::log,
+    preflight::{self, obstacles},
+    storage::{api_token::Token, key_file},
 };
 use chronik_providers::text::abridged;
 use tokio::signal::unix::{SignalKind, signal};
@@ -112,7 +113,7 @@ fn run_config_check(config: &Config) -> ExitCode {
     if let Some(Err(error)) = config.encrypt_key_file.as_deref().map(key_file::read) {
         return fail(&error, EXIT_USAGE);
     }
-    let files = rehearsal::check_files(config);
+    let files = preflight::check_files(config);
     files.warnings.iter().for_each(|warning| warn(warning));
     if !files.errors.is_empty() {
         files.errors.iter().for_each(|error| report(error));

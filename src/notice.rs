@@ -10,7 +10,7 @@ use std::{
 
 use tracing::Level;
 
-use crate::{choice::StringEnum, membership::MemberStatus, node::NodeId};
+use crate::{membership::MemberStatus, node::NodeId, string_enum::StringEnum};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;

@@ -3,13 +3,14 @@
 //!
 //! Each kind has its own folder, with a descriptor that `registry.rs` lists. All other modules are shared.
 
-mod belonging;
+mod admin_credential;
 mod chronik;
 mod client;
+mod cluster_match;
 pub(crate) mod descriptor;
 mod driver;
+mod error;
 mod etcd;
-mod fault;
 mod flag;
 mod health;
 mod hooks;
@@ -17,28 +18,29 @@ mod kind;
 pub(crate) mod launch;
 mod nats;
 mod preflight;
-mod program;
 mod rabbitmq;
 mod redis;
 mod registry;
-mod secret;
-mod seen;
+mod status;
+mod subprocess;
 mod zookeeper;
 
 pub use self::{
-    belonging::{ClusterMatch, adopted},
     client::{
         tls::TlsFiles,
         url::{Schemes, Url},
     },
+    cluster_match::{ClusterMatch, adopted},
     driver::{
         DataError, Driver, Identity, MemberChange, ServerChangeFuture, ServerDataDirs, ServerMember,
         ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
-    fault::{Fault, ServerRequestError},
+    error::{Fault, ServerRequestError},
     flag::ServerFlag,
     health::{LocalServerState, MemberHealth, Replication},
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
-    seen::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
+    status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };
-pub(crate) use self::{health::ServerHealth, preflight::check_files, program::run as run_program};
+pub(crate) use self::{health::ServerHealth, preflight::check_files, subprocess::run as run_program};
+
+pub use crate::compat::servers::*;

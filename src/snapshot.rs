@@ -12,10 +12,10 @@ use chronik_providers::Instance;
 
 use crate::{
     bootstrap::{Attestation, Status},
-    budget::QuotaUsage,
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
     notice::History,
+    os::quota::QuotaUsage,
     quorum::Quorum,
     servers::PolledServerStatus,
 };

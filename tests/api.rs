@@ -1,5 +1,10 @@
 //! Tests the HTTP API of a running agent: every endpoint, and the full text of every error.
 
+pub(crate) mod bootstrap;
+mod early_polling;
+pub(crate) mod limits;
+mod token;
+
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     iter,
@@ -9,9 +14,9 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{
-    awaiting::poll_until,
-    running::{AgentProcess, RawHttpResponse, TestDir, agent_command, request_over_unix},
+use crate::support::{
+    process::{AgentProcess, RawHttpResponse, TestDir, agent_command, request_over_unix},
+    wait::poll_until,
 };
 
 fn agent() -> AgentProcess {

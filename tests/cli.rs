@@ -1,5 +1,9 @@
 //! Tests the command line: exit codes and the full text of messages.
 
+mod exec;
+pub(crate) mod remedies;
+mod status;
+
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -9,10 +13,12 @@ use std::{
 };
 
 use crate::{
-    awaiting::poll_until,
-    cluster::loopback,
-    founding_api::{agent_slots, establish_cluster},
-    running::{AgentProcess, CliOutput, TestDir, agent_command, run},
+    api::bootstrap::{agent_slots, establish_cluster},
+    support::{
+        cluster::loopback,
+        process::{AgentProcess, CliOutput, TestDir, agent_command, run},
+        wait::poll_until,
+    },
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -261,7 +267,7 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
     let (agents, _) = establish_cluster(&places);
     let dir = TestDir::new();
     let file = dir.0.join("agent.json").display().to_string();
-    let page = include_str!("../docs/how-to/look.md").replace("agent.json", &file);
+    let page = include_str!("../docs/how-to/troubleshooting.md").replace("agent.json", &file);
     let commands = page.lines().filter_map(|line| line.strip_prefix("chronik-agent "));
     let commands = commands.filter(|line| !line.starts_with("--"));
     for line in commands {
@@ -372,7 +378,7 @@ fn wait_members_and_join_work_with_two_agents() {
 
 #[test]
 fn rtt_is_measured_estimated_or_unknown() {
-    let [a, b, c] = crate::cluster::start_trio(&["--profile", "local"]);
+    let [a, b, c] = crate::support::cluster::start_trio(&["--profile", "local"]);
     let json = |agent: &AgentProcess, from: &str, to: &str| {
         let CliOutput { stdout: text, .. } = run(["rtt", &agent.http_flag(), from, to, "--format", "json"]);
         serde_json::from_str::<serde_json::Value>(&text).unwrap()

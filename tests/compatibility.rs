@@ -2,10 +2,12 @@
 //!
 //! `docs/reference/compatibility.md` lists what is promised and explains how to record another release.
 
-mod facts;
 mod interface;
+mod interface_facts;
+mod migration;
+mod older_agent;
 mod openapi;
-mod restored;
+mod rust_api_9312a66;
 mod state;
 
 use std::{
@@ -15,7 +17,7 @@ use std::{
     rc::Rc,
 };
 
-use crate::running::{AgentProcess, CliOutput, TestDir, wrapped_agent_command};
+use crate::support::process::{AgentProcess, CliOutput, TestDir, wrapped_agent_command};
 
 /// The agent under test, or the binary of a release whose fixtures are being recorded.
 #[derive(Default)]

@@ -2,19 +2,19 @@
 //! A host runs either gossip alone, or the full state machine with bootstrap, a disk and a server. A random seed always
 //! produces the same run, byte for byte.
 
-mod alike;
-pub(crate) mod bare;
-mod blocked;
+mod blocked_member;
+mod event_queue;
 pub(crate) mod history;
 mod hosts;
-pub(crate) mod judge;
-pub(crate) mod log;
+pub(crate) mod invariants;
+pub(crate) mod member_views;
 pub(crate) mod network;
+pub(crate) mod plain_foca;
 mod process;
-mod queue;
-mod recorder;
-pub(crate) mod seen;
+mod record_cache;
+mod replay_attacker;
 pub(crate) mod servers;
+pub(crate) mod traffic_log;
 
 use std::{
     collections::BTreeMap,
@@ -31,17 +31,17 @@ use chronik_agent::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
-    blocked::BlockedIo,
+    blocked_member::BlockedIo,
+    event_queue::SimEventQueue,
     history::MembershipHistory,
-    judge::InvariantChecker,
-    log::{SentPacketKind, TrafficHash},
+    invariants::InvariantChecker,
     network::{SimEvent, SimNetwork},
     process::SimProcess,
-    queue::SimEventQueue,
-    recorder::SimTraffic,
+    replay_attacker::SimTraffic,
     servers::{SimBootstrapSettings, SimDiskFaults, SimServer},
+    traffic_log::{SentPacketKind, TrafficHash},
 };
-use crate::awaiting;
+use crate::support::wait;
 
 /// Number of datagrams that a paused process's socket buffers: 212 KB of minimum-size datagrams.
 const SOCKET_BUFFER: usize = 280;
@@ -112,7 +112,7 @@ pub(crate) struct Simulation {
 
 impl Simulation {
     pub(crate) fn new(seed: u64) -> Self {
-        let start = awaiting::now();
+        let start = wait::now();
         Self {
             now: start,
             start,

@@ -33,41 +33,41 @@ const MAX_IMPL_FILES: usize = 2;
 /// Maximum number of fields in a struct.
 const MAX_FIELDS: usize = 16;
 /// Plain data structs that may exceed the field limit: each field is a flag, a setting or an output column.
-const PLAIN_DATA: &[&str] = &["Draft", "Member", "Myself", "Settings"];
+const PLAIN_DATA: &[&str] = &["ConfigBuilder", "Member", "LocalAgentInfo", "Settings"];
 /// Components of the state machines, by file and type name, whose fields must be private.
 const COMPONENTS: &[(&str, &str)] = &[
-    ("src/core/gossip/swim/foca_adapter.rs", "Engine"),
-    ("src/core/gossip/roster.rs", "Roster"),
-    ("src/core/gossip/roster/entries.rs", "Entries"),
+    ("src/core/gossip/swim/foca_adapter.rs", "FocaAdapter"),
+    ("src/core/gossip/members.rs", "MemberTable"),
+    ("src/core/gossip/members/entries.rs", "MemberEntries"),
     ("src/core/gossip/detector.rs", "Detector"),
-    ("src/core/gossip/detector/accusers.rs", "Accusers"),
-    ("src/core/gossip/detector/checks.rs", "Checks"),
-    ("src/core/gossip/detector/health.rs", "Health"),
+    ("src/core/gossip/detector/confirmations.rs", "Confirmations"),
+    ("src/core/gossip/detector/confirm_probe.rs", "ConfirmProbes"),
+    ("src/core/gossip/detector/local_health.rs", "LocalHealthScore"),
     ("src/core/gossip/detector/probe.rs", "Probes"),
-    ("src/core/gossip/detector/trouble.rs", "Trouble"),
-    ("src/core/gossip/partition.rs", "Partition"),
-    ("src/core/gossip/joining.rs", "Joining"),
-    ("src/core/gossip/comparing.rs", "Comparing"),
-    ("src/core/gossip/link.rs", "Link"),
-    ("src/core/gossip/keyrings.rs", "Keyrings"),
-    ("src/core/gossip/clock.rs", "Clock"),
+    ("src/core/gossip/detector/flapping.rs", "FlapDetector"),
+    ("src/core/gossip/sync/partition_recovery.rs", "PartitionHealer"),
+    ("src/core/gossip/join.rs", "JoinState"),
+    ("src/core/gossip/sync/anti_entropy.rs", "AntiEntropy"),
+    ("src/core/gossip/net/packet_io.rs", "Link"),
+    ("src/core/gossip/keyring_rpc.rs", "KeyringRpc"),
+    ("src/core/gossip/timers.rs", "GossipTimers"),
     ("src/core/gossip/coordinates.rs", "Coordinates"),
     ("src/core/admission.rs", "Admission"),
-    ("src/core/admission/times.rs", "Times"),
+    ("src/core/admission/absence_timers.rs", "AbsenceTimers"),
     ("src/core/machine.rs", "Machine"),
-    ("src/core/machine/review.rs", "Review"),
-    ("src/core/machine/saving.rs", "Start"),
-    ("src/core/machine/server.rs", "ServerBeside"),
+    ("src/core/machine/refresh_schedule.rs", "RefreshTracker"),
+    ("src/core/machine/persist.rs", "EpochSaveState"),
+    ("src/core/machine/local_server.rs", "LocalServerTracker"),
     ("src/core/bootstrap.rs", "Bootstrap"),
-    ("src/core/bootstrap/agreement.rs", "Agreement"),
-    ("src/core/bootstrap/campaign.rs", "Campaign"),
-    ("src/core/bootstrap/outbox.rs", "Outbox"),
-    ("src/core/bootstrap/pace.rs", "Pace"),
-    ("src/core/bootstrap/situation.rs", "Situation"),
-    ("src/host/agent/core.rs", "Core"),
+    ("src/core/bootstrap/paxos/instance.rs", "PaxosInstance"),
+    ("src/core/bootstrap/paxos/round.rs", "PaxosRound"),
+    ("src/core/bootstrap/storage/outbox.rs", "Outbox"),
+    ("src/core/bootstrap/timers.rs", "BootstrapTimers"),
+    ("src/core/bootstrap/decision/inputs.rs", "DecisionInputs"),
+    ("src/agent/event_loop.rs", "EventLoop"),
 ];
 /// Test files that may sleep, each with the reason.
-const MAY_SLEEP: &[(&str, &str)] = &[("tests/awaiting.rs", "between two looks, with a bound")];
+const MAY_SLEEP: &[(&str, &str)] = &[("tests/support/wait.rs", "between two looks, with a bound")];
 
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
@@ -311,7 +311,7 @@ fn only_the_swim_module_names_foca() {
         found.map(|(path, _)| path).collect(),
         "use the types of gossip::swim instead of foca's",
     );
-    assert!(leaks_foca("src/core/gossip/peer.rs", "impl foca::Identity for Peer {}"));
+    assert!(leaks_foca("src/core/gossip/identity/peer.rs", "impl foca::Identity for Peer {}"));
     assert!(leaks_foca("src/core/gossip/swimming.rs", "use foca as engine;"));
     assert!(!leaks_foca("src/core/gossip/swim/foca_adapter.rs", "use foca::Foca;"));
     assert!(!leaks_foca("src/core/gossip.rs", "use swim::foca_adapter::Backlog; // foca::Foca"));

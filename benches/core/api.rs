@@ -9,9 +9,8 @@ use std::{
 use chronik_agent::{
     bootstrap::{Decision, Status},
     config::{Config, Host, HttpAddr, Options},
-    configuration::LiveConfig,
     counters::Counters,
-    handle::Handle,
+    handle::{Handle, live_config::LiveConfig},
     http,
     membership::Membership,
     node::Epoch,
@@ -21,7 +20,7 @@ use chronik_agent::{
 };
 use tokio::sync::{mpsc, watch};
 
-use crate::{awaiting::now, keep_alive::KeepAliveConnection, measure, nodes::HubCluster};
+use crate::{keep_alive::KeepAliveConnection, measure, nodes::HubCluster, support::wait::now};
 
 /// Measures both cases, including the loopback round trip.
 pub(super) fn measure_members(size: usize) {

@@ -1,18 +1,18 @@
 //! Implements `provider=aws`, which discovers EC2 instances and ECS tasks by tag.
 
-mod causes;
+mod ca_bundle;
+mod credential_process;
 mod credentials;
-mod failure;
+mod ecs_tasks;
+mod error;
+mod error_chain;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod instances;
-mod process;
 mod proxy;
 mod region;
 mod settings;
 pub(crate) mod spec;
-mod tasks;
-mod trust;
 
 use std::{
     sync::Arc,
@@ -27,11 +27,11 @@ use aws_config::{
 use tokio::{sync::watch, time::timeout};
 
 use self::{
+    ca_bundle::AwsCaBundle,
     credentials::CredentialSources,
-    failure::{AwsEndpointInfo, AwsPollError},
+    error::{AwsEndpointInfo, AwsPollError},
     settings::{Settings, env_var},
     spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA},
-    trust::AwsCaBundle,
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
@@ -204,9 +204,11 @@ impl Provider {
             Client::Ec2(client, sought) => {
                 instances::list(client, sought, port, &session.endpoint_info).await
             }
-            Client::Ecs(client, sought) => tasks::list(client, sought, port, &session.endpoint_info).await,
+            Client::Ecs(client, sought) => {
+                ecs_tasks::list(client, sought, port, &session.endpoint_info).await
+            }
         };
-        if matches!(&seeds, Err(AwsPollError { session: failure::AwsSessionAction::Renew, .. })) {
+        if matches!(&seeds, Err(AwsPollError { session: error::AwsSessionAction::Renew, .. })) {
             self.session.send_replace(None);
         }
         seeds

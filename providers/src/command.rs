@@ -7,7 +7,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{group::ShellProcessGroup, line::one_line};
+use crate::{process_group::ShellProcessGroup, sanitize::one_line};
 
 /// Number of bytes kept from the end of the command's standard error, where the reason for a failure usually is.
 const STDERR_TAIL_BYTES: usize = 4096;

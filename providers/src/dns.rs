@@ -4,14 +4,14 @@
 //! ([`servers`]), stricter reading of responses ([`answer`]) and the lookup of seeds ([`lookup`], [`search`]). Each of
 //! these explains why hickory's `Resolver` is not enough. Nothing is cached between polls.
 
-mod answer;
 mod exchange;
+mod failover;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod lookup;
 mod resolv_conf;
+mod response;
 mod search;
-mod servers;
 mod socket;
 pub(crate) mod spec;
 
@@ -22,15 +22,15 @@ use tokio::time::timeout;
 
 use self::{
     exchange::{SocketDnsNetwork, Transport},
+    failover::{DEFAULT_TIMEOUTS, NameServerPool},
     lookup::{DnsLookupError, DnsLookupResult},
     resolv_conf::{DNS_PORT, ResolvConf},
-    servers::{DEFAULT_TIMEOUTS, NameServerPool},
     spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA},
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    line::one_line,
     registration::{Registration, Source},
+    sanitize::one_line,
     spec::error::SpecError,
 };
 

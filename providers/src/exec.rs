@@ -6,12 +6,11 @@ use std::{num::NonZeroU16, sync::Arc, time::Duration};
 use async_trait::async_trait;
 
 use crate::{
-    command,
+    address_list, command,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    hosts::HostNameResolver,
-    listed,
-    masking::mask,
+    redact::mask,
     registration::{Registration, Source},
+    resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
@@ -63,9 +62,10 @@ struct Provider {
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
-        let printed = command::run(&self.spec.command, COMMAND_TIMEOUT, listed::MAX_DOCUMENT_BYTES).await;
+        let printed =
+            command::run(&self.spec.command, COMMAND_TIMEOUT, address_list::MAX_DOCUMENT_BYTES).await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
-        let seeds = listed::seeds(&printed, self.spec.port, &self.resolver).await;
+        let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver).await;
         seeds.map_err(|fault| format!("the command's output {fault}"))
     }
 }

@@ -12,11 +12,11 @@ use async_trait::async_trait;
 use tokio::sync::Semaphore;
 
 use crate::{
+    address_list,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    hosts::HostNameResolver,
-    listed,
-    path::expand_path,
+    expand_path::expand_path,
     registration::{Registration, Source},
+    resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
@@ -63,7 +63,7 @@ impl Source for FileSourceSpec {
     }
 
     fn check_files(&self) -> Result<Vec<String>, String> {
-        read(&self.path).map(|document| listed::problems(&document))
+        read(&self.path).map(|document| address_list::problems(&document))
     }
 }
 
@@ -92,7 +92,7 @@ impl Provider {
         let document = read.await.map_err(|e| e.to_string())?;
         let shown = self.spec.path.display();
         let document = document.map_err(|fault| format!("{shown} {fault}"))?;
-        let seeds = listed::seeds(&document, self.spec.port, &self.resolver).await;
+        let seeds = address_list::seeds(&document, self.spec.port, &self.resolver).await;
         seeds.map_err(|fault| format!("{shown} {fault}"))
     }
 }
@@ -101,7 +101,7 @@ impl Provider {
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let regular = std::fs::metadata(path).and_then(|metadata| text::require_regular(&metadata));
     regular
-        .and_then(|()| text::read_bytes(path, listed::MAX_DOCUMENT_BYTES))
+        .and_then(|()| text::read_bytes(path, address_list::MAX_DOCUMENT_BYTES))
         .map_err(|e| format!("cannot be read: {e}"))
 }
 

@@ -4,9 +4,10 @@
 //! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path`].
 
 mod address;
+#[cfg(any(feature = "exec", feature = "file"))]
+mod address_list;
 #[cfg(feature = "aws")]
 mod aws;
-mod checked;
 #[cfg(feature = "exec")]
 mod command;
 mod discovery;
@@ -14,35 +15,34 @@ mod discovery;
 mod dns;
 #[cfg(feature = "exec")]
 mod exec;
+mod expand_path;
 #[cfg(feature = "file")]
 mod file;
-mod fixed;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 #[cfg(any(feature = "aws", feature = "exec"))]
-mod group;
-mod hosts;
-mod line;
-#[cfg(any(feature = "exec", feature = "file"))]
-mod listed;
+mod process_group;
 #[cfg(any(feature = "aws", feature = "exec", test))]
-mod masking;
-mod nearest;
-mod path;
+mod redact;
 mod registration;
 mod registry;
+mod resolve_hosts;
+mod sanitize;
 #[cfg(feature = "aws")]
 mod secret;
 mod spec;
+mod static_list;
+mod suggest;
 pub mod text;
+mod validate;
 
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
-    checked::Reach,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Instance, Seeds},
-    nearest::nearest,
-    path::expand_path,
+    expand_path::expand_path,
     registry::Spec,
     spec::{error::SpecError, pairs::GrammarFault},
+    suggest::nearest,
+    validate::Reach,
 };

@@ -11,10 +11,7 @@ use crate::exec;
 #[cfg(feature = "file")]
 use crate::file;
 use crate::{
-    checked::{POLL_TIMEOUT, Reach, ValidatingProvider},
     discovery::Discover,
-    fixed,
-    nearest::nearest,
     registration::{Registration, Source},
     spec::{
         self,
@@ -22,6 +19,9 @@ use crate::{
         keys::{Keys, Schema},
         pairs::{self, Pair},
     },
+    static_list,
+    suggest::nearest,
+    validate::{POLL_TIMEOUT, Reach, ValidatingProvider},
 };
 
 /// The providers compiled into this build.
@@ -34,7 +34,7 @@ const ENABLED_PROVIDERS: &[Registration] = &[
     exec::REGISTRATION,
     #[cfg(feature = "file")]
     file::REGISTRATION,
-    fixed::REGISTRATION,
+    static_list::REGISTRATION,
 ];
 
 /// The names of all providers, whether or not this build has them.
@@ -70,8 +70,8 @@ impl Spec {
             return Err(SpecError::Empty);
         }
         if !text.contains('=') {
-            let pair = Pair { key: fixed::ADDRS.to_owned(), value: text.trim().to_owned() };
-            return Self::read(&fixed::REGISTRATION, vec![pair]);
+            let pair = Pair { key: static_list::ADDRS.to_owned(), value: text.trim().to_owned() };
+            return Self::read(&static_list::REGISTRATION, vec![pair]);
         }
         let mut pairs =
             pairs::parse(text).map_err(|e| SpecError::Grammar { column: e.column, fault: e.fault })?;
@@ -86,10 +86,10 @@ impl Spec {
     /// # Errors
     /// Fails if an address cannot be a seed (for example, it has port 0), or if there are too many addresses.
     pub fn of_addrs(addrs: &[SocketAddr]) -> Result<Self, SpecError> {
-        let source = fixed::from_addrs(addrs)?;
+        let source = static_list::from_addrs(addrs)?;
         let value = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let pairs = vec![Pair { key: fixed::ADDRS.to_owned(), value }];
-        Ok(Self { schema: fixed::REGISTRATION.schema, pairs, source })
+        let pairs = vec![Pair { key: static_list::ADDRS.to_owned(), value }];
+        Ok(Self { schema: static_list::REGISTRATION.schema, pairs, source })
     }
 
     fn read(registration: &Registration, mut pairs: Vec<Pair>) -> Result<Self, SpecError> {

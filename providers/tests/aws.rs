@@ -1,7 +1,7 @@
 //! `provider=aws`: filters, regions, credentials and permissions, against moto and doubles of EC2 and instance metadata.
 
-mod places;
-mod world;
+mod credential_sources;
+mod test_environment;
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use crate::{
     aws_faults::error_document,
+    aws_instances::{Fleet, FleetPollSummary},
     black_hole::BlackHole,
-    command::{Output, discover},
-    fleet::{Fleet, FleetPollSummary},
+    example_process::{Output, discover},
     http_double::{HttpDouble, Reply},
     imds::{self, Role},
     moto::Moto,

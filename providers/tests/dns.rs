@@ -1,7 +1,7 @@
 //! Tests `provider=dns` against knot, dnsmasq and a misbehaving name server.
 
-mod island;
-mod side_by_side;
+mod isolated_network;
+mod libc_comparison;
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chronik_providers::{Cadence, Spec};
 
-use crate::command::{Output, discover};
+use crate::example_process::{Output, discover};
 
 fn run_exec_provider(command: &str, keys: &str) -> Output {
     let path = std::env::var_os("PATH").unwrap().into_string().unwrap();

@@ -7,7 +7,7 @@ use std::{
 
 use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
 
-use crate::command::discover;
+use crate::example_process::discover;
 
 /// Creates an empty directory private to this test.
 fn folder(name: &str) -> PathBuf {

@@ -8,20 +8,21 @@ mod aws;
 #[cfg(feature = "aws")]
 mod aws_faults;
 #[cfg(feature = "aws")]
+mod aws_instances;
+#[cfg(feature = "aws")]
 mod black_hole;
-mod command;
 #[cfg_attr(not(any(feature = "aws", feature = "dns")), expect(dead_code, reason = "static needs no server"))]
 mod daemon;
 #[cfg(feature = "dns")]
 mod dns;
+mod example_process;
 #[cfg(feature = "exec")]
 mod exec;
+mod fault_coverage;
 #[cfg(feature = "dns")]
 mod fault_name_server;
 #[cfg(feature = "file")]
 mod file;
-#[cfg(feature = "aws")]
-mod fleet;
 #[cfg(feature = "aws")]
 mod http_double;
 #[cfg(feature = "aws")]
@@ -30,6 +31,5 @@ mod imds;
 mod knot;
 #[cfg(feature = "aws")]
 mod moto;
-mod rows;
 mod spec;
-mod static_;
+mod static_list;

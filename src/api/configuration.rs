@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::TagKey;
 
+pub use crate::compat::api_configuration::*;
+
 /// The response to `GET /v1/config`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Configuration {

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::time::Time;
 use crate::node::{NodeId, NodeName};
 
+pub use crate::compat::api_keys::*;
+
 /// The gossip encryption status. Keys are identified by id only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Encryption {

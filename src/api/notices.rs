@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Time;
 use crate::{
-    choice::StringEnum as _, membership::MemberStatus, node::NodeId, notice, snapshot::AgentStartupInfo,
+    membership::MemberStatus, node::NodeId, notice, snapshot::AgentStartupInfo, string_enum::StringEnum as _,
 };
 
 /// The response to `GET /v1/notices`.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::founding::Leader;
+use super::bootstrap::Leader;
 use crate::{node::NodeId, servers::LocalServerState};
+
+pub use crate::compat::api_voters::*;
 
 /// The response to `GET /v1/voters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

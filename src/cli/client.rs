@@ -20,14 +20,14 @@ use tokio::{
 };
 
 use crate::{
-    api::{self, INDEX_HEADER, founding::Bootstrap},
+    api::{self, INDEX_HEADER, bootstrap::Bootstrap},
     config::HttpAddr,
     node::PersonName,
-    token::Token,
+    storage::api_token::Token,
 };
 
 /// The path that reads the bootstrap decision without recording the read as a request from the local server.
-pub(super) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
+pub(crate) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
 
 /// The response timeout, added to any long-poll duration. A loopback request takes a millisecond, but joining many
 /// unresponsive addresses takes several seconds.
@@ -90,7 +90,7 @@ pub enum ClientError {
 impl ClientError {
     /// Returns true if a retry may succeed, because the agent may be starting, stopping or restarting, or its disk may
     /// be full.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
             Self::Refused { status, .. } => *status == StatusCode::SERVICE_UNAVAILABLE,
@@ -101,22 +101,22 @@ impl ClientError {
 
 /// A successful response from the agent.
 #[derive(Debug)]
-pub(super) struct RawApiResponse {
+pub(crate) struct RawApiResponse {
     /// The `X-Chronik-Index` header, if there is one.
-    pub(super) index: Option<u64>,
+    pub(crate) index: Option<u64>,
     /// The response body.
-    pub(super) body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 /// A client of the agent at one address.
 #[derive(Debug, Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     addr: HttpAddr,
     token: Option<Token>,
 }
 
 impl Client {
-    pub(super) fn new(at: HttpAddr, token: Option<Token>) -> Self {
+    pub(crate) fn new(at: HttpAddr, token: Option<Token>) -> Self {
         let at = match at {
             HttpAddr::Tcp(addr) if addr.ip().is_unspecified() => {
                 let loopback: IpAddr =
@@ -129,21 +129,21 @@ impl Client {
     }
 
     /// Sends a `GET` request. `wait` is the long-poll duration requested in `path`, and extends the timeout.
-    pub(super) async fn get(&self, path: &str, wait: Duration) -> Result<RawApiResponse, ClientError> {
+    pub(crate) async fn get(&self, path: &str, wait: Duration) -> Result<RawApiResponse, ClientError> {
         self.request(Method::GET, path, Bytes::new(), wait).await
     }
 
     /// Sends a `GET` request without long polling and parses the JSON response.
-    pub(super) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+    pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.parse(path, &self.get(path, Duration::ZERO).await?)
     }
 
     /// Fetches the bootstrap decision without recording the read as a request from the local server.
-    pub(super) async fn peek_bootstrap(&self) -> Result<Bootstrap, ClientError> {
+    pub(crate) async fn peek_bootstrap(&self) -> Result<Bootstrap, ClientError> {
         self.get_json(BOOTSTRAP_PEEK_PATH).await
     }
 
-    pub(super) async fn post<T: DeserializeOwned>(
+    pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
@@ -152,11 +152,11 @@ impl Client {
     }
 
     /// Sends a `POST` request with a raw body, which may be empty.
-    pub(super) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<RawApiResponse, ClientError> {
+    pub(crate) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<RawApiResponse, ClientError> {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
 
-    pub(super) async fn put<T: DeserializeOwned>(
+    pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
@@ -164,12 +164,12 @@ impl Client {
         self.parse(path, &self.request(Method::PUT, path, to_json_body(request), Duration::ZERO).await?)
     }
 
-    pub(super) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+    pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.parse(path, &self.request(Method::DELETE, path, Bytes::new(), Duration::ZERO).await?)
     }
 
     /// Parses the JSON response from `path`, falling back to the schema of the first release.
-    pub(super) fn parse<T: DeserializeOwned>(
+    pub(crate) fn parse<T: DeserializeOwned>(
         &self,
         path: &str,
         response: &RawApiResponse,
@@ -283,7 +283,7 @@ fn to_json_body(request: &impl Serialize) -> Bytes {
 }
 
 /// Returns `path` with `pairs` appended as a URL-encoded query string.
-pub(super) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
+pub(crate) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(pairs);
     match query.finish().as_str() {

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use super::client::ClientError;
-use crate::{servers::launch::error::ExecError, token::TokenError, wire::KeyError};
+use crate::{servers::launch::error::ExecError, storage::api_token::TokenError, wire::KeyError};
 
 /// An error that stops a CLI command.
 #[derive(Debug, thiserror::Error)]

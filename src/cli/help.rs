@@ -117,11 +117,11 @@ fn examples(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli;
+    use crate::cli::commands;
 
     #[test]
     fn every_command_is_in_one_group_and_every_example_parses() {
-        let program = cli::program();
+        let program = commands::program();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
         let mut there: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
@@ -132,7 +132,7 @@ mod tests {
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
             let quoted = quoted.strip_suffix('\'');
             let words = ["chronik-agent"].into_iter().chain(plain.split_whitespace()).chain(quoted);
-            let parsed = cli::program().try_get_matches_from(words);
+            let parsed = commands::program().try_get_matches_from(words);
             let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
             assert_eq!(parsed.subcommand_name().unwrap_or_default(), *name, "{example}");
         }

@@ -1,5 +1,11 @@
 //! Defines a command's output streams, output format and outcome.
 
+pub(crate) mod relative_time;
+pub(crate) mod summary;
+pub(crate) mod table;
+pub(crate) mod wait_progress;
+pub(crate) mod watch;
+
 use std::io::Write;
 
 use clap::ValueEnum;

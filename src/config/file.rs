@@ -13,7 +13,7 @@ use toml::{
 
 use super::{
     error::ConfigError,
-    flag::{Flag, FlagArity, FlagValueSeparator, split_commas},
+    flag_definition::{Flag, FlagArity, FlagValueSeparator, split_commas},
     flags::{FLAGS, find_flag},
 };
 

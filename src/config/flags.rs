@@ -6,24 +6,24 @@ use std::collections::BTreeSet;
 use chronik_providers::Spec;
 
 use super::{
-    choices::{LogFormat, Profile},
-    draft::ConfigBuilder,
+    builder::ConfigBuilder,
+    enums::{LogFormat, Profile},
     error::ConfigError,
-    flag::{
+    flag_definition::{
         FlagArity,
         FlagValueSeparator::{Comma, InVariable},
     },
-    value,
+    parse_value,
 };
 use crate::{
     bootstrap::{InvalidFounderCount, SeedGate},
-    choice::StringEnum,
     node::{NodeId, Role},
     notice::EventName,
     servers::Kind,
+    string_enum::StringEnum,
 };
 
-pub use super::flag::{Flag, Origin, RawFlagValues};
+pub use super::flag_definition::{Flag, Origin, RawFlagValues};
 pub use crate::compat::config_flags::*;
 
 /// Every setting, in the order of the help text.
@@ -42,7 +42,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Many("ADDR", Comma),
         help: "Addresses of other agents, comma-separated: short for a static --retry-join. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.join, value::seed_addr),
+        set: |draft, given| given.store_many(&mut draft.join, parse_value::seed_addr),
         show: |draft| to_strings(&draft.join),
     },
     Flag {
@@ -51,7 +51,7 @@ pub const FLAGS: &[Flag] = &[
         help: "Number of servers that bootstrap the cluster. An agent with --join-only or --cluster-id never \
                bootstraps, even if this is set, so all agents can share one configuration",
         default: Some("unset, never bootstrap"),
-        set: |draft, given| given.store_optional(&mut draft.bootstrap_expect, value::count),
+        set: |draft, given| given.store_optional(&mut draft.bootstrap_expect, parse_value::count),
         show: |draft| to_strings(draft.bootstrap_expect),
     },
     Flag {
@@ -68,7 +68,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("ID"),
         help: "Join only the cluster with this id; never bootstrap",
         default: Some("any, or bootstrap one"),
-        set: |draft, given| given.store_optional(&mut draft.cluster_id, value::parse_validated),
+        set: |draft, given| given.store_optional(&mut draft.cluster_id, parse_value::parse_validated),
         show: |draft| to_strings(draft.cluster_id),
     },
     Flag {
@@ -76,7 +76,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "Only join a cluster that other agents bootstrap; never bootstrap",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.join_only, value::parse_bool),
+        set: |draft, given| given.store_one(&mut draft.join_only, parse_value::parse_bool),
         show: |draft| to_strings(draft.join_only.then_some(true)),
     },
     Flag {
@@ -85,7 +85,7 @@ pub const FLAGS: &[Flag] = &[
         help: "What to do if a discovered seed address does not respond: `patient` bootstraps without it after a \
                timeout, `strict` waits indefinitely",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.seed_gate, value::seed_gate),
+        set: |draft, given| given.store_one(&mut draft.seed_gate, parse_value::seed_gate),
         show: |draft| match draft.seed_gate {
             SeedGate::Patient => to_strings(["patient"]),
             SeedGate::Strict => to_strings(["strict"]),
@@ -96,7 +96,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("ROLE"),
         help: "`server`, or `observer`: gossips and answers queries, but never votes",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.role, value::choice),
+        set: |draft, given| given.store_one(&mut draft.role, parse_value::choice),
         show: |draft| to_strings([draft.role.word()]),
     },
     Flag {
@@ -104,7 +104,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("NAME"),
         help: "Cluster name. Agents with different cluster names never merge",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.cluster, value::parse_validated),
+        set: |draft, given| given.store_one(&mut draft.cluster, parse_value::parse_validated),
         show: |draft| to_strings([&draft.cluster]),
     },
     Flag {
@@ -112,7 +112,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("NAME"),
         help: "Human-readable name of this node; should be unique",
         default: Some("the host's name"),
-        set: |draft, given| given.store_optional(&mut draft.node_name, value::parse_validated),
+        set: |draft, given| given.store_optional(&mut draft.node_name, parse_value::parse_validated),
         show: |draft| to_strings(&draft.node_name),
     },
     Flag {
@@ -121,7 +121,7 @@ pub const FLAGS: &[Flag] = &[
         help: "An address of the local server to publish, such as `raft=:5001`; the host defaults to the advertised \
                address. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.endpoints, value::endpoint),
+        set: |draft, given| given.store_many(&mut draft.endpoints, parse_value::endpoint),
         show: |draft| to_strings(&draft.endpoints),
     },
     Flag {
@@ -138,7 +138,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "CA certificates (PEM) that verify the local server, if --server has an https URL",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.ca, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.ca, parse_value::file_name),
         show: |draft| to_strings(draft.server_tls.ca.iter().map(|path| path.display())),
     },
     Flag {
@@ -146,7 +146,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "Client certificate (PEM), with its chain, that the agent presents to the local server",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.cert, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.cert, parse_value::file_name),
         show: |draft| to_strings(draft.server_tls.cert.iter().map(|path| path.display())),
     },
     Flag {
@@ -154,7 +154,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "Private key (PEM) for --server-cert-file",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.key, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.key, parse_value::file_name),
         show: |draft| to_strings(draft.server_tls.key.iter().map(|path| path.display())),
     },
     Flag {
@@ -162,7 +162,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "File containing the local server's admin credential. It must be private (mode 0600 or 0640)",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.secret, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.server_tls.secret, parse_value::file_name),
         show: |draft| to_strings(draft.server_tls.secret.iter().map(|path| path.display())),
     },
     Flag {
@@ -171,7 +171,7 @@ pub const FLAGS: &[Flag] = &[
         help: "Maximum number of voters, an odd number. Applies if the agents manage the server's membership \
                (--server); additional servers run as non-voters, or wait",
         default: Some("all, or the bootstrap count if non-voters are not supported"),
-        set: |draft, given| given.store_optional(&mut draft.voters, value::voters),
+        set: |draft, given| given.store_optional(&mut draft.voters, parse_value::voters),
         show: |draft| to_strings(draft.voters),
     },
     Flag {
@@ -196,7 +196,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("ADDR[:PORT]"),
         help: "Listen address for gossip, UDP and TCP on the same port",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.bind, value::bind),
+        set: |draft, given| given.store_one(&mut draft.bind, parse_value::bind),
         show: |draft| to_strings([draft.bind]),
     },
     Flag {
@@ -205,7 +205,7 @@ pub const FLAGS: &[Flag] = &[
         help: "Address advertised to other agents; an interface (`eth0`) or network (`10.0.0.0/8`) selects this \
                host's first address on it",
         default: Some("detected automatically, and logged"),
-        set: |draft, given| given.store_optional(&mut draft.advertise, value::advertise),
+        set: |draft, given| given.store_optional(&mut draft.advertise, parse_value::advertise),
         show: |draft| to_strings(&draft.advertise),
     },
     Flag {
@@ -213,7 +213,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Many("ADDR:PORT|unix:PATH", Comma),
         help: "Where the local API listens. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.http, value::http),
+        set: |draft, given| given.store_many(&mut draft.http, parse_value::http),
         show: |draft| {
             to_strings(draft.http.iter().map(|at| at.to_string().trim_start_matches("http://").to_owned()))
         },
@@ -224,7 +224,7 @@ pub const FLAGS: &[Flag] = &[
         help: "Additional host name that the local API accepts in requests, such as the one that a metrics collector \
                uses. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.http_allow_hosts, value::web_host),
+        set: |draft, given| given.store_many(&mut draft.http_allow_hosts, parse_value::web_host),
         show: |draft| to_strings(&draft.http_allow_hosts),
     },
     Flag {
@@ -233,7 +233,7 @@ pub const FLAGS: &[Flag] = &[
         help: "File containing the API token on one line. Write requests require the token; if --http is not a \
                loopback address, so do reads, except /livez and /readyz",
         default: Some("none; any local user can make changes"),
-        set: |draft, given| given.store_optional(&mut draft.http_token_file, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.http_token_file, parse_value::file_name),
         show: |draft| to_strings(draft.http_token_file.iter().map(|path| path.display())),
     },
     Flag {
@@ -241,7 +241,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DIR"),
         help: "Directory for the agent's identity and persistent state",
         default: Some("/var/lib/chronik-agent as root, else $XDG_STATE_HOME/chronik-agent"),
-        set: |draft, given| given.store_optional(&mut draft.state_dir, value::directory),
+        set: |draft, given| given.store_optional(&mut draft.state_dir, parse_value::directory),
         show: |draft| to_strings(draft.state_dir.iter().map(|path| path.display())),
     },
     Flag {
@@ -250,7 +250,7 @@ pub const FLAGS: &[Flag] = &[
         help: "File of gossip encryption keys from `keygen`, one per line: the first encrypts, all decrypt. Reloaded \
                when it changes and on SIGHUP",
         default: Some("not encrypted"),
-        set: |draft, given| given.store_optional(&mut draft.encrypt_key_file, value::file_name),
+        set: |draft, given| given.store_optional(&mut draft.encrypt_key_file, parse_value::file_name),
         show: |draft| to_strings(draft.encrypt_key_file.iter().map(|path| path.display())),
     },
     Flag {
@@ -258,7 +258,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "Refuse to start without --encrypt-key-file",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.require_encryption, value::parse_bool),
+        set: |draft, given| given.store_one(&mut draft.require_encryption, parse_value::parse_bool),
         show: |draft| to_strings(draft.require_encryption.then_some(true)),
     },
     Flag {
@@ -266,7 +266,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("PROFILE"),
         help: "Protocol timing: `local`, `lan` or `wan`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.profile, value::choice),
+        set: |draft, given| given.store_one(&mut draft.profile, parse_value::choice),
         show: |draft| to_strings([draft.profile.word()]),
     },
     Flag {
@@ -290,7 +290,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FORMAT"),
         help: "Logs on standard error: `text` or `json`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.log_format, value::choice),
+        set: |draft, given| given.store_one(&mut draft.log_format, parse_value::choice),
         show: |draft| to_strings([draft.log_format.word()]),
     },
     Flag {
@@ -298,7 +298,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("LEVEL"),
         help: "`error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,chronik_agent=debug`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.log_level, value::log_level),
+        set: |draft, given| given.store_one(&mut draft.log_level, parse_value::log_level),
         show: |draft| to_strings([&draft.log_level]),
     },
     Flag {
@@ -370,7 +370,7 @@ fn set_retry_join(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<()
 
 fn set_founders(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
-    for id in given.parse_all(|id| value::parse_validated::<NodeId>(id.trim()))? {
+    for id in given.parse_all(|id| parse_value::parse_validated::<NodeId>(id.trim()))? {
         if !founders.insert(id) {
             let problem = format!("--founders {id} is given twice; name each founder once");
             return Err(ConfigError::Together(problem));
@@ -385,7 +385,7 @@ fn set_founders(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), 
 }
 
 fn set_tags(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
-    for (key, value) in given.parse_all(value::tag)? {
+    for (key, value) in given.parse_all(parse_value::tag)? {
         if draft.tags.contains_key(&key) {
             return Err(ConfigError::Together(format!(
                 "--tag {key}={value}: `{key}` is given twice; give each tag one value"
@@ -399,7 +399,7 @@ fn set_tags(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), Conf
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flag::Origin;
+    use crate::config::flag_definition::Origin;
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 

@@ -7,7 +7,8 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, draft::ConfigBuilder, environment, error::ConfigError, file, host::Host, options::Options, value,
+    Config, builder::ConfigBuilder, error::ConfigError, file, host_defaults::Host, parse_value,
+    raw_values::Options, unknown_variables,
 };
 use crate::node::TagKey;
 
@@ -65,16 +66,16 @@ impl Sources {
     /// Returns the first problem found, with a suggested fix.
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
         let (read, warnings) = merge_config_file(&given)?;
-        environment::check(&host.variables, &read)?;
+        unknown_variables::check(&host.variables, &read)?;
         Ok(Self { cli_and_env: given, read, warnings, host, overrides: RuntimeOverrides::default() })
     }
 
     /// Returns probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the
     /// file.
     pub fn warnings(&self) -> Vec<String> {
-        let variables = environment::unknown_variables(&self.host.variables).map(|name| {
-            let hint =
-                environment::find_similar_variable(name).map(|known| format!(" (did you mean `{known}`?)"));
+        let variables = unknown_variables::unknown_variables(&self.host.variables).map(|name| {
+            let hint = unknown_variables::find_similar_variable(name)
+                .map(|known| format!(" (did you mean `{known}`?)"));
             format!(
                 "{name}{}: unknown environment variable: correct it, or unset it",
                 hint.unwrap_or_default()
@@ -121,7 +122,7 @@ impl Sources {
                     origin: String::new(),
                     problem,
                 };
-                next.overrides.log_level = Some(value::log_level(level).map_err(refused)?);
+                next.overrides.log_level = Some(parse_value::log_level(level).map_err(refused)?);
             }
             None => {}
         }

@@ -80,27 +80,27 @@
 //! For ordinals, see [`PersistedOrdinals`]. The `rule` module names each rule, so that tests can disable one at a time and show
 //! what breaks.
 
-mod ask;
-mod judge;
-mod list;
-mod look;
+mod absence_timers;
 mod majority;
-mod numbers;
-mod outlook;
-mod plan;
-mod rule;
+mod member_list;
+mod membership_change;
+mod mutants;
+mod observation;
+mod operator_request;
+mod ordinals;
+mod outcome;
+mod policy;
+mod request_planner;
 mod safeguards;
-mod step;
-mod times;
 mod voter_count;
-mod wait;
+mod wait_reason;
 
-#[cfg(test)]
-mod checker;
 #[cfg(test)]
 mod fixture;
 #[cfg(test)]
-mod properties;
+mod model_check;
+#[cfg(test)]
+mod property_tests;
 #[cfg(test)]
 mod tests;
 
@@ -109,24 +109,25 @@ use std::{
     time::Instant,
 };
 
-pub use ask::{
+pub use member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
+pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
+pub use observation::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
+pub use operator_request::{
     HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
 };
-pub use list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
-pub use look::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
-pub use numbers::PersistedOrdinals;
-pub use outlook::PolicyOutcome;
+pub use ordinals::PersistedOrdinals;
+pub use outcome::PolicyOutcome;
 pub use safeguards::{Hold, Safeguards};
-pub use step::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use voter_count::{InvalidVoterCount, VoterCount};
-pub use wait::MembershipWaitReason;
-
-use judge::PolicyEvaluator;
-use plan::Planner;
-use rule::Rules;
-use times::AbsenceTimers;
+pub use wait_reason::MembershipWaitReason;
 
 use crate::{bootstrap::ServerId, node::NodeId};
+use absence_timers::AbsenceTimers;
+use mutants::Rules;
+use policy::PolicyEvaluator;
+use request_planner::Planner;
+
+pub use crate::compat::admission::*;
 
 /// Membership change policy of one agent. See the module documentation for how to drive it.
 #[derive(Debug, Clone, Default)]

@@ -14,113 +14,79 @@ use std::{
 
 use rand::rngs::StdRng;
 
-mod acceptor;
-mod admittance;
-mod advice;
-mod agreement;
-mod ballot;
-mod belonging;
-mod campaign;
 pub(crate) mod cbor;
-mod certificate;
 mod cluster;
 mod config;
-mod consent;
-mod counted;
-mod course;
 mod decision;
-mod departure;
-mod difference;
-mod digest;
-mod doubt;
-mod forgetting;
-mod founding;
-mod holding;
-mod knowledge;
-mod known;
+pub(crate) mod incompatible_peers;
+mod input;
 pub mod legacy;
-mod listing;
-mod look;
 mod message;
-mod notes;
-mod offer;
-mod opening;
-mod operator;
-mod outbox;
-mod pace;
-mod proposer;
-pub(crate) mod protocols;
-mod readiness;
-mod reading;
-mod reason;
-mod record;
-mod report;
-mod rollback;
-mod server;
-mod server_id;
-mod sightings;
-mod situation;
-mod speaker;
-mod status;
-mod terms;
-mod word;
-
 #[cfg(test)]
-mod checker;
+mod model_check;
+mod operator;
+mod paxos;
+mod peer_view;
+mod replicated;
+mod server_report;
+mod status;
+mod storage;
+mod timers;
+
 #[cfg(test)]
 mod fixture;
 #[cfg(test)]
-mod table;
-#[cfg(test)]
 mod tests;
-
-use agreement::PaxosInstance;
-use decision::DecisionOutcome;
-use look::EmptyDataCheck;
-use outbox::Outbox;
-use pace::BootstrapTimers;
-use rollback::RollbackGuard;
-use situation::DecisionInputs;
 
 use crate::{
     node::{Endpoints, NodeId, Role},
     signing::NodeKey,
 };
+use decision::{
+    DecisionOutcome, empty_data_check::EmptyDataCheck, inputs::DecisionInputs, rollback_guard::RollbackGuard,
+};
+use paxos::instance::PaxosInstance;
+use storage::outbox::Outbox;
+use timers::BootstrapTimers;
 
 pub use crate::compat::bootstrap::*;
-pub use admittance::{AdmissionDelay, AdmissionStatus};
-pub use advice::{Conflict, Decision, Group, LocalServerRole};
-pub use ballot::Ballot;
-pub use certificate::{Acceptance, Certificate, InvalidConfigCertificate};
+pub use cluster::founder_expectation::{
+    FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
+};
+pub use cluster::initial_config::{ClusterId, Founder, InitialConfig, Override};
+pub use cluster::server_id::ServerId;
 pub use cluster::{Cluster, Voter, VoterName};
 pub use config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod};
-pub use consent::OverrideReply;
-pub use counted::Electorate;
-pub use doubt::UntrustedRecord;
-pub use forgetting::{ForgetRefused, LastNodeGeneration, NodeTombstone};
-pub use founding::{ClusterId, Founder, InitialConfig, Override};
-pub use knowledge::{DirectiveScope, ReplicatedState, Retirement};
-pub use listing::{
+pub use decision::admission_status::{AdmissionDelay, AdmissionStatus};
+pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
+pub use decision::reason::arguments::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
+pub use decision::reason::{Reason, ReasonEntry};
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
     ReplicatedStateResponse,
 };
-pub use notes::{BootstrapRecipient, LastStart, StartHistory};
-pub use offer::OverrideProposal;
+pub use operator::author::{Author, AuthorName};
+pub use operator::directive::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget};
+pub use operator::override_proposal::OverrideProposal;
+pub use operator::override_reply::OverrideReply;
+pub use operator::tombstone::{ForgetRefused, LastNodeGeneration, NodeTombstone};
 pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
-pub use outbox::UnsavedRecord;
-pub use reason::{Reason, ReasonEntry};
-pub use record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
-pub use report::{GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration};
-pub use server::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport};
-pub use server_id::ServerId;
-pub use sightings::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
-pub use speaker::{Author, AuthorName};
+pub use paxos::ballot::Ballot;
+pub use paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
+pub use paxos::electorate::Electorate;
+pub use peer_view::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
+pub use replicated::node_report::{
+    GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
+};
+pub use replicated::state::{DirectiveScope, ReplicatedState, Retirement};
+pub use server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport};
 pub use status::{Server, Status};
-pub use terms::{FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders};
-pub use word::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget};
+pub use storage::outbox::UnsavedRecord;
+pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
+pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
+pub use storage::untrusted_record::UntrustedRecord;
 
 /// The bootstrap state machine of one agent.
 ///
@@ -341,7 +307,7 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the node is alive, or if the node or address is not counted.
     pub fn vouch(&mut self, gone: GoneTarget, by: Author, now: Instant) -> Result<(), VouchRefused> {
-        let action = departure::build_gone_directive(gone, &self.inputs)?;
+        let action = operator::node_removal::build_gone_directive(gone, &self.inputs)?;
         self.issue_directive(action, by, now);
         Ok(())
     }
@@ -358,7 +324,7 @@ impl Bootstrap {
         by: Author,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
-        let forgotten = departure::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
+        let forgotten = operator::node_removal::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
     }
@@ -452,7 +418,7 @@ impl Bootstrap {
 
     /// Returns the known operator overrides, each with the founders that have not accepted it.
     pub fn offers(&self) -> Vec<OverrideProposal> {
-        offer::list_proposals(self.paxos.replicated_state()).collect()
+        operator::override_proposal::list_proposals(self.paxos.replicated_state()).collect()
     }
 
     /// Returns the operator directives about clusters, and those that declare a node or address gone if it is not
@@ -460,7 +426,7 @@ impl Bootstrap {
     pub fn words(&self) -> Vec<DirectiveSummary> {
         let is_answered =
             |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
-        word::summarize_directives(&self.paxos.replicated_state().words)
+        operator::directive::summarize_directives(&self.paxos.replicated_state().words)
             .filter(|directive| !is_answered(&directive.said))
             .collect()
     }

@@ -1,4 +1,4 @@
-//! Items of release 9312a66 that have since been renamed or removed, kept so that its users still compile.
+//! Items of earlier releases that have since been renamed or removed, kept so that their users still compile.
 //!
 //! Each submodule is re-exported by the module of the same name.
 
@@ -19,7 +19,34 @@ use crate::{
     wire::{EncryptionStatus, Key, KeyState, Keyring},
 };
 
+pub(crate) mod admission {
+    pub use crate::admission::{
+        AbsenceReason as Away, AgentLiveness as Life, AgentServerState as Beside,
+        ClusterMemberEntry as Listed, ClusterMemberList as List, ClusterObservation as Look,
+        JoiningServer as Newcomer, MembershipWaitReason as Wait, NamedMember as Named,
+        ObservedHealth as Seen, OperatorRequest as Ask, OperatorRequestRefused as Refused,
+        PersistedOrdinals as Numbers, PlannedStep as Then, PolicyOutcome as Outlook,
+        ReconfigCapabilities as Kind, RequestEvaluation as Answer,
+    };
+}
+
 pub(crate) mod bootstrap {
+    pub use crate::bootstrap::{
+        AcceptedProposal as Accepted, AdmissionDelay as Held, AdmissionStatus as Admittance,
+        Author as Speaker, AuthorName as SpeakerName, BootstrapPolicy as Admission,
+        BootstrapRecipient as Told, BootstrapRecord as FoundingRecord, Directive as Word,
+        DirectiveAction as Said, DirectiveId as WordId, DirectiveScope as Words, DirectiveSummary as Uttered,
+        DisplayList as Listing, Electorate as Counted, ElectorateSummary as Counting,
+        EmptyDataProbe as Looked, FounderExpectation as Terms, GoneTarget as Gone, InitialConfig as Founding,
+        InvalidConfigCertificate as Unproven, InvalidFounderCount as NoFounders,
+        LastNodeGeneration as LastLife, LocalServerRole as Me, NodeTombstone as Forgotten,
+        OverrideProposal as Offer, OverrideReply as Consent, PeerView as Sightings,
+        PeerViewEntry as Sighting, PerClusterNameState as Shelf, ReplicatedState as Knowledge,
+        ReplicatedStateResponse as Answer, ReportRef as Heard, SeedListing as Listed,
+        ServerDataClaim as Holding, ServerJoinMethod as Entry, StartHistory as Notes,
+        UnmatchedVoters as OneSided, UnsavedRecord as Unsaved, UntrustedRecord as Doubt,
+        VoterListGeneration as Generation,
+    };
     use serde::{Deserialize, Serialize};
 
     pub use crate::bootstrap::{BallotTiming as Timing, BootstrapRecord as Record, PeerView as View};
@@ -46,14 +73,44 @@ pub(crate) mod bootstrap {
 }
 
 pub(crate) mod gossip {
+    pub use crate::gossip::{
+        BootstrapSummary as FoundingNews, DialError as NoAnswer, DialStats as DialUse,
+        ForeignSender as Stranger, GenerationProof as LifeProof, UnverifiedProof as Claimed,
+    };
     pub use crate::{
         membership::{BootstrapSummary, Metadata},
         wire::ForeignSender,
     };
 }
 
+pub(crate) mod membership {
+    pub use crate::membership::BootstrapSummary as FoundingNews;
+}
+
+pub(crate) mod membership_rpc {
+    pub use crate::membership_rpc::{
+        AgentStatusReport as Account, ChangeOperation as Verb, ChangeRequest as Wish,
+        ChangeResponse as Outcome, ChangeResult as Granted, ChangeResultKind as Verdict,
+        MembershipRpc as Council, ProbedPath as Way, ReportedServerState as State, RpcContext as View,
+        RpcDispatch as Taken,
+    };
+}
+
+pub(crate) mod root {
+    pub use crate::{escape as shown, membership_rpc as council, string_enum as choice};
+}
+
+pub(crate) mod signing {
+    pub use crate::signing::SignatureWithKey as Seal;
+}
+
+pub(crate) mod string_enum {
+    pub use crate::string_enum::StringEnum as Choice;
+}
+
 pub(crate) mod wire {
     pub use crate::wire::PacketId as Stamp;
+    pub use crate::wire::{EncryptionStatus as Secrecy, ForeignSender as Stranger};
 }
 
 impl Bootstrap {

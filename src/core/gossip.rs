@@ -1,75 +1,58 @@
 //! The gossip state machine: cluster membership on top of the SWIM engine. Sans-IO: the clock and the RNG are injected.
 
 mod action;
-mod challenge;
-mod clock;
-mod comparing;
+mod context;
 mod coordinates;
-mod course;
 mod detector;
-mod dials;
-mod duplicates;
-mod echoes;
-mod facts;
+mod dispatch;
+pub(crate) mod encoding;
 #[cfg(test)]
 mod fixture;
-mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-#[cfg(test)]
-mod golden;
-mod horizon;
-mod joining;
-mod key_frames;
-mod keyrings;
-mod leaving;
-mod link;
-mod lives;
-mod merging;
-mod metadata;
+mod identity;
+mod input;
+mod join;
+mod keyring_rpc;
+mod leave;
+mod members;
+mod net;
 mod output;
-mod own;
-mod packet;
-mod partition;
-mod parts;
-mod peer;
-pub(crate) mod protocol;
-mod record;
-mod retry;
-mod roster;
-mod rumours;
 mod settings;
-mod state;
-mod streams;
 mod swim;
+mod sync;
+mod timers;
 mod timing;
 
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use self::{
     action::{Action, DialPurpose, OutboundRequest},
-    facts::gossip_context,
-    parts::{GossipComponents, GossipPhase},
-    state::Request,
+    context::gossip_context,
+    dispatch::{GossipComponents, GossipPhase},
+    encoding::tcp_messages::Request,
 };
 pub use self::{
-    dials::DialStats,
-    metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
+    encoding::metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
+    identity::{
+        peer::{Peer, PeerError},
+        signed_record::{GenerationProof, ReadRecord, Record, Stamp, UnverifiedProof},
+    },
+    net::dial_queue::DialStats,
     output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Transmit},
-    peer::{Peer, PeerError},
-    record::{GenerationProof, ReadRecord, Record, Stamp, UnverifiedProof},
     settings::Settings,
     swim::foca_adapter::Backlog,
     timing::{REAPED_AFTER, Timing},
 };
-pub use crate::compat::gossip::{BootstrapSummary, ForeignSender, Metadata};
 use crate::{
-    bootstrap::protocols::ProtocolCheckResults,
+    bootstrap::incompatible_peers::ProtocolCheckResults,
     counters::Counters,
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
+
+pub use crate::compat::gossip::*;
 
 /// The gossip state machine, which tracks cluster membership and detects failed members.
 ///
@@ -407,17 +390,15 @@ mod tests {
 
     use super::{
         action::SwimMessage,
-        challenge::Challenge,
+        encoding::tcp_messages::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         fixture::cluster,
-        horizon::EpochLimit,
-        own::LocalKey,
-        rumours::{Accusation, Evidence, Rumour},
-        state::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
+        identity::{duplicate_challenge::Challenge, epoch_limit::EpochLimit, local_key::LocalKey},
         swim::{
             codec::{self, get_header, put_header, put_member},
             member::{MemberState, SwimStatus},
             message::{MessageType, SwimHeader},
         },
+        sync::rumours::{Accusation, Evidence, Rumour},
         *,
     };
     use crate::{
@@ -657,8 +638,11 @@ mod tests {
             state.members = vec![MemberState::alive(later)];
             let stamp = Stamp { epoch: later.epoch(), version: 1 };
             state.records.extend(own.map(|own| own.record(later.addr(), stamp, metadata("n1")).unwrap()));
-            let request =
-                wire::seal(&cluster(), Kind::Request, &frame::write(&Request::Exchange(state.encode())));
+            let request = wire::seal(
+                &cluster(),
+                Kind::Request,
+                &encoding::cbor::write(&Request::Exchange(state.encode())),
+            );
             a.handle_request(b.me().addr(), &mut request.to_vec(), now).unwrap();
             a.me().epoch()
         };
@@ -686,13 +670,16 @@ mod tests {
         let (claimed, older) = (Peer::new(a.me().id, at, Epoch(9), 0), Peer::new(a.me().id, at, Epoch(0), 0));
         let state = || SharedState { sender: claimed, ..b.parts.shared_state() }.encode();
         let mut answered = |answer: &dyn Fn(&Challenge) -> Reply| {
-            let request = wire::seal(&cluster(), Kind::Request, &frame::write(&Request::Exchange(state())));
+            let request =
+                wire::seal(&cluster(), Kind::Request, &encoding::cbor::write(&Request::Exchange(state())));
             a.handle_request(at, &mut request.to_vec(), now);
             let Dial { exchange, frame, .. } =
                 std::iter::from_fn(|| a.poll_dial()).last().expect("it looks for itself");
             let (_, payload) = wire::open(&cluster(), &frame).unwrap();
-            let Ok(Request::Challenge(challenge)) = frame::read(payload) else { panic!("no challenge") };
-            let reply = wire::seal(&cluster(), Kind::Reply, &frame::write(&answer(&challenge)));
+            let Ok(Request::Challenge(challenge)) = encoding::cbor::read(payload) else {
+                panic!("no challenge")
+            };
+            let reply = wire::seal(&cluster(), Kind::Reply, &encoding::cbor::write(&answer(&challenge)));
             a.handle_reply(exchange, Ok(&mut reply.to_vec()), now);
             (a.is_duplicate(), events(&mut a))
         };
@@ -748,7 +735,7 @@ mod tests {
             state.members = vec![MemberState::alive(claim)];
             let (copy, stamp) = (LocalKey::new(key(1), cluster(), 99, None), Stamp { epoch, version: 1 });
             state.records.push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
-            let request = frame::write(&Request::Exchange(state.encode()));
+            let request = encoding::cbor::write(&Request::Exchange(state.encode()));
             let request = wire::seal(b.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request(b.me().addr(), &mut request.to_vec(), now).unwrap();
             assert!(a.me().epoch() <= Epoch::LAST, "after {epoch}");
@@ -765,7 +752,7 @@ mod tests {
         let tell = |a: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState { records, members, ..b.parts.shared_state() };
-            let request = frame::write(&Request::Exchange(state.encode()));
+            let request = encoding::cbor::write(&Request::Exchange(state.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request(b.me().addr(), &mut request.to_vec(), now)
         };
@@ -806,7 +793,7 @@ mod tests {
                 [Rumour::Left(own.sign_leave(life).into()), Rumour::Accused(said)].map(|item| item.encode());
             let told = message(&b, &a, vec![], items.into());
             send(&mut a, &told, b.me().addr(), now);
-            let leave = wire::seal(&cluster(), Kind::Goodbye, &leaving::payload(&leave));
+            let leave = wire::seal(&cluster(), Kind::Goodbye, &leave::payload(&leave));
             a.handle_datagram(b.me().addr(), &leave, now);
         }
         let Backlog { updates, items } = a.backlog();
@@ -883,7 +870,7 @@ mod tests {
         for state in [SwimStatus::Alive, SwimStatus::Down] {
             let mut told = machine(3, now).parts.shared_state();
             told.members.push(MemberState::new(life, 0, state));
-            let request = frame::write(&Request::Exchange(told.encode()));
+            let request = encoding::cbor::write(&Request::Exchange(told.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now).unwrap();
             let stamp = Stamp { epoch: life.epoch(), version: 9 };

@@ -5,18 +5,20 @@
 pub mod admission;
 pub mod backoff;
 pub mod bootstrap;
-pub mod choice;
 mod compat;
-pub mod council;
 pub mod counters;
+pub mod escape;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod gossip;
 pub mod machine;
 pub mod membership;
+pub mod membership_rpc;
 pub mod node;
 pub mod quorum;
-pub mod shown;
 pub mod signing;
+pub mod string_enum;
 pub mod wire;
+
+pub use crate::compat::root::*;

@@ -1,14 +1,14 @@
 //! The agent's sans-IO state machine: combines gossip and bootstrap, and passes information between them. The real
 //! agent and the simulator drive the same machine.
 
+mod local_server;
 #[cfg(test)]
-mod checker;
-mod councils;
-mod readers;
-mod review;
-mod saving;
-mod server;
-mod sightings;
+mod model_check;
+mod peer_view;
+mod persist;
+mod refresh;
+mod refresh_schedule;
+mod rpc_dispatch;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,26 +21,26 @@ use std::{
 use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
-pub use self::{
-    councils::way_to,
-    saving::Save,
-    sightings::{Seed, zone_of},
-};
 use self::{
-    review::{RefreshReason, RefreshTracker},
-    saving::EpochSaveState,
-    server::LocalServerTracker,
-    sightings::{PeerViewBuilder, SeedWaitPolicy, Seeds},
+    local_server::LocalServerTracker,
+    peer_view::{PeerViewBuilder, SeedWaitPolicy, Seeds},
+    persist::EpochSaveState,
+    refresh_schedule::{RefreshReason, RefreshTracker},
+};
+pub use self::{
+    peer_view::{Seed, zone_of},
+    persist::Save,
+    rpc_dispatch::way_to,
 };
 use crate::{
     bootstrap::{
         self, Author, Bootstrap, Certificate, Decision, ForgetRefused, LastNodeGeneration, NodeRecord,
         Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
-    council::{MembershipRpc, RpcDispatch},
     counters::Counters,
     gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Transmit},
     membership::Membership,
+    membership_rpc::{MembershipRpc, RpcDispatch},
     node::NodeId,
     quorum::Quorum,
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
@@ -178,7 +178,7 @@ impl Machine {
 
     /// Replaces the seed list with the addresses that the discovery providers currently return.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
-        self.seeds = sightings::build_seed_list(&self.seeds, seeds.into_iter().map(Into::into), now);
+        self.seeds = peer_view::build_seed_list(&self.seeds, seeds.into_iter().map(Into::into), now);
         self.gossip.set_seeds(self.seeds.keys().copied(), now);
         self.refresh_tracker.force_refresh();
     }
@@ -393,7 +393,7 @@ impl Machine {
 
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
         let known = (&self.gossip, &self.membership, &self.bootstrap);
-        match councils::handle_rpc_message(&mut self.council, known, (from, bytes), now) {
+        match rpc_dispatch::handle_rpc_message(&mut self.council, known, (from, bytes), now) {
             RpcDispatch::Here => {}
             RpcDispatch::Word(word) => self.bootstrap().hear_admittance(from, *word, now),
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {

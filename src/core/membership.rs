@@ -23,9 +23,11 @@ pub use self::{
 };
 
 use crate::{
-    choice::StringEnum,
     node::{Epoch, NodeId, Role},
+    string_enum::StringEnum,
 };
+
+pub use crate::compat::membership::*;
 
 /// The status of a member's latest known generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]

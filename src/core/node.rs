@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::{Uuid, fmt::Hyphenated};
 
-use crate::{choice::StringEnum, shown::is_plain};
+use crate::{escape::is_plain, string_enum::StringEnum};
 
 /// A node's unique id. It is derived from the key that the node generates on first start and keeps in its state
 /// directory, so it survives restarts and address changes. It is never the nil UUID.

@@ -373,3 +373,5 @@ impl<'de, T: Statement> Deserialize<'de> for Signed<T> {
 
 #[cfg(test)]
 mod tests;
+
+pub use crate::compat::signing::*;

@@ -2,34 +2,34 @@
 //! carries a version and binds the packet to the cluster name, so that clusters never merge. `plain` implements the
 //! unencrypted envelope and `sealed` the encrypted one.
 
+mod encrypted;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod key;
+mod key_status;
 mod packet;
 mod packet_id;
-mod plain;
-mod report;
-mod sealed;
-mod senders;
+mod plaintext;
+mod replay_window;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use bytes::Bytes;
 
-use self::sealed::{SealedPacket, Sealer};
+use self::encrypted::{SealedPacket, Sealer};
 pub use self::{
+    encrypted::{Encryption, Gate},
     error::WireError,
     key::{Key, KeyChange, KeyError, KeyId, Keyring},
+    key_status::{EncryptionStatus, ForeignSender, KeyState, MemberKeys},
     packet::{Kind, LONG_FRAME, MAX_DATAGRAM, MAX_FRAME, MAX_PAYLOAD},
     packet_id::PacketId,
-    plain::{open, seal},
-    report::{EncryptionStatus, ForeignSender, KeyState, MemberKeys},
-    sealed::{Encryption, Gate},
+    plaintext::{open, seal},
 };
 pub(crate) use self::{
     packet::{OpenedPacket, PacketOrigin, ReplayCheck},
-    senders::Freshness,
+    replay_window::Freshness,
 };
 use crate::node::ClusterName;
 
@@ -60,7 +60,7 @@ impl Wire {
 
     /// Returns the overhead of the unencrypted envelope, in bytes.
     pub(crate) fn plain_overhead(&self) -> usize {
-        plain::overhead(&self.cluster)
+        plaintext::overhead(&self.cluster)
     }
 
     pub(crate) fn cluster(&self) -> &ClusterName {
@@ -102,7 +102,7 @@ impl Wire {
         let (Some(sealer), Some(PacketOrigin { key, .. })) = (&self.sealer, origin) else { return };
         if key == sealer.keyring().sending().id() {
             self.other_keys.remove(&addr);
-        } else if self.other_keys.len() < senders::MAX_SENDERS {
+        } else if self.other_keys.len() < replay_window::MAX_SENDERS {
             self.other_keys.insert(addr, key);
         }
     }
@@ -193,7 +193,7 @@ impl Wire {
     }
 
     fn open_plain<'a>(&self, packet: &'a [u8]) -> Result<OpenedPacket<'a>, WireError> {
-        if sealed::is_sealed(packet) {
+        if encrypted::is_sealed(packet) {
             return Err(WireError::Encrypted);
         }
         let (kind, payload) = open(&self.cluster, packet)?;
@@ -215,7 +215,7 @@ impl Wire {
         let Some(PacketOrigin { packet, .. }) = origin else { return };
         self.admit(origin);
         self.record_key(from, origin);
-        if self.proofs.len() >= senders::MAX_SENDERS && !self.proofs.contains_key(&from) {
+        if self.proofs.len() >= replay_window::MAX_SENDERS && !self.proofs.contains_key(&from) {
             self.proofs.pop_first();
         }
         self.proofs.insert(from, packet);

@@ -11,7 +11,7 @@ use std::{
 use socket2::Type;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use crate::{config::HttpAddr, durable, sockets};
+use crate::{config::HttpAddr, net::sockets, os::atomic_file};
 
 /// Mode of a unix socket: its owner and group may connect.
 const SOCKET_MODE: u32 = 0o660;
@@ -158,7 +158,7 @@ async fn bind_tcp(addr: SocketAddr) -> Result<ListenerSocket, String> {
 /// replaces a stale socket file.
 async fn bind_unix(path: &Path) -> Result<ListenerSocket, String> {
     require_free(path).await?;
-    let fresh = durable::temporary_path(path);
+    let fresh = atomic_file::temporary_path(path);
     let bound = bind_and_rename(&fresh, path);
     bound.map_err(|error| {
         // Remove the temporary socket file, if it was created.

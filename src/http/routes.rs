@@ -14,15 +14,16 @@ use bytes::Bytes;
 use chronik_providers::nearest;
 
 use super::{
-    about, act, configuration,
-    contract::{self, Route},
-    discovery, events, founding,
-    json::{json, ok_response},
-    keys, local_server, members, metrics, notices,
-    problem::Problem,
-    quorum, reachability, rtt,
+    endpoints::{
+        bootstrap, config, discovery, events, info, join_leave, keys, local_server, members, metrics,
+        notices, quorum, reachability, rtt, status, ui, voters,
+    },
+    openapi::{self, Route},
+    response::{
+        json::{json, ok_response},
+        problem::Problem,
+    },
     state::Api,
-    status, ui, voters,
 };
 use crate::api;
 
@@ -53,7 +54,7 @@ fn cluster_routes() -> Vec<Route> {
         delete(
             "/v1/members/{id}",
             "forget a failed or left member until it is seen alive again",
-            act::forget,
+            join_leave::forget,
         )
         .response_body::<api::ForgetResponse>(),
         get("/v1/rtt", "the round-trip time between two members", rtt::get)
@@ -65,7 +66,7 @@ fn cluster_routes() -> Vec<Route> {
             reachability::get,
         )
         .response_body::<api::reachability::Reachability>(),
-        get("/v1/self", "this agent: its id, addresses and server", about::get_self)
+        get("/v1/self", "this agent: its id, addresses and server", info::get_self)
             .response_body::<api::former_id::SelfResponse>()
             .long_poll(),
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get)
@@ -78,38 +79,38 @@ fn cluster_routes() -> Vec<Route> {
         put(
             "/v1/bootstrap/established",
             "the server reports that its cluster exists and lists the voters; the highest index wins",
-            founding::established,
+            bootstrap::established,
         )
         .request_body::<api::founding::EstablishedRequest>()
         .response_body::<api::founding::Bootstrap>(),
         delete(
             "/v1/bootstrap/established",
             "the server retracts its report that the cluster exists",
-            founding::retract,
+            bootstrap::retract,
         )
         .response_body::<api::founding::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
             "force a bootstrap with the given founders, overriding the agent's decision",
-            founding::override_founders,
+            bootstrap::override_founders,
         )
         .request_body::<api::founding::OverrideRequest>()
         .response_body::<api::founding::OverrideResponse>(),
         post(
             "/v1/bootstrap/reset",
             "reset the agent so that it becomes a new node, or retire a cluster",
-            founding::reset,
+            bootstrap::reset,
         )
         .request_body::<api::founding::ResetRequest>()
         .response_body::<api::founding::ResetResponse>(),
         post(
             "/v1/bootstrap/resolve",
             "resolve a split brain by choosing which cluster to keep",
-            founding::resolve,
+            bootstrap::resolve,
         )
         .request_body::<api::founding::ResolveRequest>()
         .response_body::<api::founding::Bootstrap>(),
-        post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", founding::vouch)
+        post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", bootstrap::vouch)
             .request_body::<api::founding::VouchRequest>()
             .response_body::<api::founding::Bootstrap>(),
     ]
@@ -210,37 +211,37 @@ fn routes() -> Vec<Route> {
         .response_body::<api::notices::Notices>()
         .long_poll(),
         get("/v1/events", "changes as Server-Sent Events", events::get).text_response("text/event-stream"),
-        get("/v1/info", "version, configuration, limits, encryption and counters", about::info)
+        get("/v1/info", "version, configuration, limits, encryption and counters", info::info)
             .response_body::<api::Info>()
             .long_poll(),
         get(
             "/v1/config",
             "each setting with its source, and the changes that require a restart",
-            configuration::get,
+            config::get,
         )
         .response_body::<api::configuration::Configuration>(),
         post(
             "/v1/config/reload",
             "reload the --config file, the API token, the gossip keys and provider secrets, as on SIGHUP",
-            configuration::reload,
+            config::reload,
         )
         .response_body::<api::configuration::ConfigChangeResponse>(),
-        post("/v1/config/set", "change tags and the log level until the agent restarts", configuration::set)
+        post("/v1/config/set", "change tags and the log level until the agent restarts", config::set)
             .request_body::<api::configuration::SetRequest>()
             .response_body::<api::configuration::ConfigChangeResponse>(),
-        post("/v1/join", "contact these addresses now, and keep them as seeds", act::join)
+        post("/v1/join", "contact these addresses now, and keep them as seeds", join_leave::join)
             .request_body::<api::JoinRequest>()
             .response_body::<api::JoinResponse>(),
-        post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", act::leave)
+        post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", join_leave::leave)
             .response_body::<api::LeaveResponse>(),
     ]);
     routes.extend(keyring_routes());
     routes.extend(vec![
-        get("/livez", "succeeds if the process is running", about::livez),
+        get("/livez", "succeeds if the process is running", info::livez),
         get(
             "/readyz",
             "succeeds if the API is responding and the agent is not leaving; does not check quorum",
-            about::readyz,
+            info::readyz,
         ),
         get(
             "/metrics",
@@ -257,7 +258,7 @@ fn routes() -> Vec<Route> {
 async fn openapi() -> Response {
     // Cache the document: it never changes, and is slower to build than any other response.
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
-    ok_response(DOCUMENT.get_or_init(|| json(&contract::document(&routes()))).clone())
+    ok_response(DOCUMENT.get_or_init(|| json(&openapi::document(&routes()))).clone())
 }
 
 /// Builds the router. The `front` module runs the access checks before it.

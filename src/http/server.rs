@@ -21,16 +21,16 @@ use tokio::{
 use tokio_io_timeout::TimeoutStream;
 
 use super::{
-    bounds::{
+    clock_fallback,
+    limits::{
         DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS,
         WRITE_TIMEOUT,
     },
-    front::ApiMiddleware,
     listener::{AcceptedApiStream, ApiConnectionInfo, Listener},
-    stopping::ApiShutdownSignal,
-    undated,
+    middleware::ApiMiddleware,
+    shutdown::ApiShutdownSignal,
 };
-use crate::accepting::{AcceptFailures, EvictionQueue};
+use crate::os::accept_loop::{AcceptFailures, EvictionQueue};
 
 /// Accepts connections until shutdown, then lets in-flight responses finish. Each connection holds one permit from
 /// `places`.
@@ -111,7 +111,7 @@ async fn serve_client(
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(WRITE_TIMEOUT));
-    if undated::is_needed() {
+    if clock_fallback::is_needed() {
         let evicted = async {
             sent_away.await.ok();
             tokio::time::sleep(EVICTION_GRACE).await;
@@ -119,7 +119,7 @@ async fn serve_client(
         // Boxed, so that ordinary connections do not pay for its memory.
         Box::pin(async {
             tokio::select! {
-                _ = undated::serve(stream, arrival, front) => {}
+                _ = clock_fallback::serve(stream, arrival, front) => {}
                 () = evicted => {}
             }
         })

@@ -6,19 +6,17 @@ use axum::http::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    bounds::{ApiConcurrencyLimits, MAX_UNREAD_BYTES},
-    last_report::LastReport,
-    problem::Problem,
-    query::{LongPollParams, Query},
-    rendered::ApiResponseCache,
-    requests::ApiRequestMetrics,
-    stopping::ApiShutdownSignal,
+    endpoints::local_server::last_report::LastReport,
+    limits::{ApiConcurrencyLimits, MAX_UNREAD_BYTES},
+    middleware::request_metrics::ApiRequestMetrics,
+    request::query::{LongPollParams, Query},
+    response::{cache::ApiResponseCache, problem::Problem},
+    shutdown::ApiShutdownSignal,
 };
 use crate::{
-    budget::Quota,
-    configuration::LiveConfig,
-    handle::Handle,
+    handle::{Handle, live_config::LiveConfig},
     node::Endpoints,
+    os::quota::Quota,
     servers::{Driver, TlsFiles},
     snapshot::Snapshot,
 };
@@ -119,7 +117,7 @@ impl Api {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::sample;
+    use crate::http::fixture;
 
     fn index(snapshot: &Snapshot) -> u64 {
         snapshot.membership.index
@@ -131,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn long_poll_returns_when_index_changes() {
-        let (api, snapshots, _stop) = sample::api();
+        let (api, snapshots, _stop) = fixture::api();
         let places = api.shared.limits.long_polls;
         let query = query("index=7&wait=10m");
         let polled = api.snapshot(&query, index);
@@ -139,8 +137,8 @@ mod tests {
             while api.shared.long_poll_permits.available_permits() == places {
                 tokio::task::yield_now().await;
             }
-            snapshots.send_replace(Arc::new(sample::snapshot(7)));
-            snapshots.send_replace(Arc::new(sample::snapshot(8)));
+            snapshots.send_replace(Arc::new(fixture::snapshot(7)));
+            snapshots.send_replace(Arc::new(fixture::snapshot(8)));
         };
         let (polled, ()) = tokio::join!(polled, changed);
         assert_eq!(polled.unwrap().membership.index, 8);
@@ -149,7 +147,7 @@ mod tests {
 
     #[tokio::test]
     async fn non_current_index_returns_immediately() {
-        let (api, _snapshots, _stop) = sample::api();
+        let (api, _snapshots, _stop) = fixture::api();
         for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
             assert_eq!(api.snapshot(&query(text), index).await.unwrap().membership.index, 7, "{text}");
         }
@@ -157,7 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn long_poll_ends_on_timeout_and_on_shutdown() {
-        let (api, _snapshots, stop) = sample::api();
+        let (api, _snapshots, stop) = fixture::api();
         let waited = api.snapshot(&query("index=7&wait=1ms"), index).await;
         assert_eq!(waited.unwrap().membership.index, 7);
         stop.send_replace(true);
@@ -167,7 +165,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_long_polls_above_limit() {
-        let (api, _snapshots, _stop) = sample::api();
+        let (api, _snapshots, _stop) = fixture::api();
         let places = api.shared.limits.long_polls;
         let taken = api.shared.long_poll_permits.try_acquire_many(u32::try_from(places).unwrap());
         let refused = api.snapshot(&query("index=7&wait=10m"), index).await.unwrap_err();

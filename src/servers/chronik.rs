@@ -1,9 +1,9 @@
 //! Driver for Chronik 2.10 or later, using its admin API.
 
-mod agreement;
 mod config;
 mod default_data_dir;
 pub(super) mod descriptor;
+mod member_views;
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
-use self::agreement::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe};
+use self::member_views::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe};
 use super::{
     client::http::Client,
     driver::{
@@ -287,7 +287,7 @@ impl Chronik {
             Ok(result) => return result,
             Err(_) if is_accepted => {
                 self.member_views.send_modify(ChronikMemberViews::handle_uncommitted_change);
-                Fault::Refused(agreement::uncommitted_change(before.node_id))
+                Fault::Refused(member_views::uncommitted_change(before.node_id))
             }
             Err(_) => Fault::Silent(COMMIT_TIMEOUT),
         };

@@ -3,12 +3,12 @@
 use std::{ffi::OsString, net::SocketAddr, path::Path};
 
 use super::{
+    admin_credential,
     client::{tls::TlsFiles, url::Url},
     driver::Driver,
-    fault::Fault,
+    error::Fault,
     kind::ServerKindProperties,
-    launch::built_in::BuiltInTemplate,
-    secret,
+    launch::built_in_template::BuiltInTemplate,
 };
 use crate::{node::Endpoints, signing::NodeKey};
 
@@ -52,7 +52,7 @@ impl Properties {
             name,
             description,
             facts,
-            check_secret: |path| secret::read(path).map(drop),
+            check_secret: |path| admin_credential::read(path).map(drop),
             is_status_optional: false,
             templates: &[],
             demo: None,

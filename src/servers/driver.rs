@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-pub(super) use super::fault::{Fault, ServerRequestError};
+pub(super) use super::error::{Fault, ServerRequestError};
 use super::{
     health::{MemberHealth, Replication},
     kind::Kind,
@@ -17,8 +17,8 @@ use super::{
 use crate::{
     admission,
     bootstrap::{InitialConfig, ServerId},
-    choice::StringEnum as _,
     node::Endpoints,
+    string_enum::StringEnum as _,
 };
 
 /// The agent's interface to its local server. There is one implementation for each kind of server.

@@ -1,13 +1,13 @@
 //! The driver for etcd 3.4 and later.
 
+mod cluster_id;
 mod config;
 pub(super) mod descriptor;
 mod grpc;
-mod identity;
-mod local;
+mod local_member;
 mod messages;
 mod metrics;
-mod peers;
+mod peer_client;
 mod session;
 mod wal;
 mod yaml;
@@ -19,12 +19,12 @@ use prost::Message;
 use serde::Serialize;
 
 use self::{
-    local::LocalEtcdMember,
+    local_member::LocalEtcdMember,
     messages::{
         ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE, REMOVE,
         UPDATE, hex,
     },
-    peers::EtcdPeerClient,
+    peer_client::EtcdPeerClient,
     session::{Session, is_refusal},
 };
 use super::{
@@ -203,7 +203,7 @@ impl Driver for Etcd {
         let token = initial_config.id().to_string();
         let name = |scheme| {
             let urls = peers.iter().flatten().map(|peer| format!("{scheme}://{peer}"));
-            hex(identity::compute_cluster_id(urls, &token))
+            hex(cluster_id::compute_cluster_id(urls, &token))
         };
         if peers.is_some() { ["http", "https"].map(name).to_vec() } else { Vec::new() }
     }

@@ -10,10 +10,10 @@ use super::{
     descriptor::Properties,
     driver::Driver,
     kind::{Kind, ServerKindProperties},
-    launch::built_in::BuiltInTemplate,
+    launch::built_in_template::BuiltInTemplate,
     registry::with_kinds,
 };
-use crate::{choice::StringEnum, node::Endpoints, signing::NodeKey};
+use crate::{node::Endpoints, signing::NodeKey, string_enum::StringEnum};
 
 /// Defines `ServerFlag` and every method that dispatches on the kind of server.
 macro_rules! define_dispatch {

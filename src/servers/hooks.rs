@@ -21,7 +21,7 @@ use super::{
         ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult, ServerRequestError,
     },
     kind::Kind,
-    program,
+    subprocess,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -172,7 +172,8 @@ impl Hooks {
         let input = serde_json::to_vec(&ServerHookInput { endpoints, ..asked })
             .expect("texts by texts serialise infallibly");
         let ended =
-            program::run(Command::new(self.dir.join(program)), &input, HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await;
+            subprocess::run(Command::new(self.dir.join(program)), &input, HOOK_TIMEOUT, MAX_OUTPUT_BYTES)
+                .await;
         ended.map_err(|failure| self.fault(program, failure.into()))
     }
 

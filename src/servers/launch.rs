@@ -1,11 +1,11 @@
 //! The parts of starting a server that all kinds share: inspecting its data directory, rendering templates, and reading
 //! and editing its command line and configuration files. The `exec` command uses them.
 
-pub(crate) mod built_in;
-pub(crate) mod command;
+pub(crate) mod built_in_template;
+pub(crate) mod command_line;
+pub(crate) mod config_file;
+pub(crate) mod config_merge;
 pub(crate) mod data_dir;
 pub(crate) mod error;
-pub(crate) mod file;
 pub(crate) mod setting;
-pub(crate) mod start;
 pub(crate) mod template;

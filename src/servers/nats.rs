@@ -7,7 +7,7 @@ mod config_parser;
 mod connection;
 pub(super) mod descriptor;
 mod handshake;
-mod list;
+mod members;
 mod replication;
 mod user;
 
@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::{
     connection::{Connection, Reply},
     handshake::{Dialer, ServerInfo},
-    list::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
+    members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
     replication::Inventory,
     user::User,
 };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 #[cfg(feature = "tls")]
 use super::client::tls::connector;
-use super::{client::tls::TlsFiles, fault::Fault, flag::ServerFlag, secret};
+use super::{admin_credential, client::tls::TlsFiles, error::Fault, flag::ServerFlag};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
@@ -31,7 +31,7 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
 fn check_secret(server: Option<&ServerFlag>, path: &Path) -> Result<(), String> {
     let checked = match server {
         Some(server) => (server.kind().properties().check_secret)(path),
-        None => secret::read(path).map(drop),
+        None => admin_credential::read(path).map(drop),
     };
     checked.map_err(|fault| if let Fault::Secret(problem) = fault { problem } else { fault.to_string() })
 }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use self::{inventory::Inventory, node::Node, plan::Plan, status::Status};
 use super::{
+    admin_credential,
     client::{
         tls::TlsFiles,
         url::{Url, address},
@@ -27,7 +28,6 @@ use super::{
     },
     health::{MemberHealth, Replication},
     kind::Kind,
-    secret,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -51,7 +51,7 @@ impl RabbitMq {
     fn cookie(&self) -> Result<String, Fault> {
         let missing =
             || Fault::Secret("the flag is not set; the file must contain the Erlang cookie".to_owned());
-        secret::read(self.tls.secret.as_ref().ok_or_else(missing)?)
+        admin_credential::read(self.tls.secret.as_ref().ok_or_else(missing)?)
     }
 
     async fn connect(&self) -> Result<Node, Fault> {

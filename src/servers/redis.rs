@@ -1,22 +1,22 @@
 //! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected replicas, and
 //! the local Sentinel also remembers those that are down.
 
+mod client;
 mod config;
 pub(super) mod descriptor;
-mod handover;
-mod list;
-mod port;
+mod failover;
 mod removal;
 mod replication;
+mod replies;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::{BoxFuture, join_all};
 
 use self::{
-    handover::PlannedRedisFailover,
-    list::{Info, Role, SentinelView, split},
-    port::{Login, RedisClient},
+    client::{Login, RedisClient},
+    failover::PlannedRedisFailover,
+    replies::{Info, Role, SentinelView, split},
 };
 use super::{
     client::{tls::TlsFiles, url::Url},
@@ -159,7 +159,7 @@ impl Redis {
         let name = self.sentinel_view().await?.master.name;
         if !self.server.info().await?.is_master() {
             // The reconciler calls again after the promotion.
-            return handover::request_failover(sentinel, &name).await;
+            return failover::request_failover(sentinel, &name).await;
         }
         self.server.run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
         self.server.run_command(&["CONFIG", "REWRITE"]).await?;

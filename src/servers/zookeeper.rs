@@ -1,11 +1,11 @@
 //! The driver for ZooKeeper 3.5 or later. It reads state with four-letter words and changes members with `reconfig`.
 
+mod client;
 mod config;
 mod data;
 pub(super) mod descriptor;
-mod list;
-mod port;
-mod session;
+mod members;
+mod reconfig;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -18,11 +18,12 @@ use tokio::{
 };
 
 use self::{
-    list::{PEER, Server, ZooKeeperMembership},
-    port::ZooKeeperClient,
-    session::Reconfiguration,
+    client::ZooKeeperClient,
+    members::{PEER, Server, ZooKeeperMembership},
+    reconfig::Reconfiguration,
 };
 use super::{
+    admin_credential,
     client::{
         tls::TlsFiles,
         url::{Url, authority},
@@ -34,7 +35,6 @@ use super::{
     },
     health::MemberHealth,
     kind::Kind,
-    secret,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -211,7 +211,7 @@ impl ZooKeeper {
             members: joining.as_ref().and_then(|joining| list.full_replacement(joining, leaving)),
             version,
         };
-        let result = session::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
+        let result = reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
         // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor and drops
         // its clients, often before it has replied.
         if leaving == Some(list.local_id)
@@ -224,7 +224,7 @@ impl ZooKeeper {
     }
 
     fn password(&self) -> Result<Option<String>, ServerRequestError> {
-        let password = self.client.files.secret.as_deref().map(secret::read).transpose();
+        let password = self.client.files.secret.as_deref().map(admin_credential::read).transpose();
         password.map_err(|fault| self.client.fault(CONFIGURATION, fault))
     }
 }
@@ -297,7 +297,7 @@ impl Driver for ZooKeeper {
         Box::pin(async move {
             let result = timeout(CHANGE_TIMEOUT, self.change_members(change, on_version)).await;
             result.unwrap_or_else(|_| {
-                Err(self.client.fault(session::RECONFIGURE, Fault::Silent(CHANGE_TIMEOUT)))
+                Err(self.client.fault(reconfig::RECONFIGURE, Fault::Silent(CHANGE_TIMEOUT)))
             })
         })
     }

@@ -5,11 +5,11 @@ use std::{fs, time::Duration};
 use serde_json::Value;
 
 use super::{
-    ReleaseBinary, directories,
-    facts::{self, InterfaceFacts, format_requirement},
-    golden, openapi,
+    ReleaseBinary, directories, golden,
+    interface_facts::{self, InterfaceFacts, format_requirement},
+    openapi,
 };
-use crate::{awaiting::poll_until, cluster::addrs, running::TestDir};
+use crate::support::{cluster::addrs, process::TestDir, wait::poll_until};
 
 /// Labels whose values are fixed words that queries select on. The others hold ids, names and versions.
 const ENUMERATED_LABELS: [&str; 7] =
@@ -23,27 +23,27 @@ fn http_api_is_backward_compatible() {
 
 #[test]
 fn commands_flags_variables_and_config_keys_are_backward_compatible() {
-    check("command-line.txt", facts::parse, &command_line(&ReleaseBinary::default()));
+    check("command-line.txt", interface_facts::parse, &command_line(&ReleaseBinary::default()));
 }
 
 #[test]
 fn metrics_and_labels_are_backward_compatible() {
-    check("metrics.txt", facts::parse, &metrics(&ReleaseBinary::default()));
+    check("metrics.txt", interface_facts::parse, &metrics(&ReleaseBinary::default()));
 }
 
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
     let dir = golden("interface").join(release);
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join("openapi.json"), openapi::print(&document(program))).unwrap();
-    fs::write(dir.join("command-line.txt"), facts::print(&command_line(program))).unwrap();
-    fs::write(dir.join("metrics.txt"), facts::print(&metrics(program))).unwrap();
+    fs::write(dir.join("command-line.txt"), interface_facts::print(&command_line(program))).unwrap();
+    fs::write(dir.join("metrics.txt"), interface_facts::print(&metrics(program))).unwrap();
 }
 
 fn check(file: &str, parse: impl Fn(&str) -> InterfaceFacts, current: &InterfaceFacts) {
     for path in directories(&golden("interface")).iter().map(|release| release.join(file)) {
         let released = parse(&fs::read_to_string(&path).unwrap());
         assert!(!released.is_empty(), "{} is empty", path.display());
-        let breaks = facts::breaking_changes(&released, current);
+        let breaks = interface_facts::breaking_changes(&released, current);
         assert!(breaks.is_empty(), "incompatible with {}:\n{}", path.display(), breaks.join("\n"));
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::facts::{InterfaceFacts, breaking_changes, format_requirement};
+use super::interface_facts::{InterfaceFacts, breaking_changes, format_requirement};
 
 /// Returns the document without its prose, with one path or schema per line.
 pub(super) fn print(document: &Value) -> String {

@@ -13,11 +13,11 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{ReleaseBinary, directories, facts::InterfaceFacts, golden};
-use crate::{
-    awaiting::poll_until,
+use super::{ReleaseBinary, directories, golden, interface_facts::InterfaceFacts};
+use crate::support::{
     cluster::addrs,
-    running::{AgentProcess, RawHttpResponse, TestDir},
+    process::{AgentProcess, RawHttpResponse, TestDir},
+    wait::poll_until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);

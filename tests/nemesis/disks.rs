@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use crate::{history::StartCounter, program::FaultTarget};
+use crate::{fault_schedule::FaultTarget, history::StartCounter};
 
 /// Size of an agent's disk.
 const AGENT_SIZE: &str = "4m";

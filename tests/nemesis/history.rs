@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{awaiting::now, http::request_agent};
+use crate::{http::request_agent, support::wait::now};
 
 /// Interval between polls of one agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);

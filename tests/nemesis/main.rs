@@ -9,24 +9,25 @@
     reason = "a test that cannot go on should stop where it stands, and say why"
 )]
 
-#[path = "../awaiting.rs"]
-mod awaiting;
-mod checks;
-mod deserved;
+#[path = "../support"]
+mod support {
+    pub(crate) mod environment;
+    pub(crate) mod wait;
+}
+mod attacker;
+mod background_threads;
 mod disks;
-#[path = "../environment.rs"]
-mod environment;
+mod expected_state;
+mod fault_schedule;
 mod history;
+mod host;
 mod http;
-mod lives;
+mod invariants;
+mod lifecycle;
 mod network;
-mod node;
 mod operators;
-mod program;
-mod quiet;
 mod run;
-mod stranger;
-mod threads;
+mod settle;
 mod writes;
 
 use std::{
@@ -39,9 +40,9 @@ use std::{
     time::Duration,
 };
 
-use awaiting::now;
-use lives::LifecycleScenario;
-use program::FaultSchedule;
+use fault_schedule::FaultSchedule;
+use lifecycle::LifecycleScenario;
+use support::wait::now;
 
 /// Seeds of the programs in every test run. Each has found a bug: a wrong report that outlived its retraction, a server
 /// killed between its start and its first write, and an agent that reported its graceful shutdown as a bug.
@@ -69,7 +70,7 @@ fn short_fault_schedules_pass() {
 #[test]
 #[ignore = "three hours: tests/nightly nemesis"]
 fn nightly_fault_schedules_pass() {
-    let seeds = environment::range("NEMESIS_SEEDS", NIGHTLY_SEEDS).collect();
+    let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_SEEDS).collect();
     run_all("nightly_fault_schedules_pass", (run_schedule, SCHEDULE_TIMEOUT), seeds);
 }
 
@@ -85,7 +86,7 @@ fn short_lifecycle_scenario_passes() {
 #[test]
 #[ignore = "two hours: tests/nightly lives"]
 fn nightly_lifecycle_scenarios_pass() {
-    let seeds = environment::range("NEMESIS_SEEDS", NIGHTLY_LIFECYCLE_SEEDS).collect();
+    let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_LIFECYCLE_SEEDS).collect();
     run_all("nightly_lifecycle_scenarios_pass", (run_lifecycle, LIFECYCLE_TIMEOUT), seeds);
 }
 
@@ -97,13 +98,13 @@ fn run_schedule(seed: u64, place: &Path) {
 }
 
 fn run_lifecycle(seed: u64, place: &Path) {
-    lives::run_scenario(&LifecycleScenario::from_seed(seed), place);
+    lifecycle::run_scenario(&LifecycleScenario::from_seed(seed), place);
 }
 
 /// Runs these seeds in child processes, `NEMESIS_JOBS` at a time. In a child process, runs that child's seed.
 fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
-    if let Some(seed) = environment::text(SEED_VAR) {
-        let place = environment::text(WORK_DIR_VAR).unwrap();
+    if let Some(seed) = support::environment::text(SEED_VAR) {
+        let place = support::environment::text(WORK_DIR_VAR).unwrap();
         return run(seed.parse().unwrap(), place.as_ref());
     }
     require_programs();
@@ -112,7 +113,7 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         return;
     }
     let (next, founded, writes, begin) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0), now());
-    let jobs = environment::number("NEMESIS_JOBS", 1);
+    let jobs = support::environment::number("NEMESIS_JOBS", 1);
     let failed: Vec<u64> = thread::scope(|scope| {
         let work = || {
             let mut failed = Vec::new();

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{history::poll_agent, http::request_agent, node::NemesisHost};
+use crate::{history::poll_agent, host::NemesisHost, http::request_agent};
 
 /// Derives an id that no cluster has from a random number.
 pub(crate) fn wrong_id(number: u64) -> String {

@@ -12,16 +12,16 @@ use std::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    awaiting::{now, poll_until},
-    checks::NemesisRecord,
+    attacker::BridgeAttacker,
+    background_threads::BackgroundThreads,
     disks::{DiskFault, DiskFaultKind},
+    fault_schedule::{FaultSchedule, FaultTarget, NemesisFault, ScheduledFault},
     history::{HistoryEvent, HistoryEventKind, PolledStatus, millis_since, poll_agent},
+    host::{NemesisHost, libfaketime},
+    invariants::NemesisRecord,
     network::{BridgeNetwork, OneWayPartition},
-    node::{NemesisHost, libfaketime},
     operators,
-    program::{FaultSchedule, FaultTarget, NemesisFault, ScheduledFault},
-    stranger::BridgeAttacker,
-    threads::BackgroundThreads,
+    support::wait::{now, poll_until},
 };
 
 /// Maximum age of an observation of another server's directory that `exec` may still rely on.
@@ -122,7 +122,7 @@ impl<'a> NemesisRun<'a> {
             self.begin.elapsed().as_secs(),
         );
         println!("{summary}");
-        if !findings.is_empty() || crate::environment::text("NEMESIS_HISTORY").is_some() {
+        if !findings.is_empty() || crate::support::environment::text("NEMESIS_HISTORY").is_some() {
             self.print_history();
         }
         drop(self);

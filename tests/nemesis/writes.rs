@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{history::millis_since, http::request_etcd, node::NemesisHost};
+use crate::{history::millis_since, host::NemesisHost, http::request_etcd};
 
 /// Pause between two writes of one client.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);

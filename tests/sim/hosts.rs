@@ -13,7 +13,7 @@ use chronik_agent::{
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
-use super::{HostIndex, Simulation, alike, bare, process::SimProcess};
+use super::{HostIndex, Simulation, plain_foca, process::SimProcess, record_cache};
 
 impl Simulation {
     /// Starts the process of a host, with whatever is on its disk.
@@ -34,7 +34,7 @@ impl Simulation {
         host.seen_index = 0;
         if let Some(config) = &self.plain_foca_config {
             let me = Peer::new(key.id(), host.addr, epoch, 0);
-            let bare = bare::PlainFoca::new(me, config.clone(), self.rng.random());
+            let bare = plain_foca::PlainFoca::new(me, config.clone(), self.rng.random());
             host.process = Some(SimProcess::PlainFoca(Box::new(bare)));
             return;
         }
@@ -57,7 +57,7 @@ impl Simulation {
             metadata,
             cached: vec![],
             encryption: self.keyring.clone().map(|keyring| Encryption { keyring, boot: self.rng.random() }),
-            read_record: alike::decode_cached,
+            read_record: record_cache::decode_cached,
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();

@@ -14,7 +14,7 @@ use chronik_agent::{
 };
 use rand::RngExt as _;
 
-use super::{HostIndex, Simulation, log::SentPacketKind};
+use super::{HostIndex, Simulation, traffic_log::SentPacketKind};
 
 /// Time after which a lost packet of a handshake is sent again (RFC 6298).
 const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);

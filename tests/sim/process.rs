@@ -13,7 +13,7 @@ use chronik_agent::{
     wire::KeyChange,
 };
 
-use super::bare::PlainFoca;
+use super::plain_foca::PlainFoca;
 
 /// A running agent.
 pub(crate) enum SimProcess {

@@ -239,7 +239,7 @@ impl Simulation {
         let running = (0..self.hosts.len()).filter(|other| {
             self.is_running(*other) && cluster.has_voter(self.record(*other).founding.node_id())
         });
-        super::judge::is_guarded(self.reasons(node)) && 2 * running.count() <= cluster.voters.len()
+        super::invariants::is_guarded(self.reasons(node)) && 2 * running.count() <= cluster.voters.len()
     }
 
     /// The codes of the reasons to wait.

@@ -7,9 +7,6 @@ use super::{TEST_ATTRIBUTES, code, without_tests};
 /// The file of each module, by the module's path from the root of the crate, which itself is empty.
 type ModuleFiles<'a> = BTreeMap<String, &'a str>;
 
-/// The folder whose modules the root of the agent re-exports.
-const RE_EXPORTED: &str = "host";
-
 /// The files that each file imports from.
 type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
@@ -95,8 +92,8 @@ fn resolve<'p>(
         && !modules.contains_key(*name)
         && !matches!(*name, "self" | "super")
     {
-        module = RE_EXPORTED.to_owned();
-        modules.get(&child(&module, name))?;
+        // A module of another crate that the root re-exports.
+        return None;
     }
     while let [next, more @ ..] = rest {
         module = match *next {

@@ -32,9 +32,9 @@ pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, Stri
 
 /// The module to which a file belongs; none for the roots of crates.
 fn module(path: &str) -> Option<&str> {
-    let below = path.trim_start_matches("src/").trim_start_matches("core/").trim_start_matches("host/");
+    let below = path.trim_start_matches("src/").trim_start_matches("core/");
     let module = below.trim_end_matches(".rs").split('/').next()?;
-    (!["lib", "host", "fuzzing"].contains(&module)).then_some(module)
+    (!["lib", "fuzzing"].contains(&module)).then_some(module)
 }
 
 /// The modules of the crate that a file imports.
@@ -77,14 +77,14 @@ fn detects_upward_and_same_layer_imports() {
     let file = |path: &str, text: &str| (path.to_owned(), text.to_owned());
     let files = [
         file("src/a.rs", "use crate::{c::{X, Y}, a::Z};"),
-        file("src/host/b/x.rs", "fn f() { crate::a::f() }"),
+        file("src/b/x.rs", "fn f() { crate::a::f() }"),
         file("src/core/c.rs", "use crate::b::B; // crate::a"),
         file("src/d.rs", ""),
     ];
     assert_eq!(
         find_layer_violations(&layers, &files),
         [
-            "src/host/b/x.rs imports a, which is not below b",
+            "src/b/x.rs imports a, which is not below b",
             "src/core/c.rs imports b, which is not below c",
             "src/d.rs: d is in no layer"
         ]

@@ -13,12 +13,13 @@ use aws_sdk_ec2::config::Credentials;
 use tokio::time::timeout;
 
 use super::{
-    causes::format_error_chain,
-    failure::AwsPollError,
-    process, proxy,
+    ca_bundle::AwsCaBundle,
+    credential_process,
+    error::AwsPollError,
+    error_chain::format_error_chain,
+    proxy,
     settings::{ProfileCredentialSource, ProfileName, Role, Settings, env_var},
     spec::{self, AccessKeys, Service},
-    trust::AwsCaBundle,
 };
 use crate::{discovery::FailureKind, spec::error::SpecError};
 
@@ -148,7 +149,7 @@ impl CredentialSources<'_> {
         match self.settings.credential_source() {
             Some(ProfileCredentialSource::Process { command, profile, roles }) => {
                 let place = format!("the credential_process of the profile `{profile}`");
-                let printed = process::run(&command).await;
+                let printed = credential_process::run(&command).await;
                 let printed = printed
                     .map_err(|e| AwsPollError::new(FailureKind::Unavailable, &format!("{place} {e}")))?;
                 self.assume_roles(printed, &roles).await.map(Ok)

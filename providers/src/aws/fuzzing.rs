@@ -16,7 +16,7 @@ use aws_smithy_runtime_api::client::{
 };
 
 use super::{
-    failure::AwsEndpointInfo,
+    error::AwsEndpointInfo,
     instances, region,
     spec::{Ec2InstanceFilter, SCHEMA},
 };

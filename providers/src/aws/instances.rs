@@ -11,12 +11,12 @@ use aws_sdk_ec2::{
 };
 
 use super::{
-    failure::{AwsEndpointInfo, AwsPollError},
+    error::{AwsEndpointInfo, AwsPollError},
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
     discovery::{FailureKind, Instance as Facts, Seeds},
-    line::one_line_excerpt,
+    sanitize::one_line_excerpt,
 };
 
 /// Maximum number of pages per poll. At 1000 instances per page this exceeds what an account can have, so an endpoint

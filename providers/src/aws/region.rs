@@ -11,9 +11,9 @@ use tokio::{
 };
 
 use super::{
-    causes::format_error_chain,
     credentials::add_hop_limit_hint,
-    failure::AwsPollError,
+    error::AwsPollError,
+    error_chain::format_error_chain,
     settings::{Settings, env_var},
     spec::is_region,
 };

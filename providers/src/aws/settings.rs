@@ -9,7 +9,7 @@ use aws_runtime::env_config::{
 };
 use aws_types::os_shim_internal::{Env, Fs};
 
-use super::causes::format_error_chain;
+use super::error_chain::format_error_chain;
 
 /// The profile used if none is named.
 const DEFAULT_PROFILE: &str = "default";

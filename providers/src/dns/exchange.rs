@@ -30,7 +30,7 @@ use hickory_resolver::{
     proto::op::{DnsRequest, DnsRequestOptions, DnsResponse, Query},
 };
 
-use super::{answer::reject_lame, socket::Sockets};
+use super::{response::reject_lame, socket::Sockets};
 
 /// hickory's timeout for a query. It is longer than the failover's deadline, which drops the query first.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -21,10 +21,10 @@ use hickory_resolver::{
 };
 
 use super::{
-    answer::reject_lame,
     exchange::{Network, Transport},
+    failover::{DEFAULT_TIMEOUTS, NameServerPool},
     into_discover_result, look_up,
-    servers::{DEFAULT_TIMEOUTS, NameServerPool},
+    response::reject_lame,
     socket::normalize,
     spec::Query,
 };

@@ -12,8 +12,8 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType, rdata::SRV};
 use tokio::time::sleep;
 
 use super::{
-    answer::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
-    servers::NameServerPool,
+    failover::NameServerPool,
+    response::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
 };
 
 /// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150

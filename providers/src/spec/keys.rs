@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 use super::{error::SpecError, pairs::Pair};
 #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
 use crate::address::parse_port;
-use crate::nearest::nearest;
+use crate::suggest::nearest;
 
 /// The keys that a provider accepts.
 pub(crate) struct Schema {

@@ -6,9 +6,9 @@
 use std::{collections::BTreeMap, fmt};
 
 use super::{
-    list::ObservedHealth,
-    look::ClusterObservation,
-    step::{Change, NamedMember},
+    member_list::ObservedHealth,
+    membership_change::{Change, NamedMember},
+    observation::ClusterObservation,
 };
 use crate::bootstrap::ServerId;
 

@@ -6,10 +6,10 @@ use super::{
     AbsenceReason, Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry,
     ClusterObservation, JoiningServer, MembershipWaitReason, ObservedHealth, OperatorRequest,
     PersistedOrdinals, PolicyOutcome, ReconfigCapabilities, Removal, RequestEvaluation,
+    absence_timers::{AbsenceTimers, MAX_OBSERVATION_GAP},
     fixture::{CHRONIK, ETCD, ZOOKEEPER, agent, id, look, mark_down, member, member_entry, start},
-    judge::{PolicyEvaluator, named_member},
-    rule::Rules,
-    times::{AbsenceTimers, MAX_OBSERVATION_GAP},
+    mutants::Rules,
+    policy::{PolicyEvaluator, named_member},
 };
 use crate::node::Role;
 

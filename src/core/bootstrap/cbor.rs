@@ -94,7 +94,7 @@ pub(super) mod text {
 pub(super) mod server_id {
     use minicbor::{Decoder, Encoder};
 
-    use crate::bootstrap::server_id::ServerId;
+    use crate::bootstrap::cluster::server_id::ServerId;
 
     pub(crate) fn encode<C, W: minicbor::encode::Write>(
         id: &ServerId,

@@ -1,15 +1,18 @@
 //! Describes an existing cluster: its founders and its voters.
 
+pub(crate) mod founder_expectation;
+pub(crate) mod id_hash;
+pub(crate) mod initial_config;
+pub(crate) mod server_id;
+
 use std::fmt;
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    cbor,
-    founding::{ClusterId, Founder, InitialConfig},
-};
+use super::cbor;
 use crate::node::{Endpoints, NodeId, NodeName};
+use initial_config::{ClusterId, Founder, InitialConfig};
 
 /// The known state of a cluster, derived from its initial configuration and its servers' reports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]

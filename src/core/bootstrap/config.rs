@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{founding::ClusterId, knowledge::DirectiveScope, terms::FounderExpectation};
+use super::{
+    cluster::{founder_expectation::FounderExpectation, initial_config::ClusterId},
+    replicated::state::DirectiveScope,
+};
 use crate::node::{ClusterName, Endpoints, NodeName, Role};
 
 /// The bootstrap configuration of one agent.

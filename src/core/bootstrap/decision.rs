@@ -1,29 +1,37 @@
 //! Computes the decision for the local server, as a pure function of the saved record, the liveness of peers and the
 //! server's own report.
 
+pub(crate) mod admission_status;
+pub(crate) mod empty_data_check;
+pub(crate) mod inputs;
+pub(crate) mod instruction;
+pub(crate) mod own_cluster;
+pub(crate) mod reason;
+pub(crate) mod rollback_guard;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    admittance::AdmissionDelay,
-    advice::{Conflict, Decision, Group, LocalServerRole},
-    cluster::{Cluster, Voter, VoterName},
+    cluster::{
+        Cluster, Voter, VoterName,
+        initial_config::{ClusterId, InitialConfig},
+        server_id::ServerId,
+    },
     config::ServerJoinMethod,
-    consent::OverrideReply,
-    doubt::UntrustedRecord,
-    founding::{ClusterId, InitialConfig},
-    known::ActiveClusters,
-    listing::{DisplayList, Founders, UnmatchedVoters},
-    notes::EmptyServerClass,
-    offer,
-    reason::Reason,
-    record::BootstrapRecord,
-    report::Report,
-    server_id::ServerId,
-    situation::{DecisionInputs, EmptyDataCheckStatus},
+    operator::{override_proposal, override_reply::OverrideReply},
+    replicated::{active_clusters::ActiveClusters, node_report::Report},
+    storage::{record::BootstrapRecord, start_history::EmptyServerClass, untrusted_record::UntrustedRecord},
 };
 use crate::{
     node::{EndpointName, NodeId},
     signing::Signed,
+};
+use admission_status::AdmissionDelay;
+use inputs::{DecisionInputs, EmptyDataCheckStatus};
+use instruction::{Conflict, Decision, Group, LocalServerRole};
+use reason::{
+    Reason,
+    arguments::{DisplayList, Founders, UnmatchedVoters},
 };
 
 /// The decision for the local server, with other results computed from the same inputs.
@@ -130,8 +138,8 @@ impl DecisionContext<'_> {
     fn pending_override_reason(&self) -> Option<Reason> {
         let Self { saved, inputs: situation, .. } = self;
         let initial_config = saved.pending_override()?;
-        let proposal =
-            offer::list_proposals(&saved.knowledge).find(|proposal| proposal.founding == *initial_config)?;
+        let proposal = override_proposal::list_proposals(&saved.knowledge)
+            .find(|proposal| proposal.founding == *initial_config)?;
         let message = |(id, reply): (&NodeId, &Option<OverrideReply>)| {
             let name = situation.name_of(*id);
             reply.as_ref().map_or_else(|| format!("{name} has not answered"), |said| format!("{name} {said}"))

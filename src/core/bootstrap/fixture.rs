@@ -3,15 +3,21 @@
 use std::collections::BTreeSet;
 
 use super::{
-    ballot::Ballot,
-    certificate::{Acceptance, Certificate},
+    cluster::{
+        founder_expectation::FounderExpectation,
+        initial_config::{Founder, InitialConfig},
+    },
     config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod},
-    counted::Electorate,
-    founding::{Founder, InitialConfig},
-    knowledge::{DirectiveScope, ReplicatedState},
-    known::ActiveClusters,
-    reading::ReportAuthority,
-    terms::FounderExpectation,
+    paxos::{
+        ballot::Ballot,
+        certificate::{Acceptance, Certificate},
+        electorate::Electorate,
+    },
+    replicated::{
+        active_clusters::ActiveClusters,
+        report_authority::ReportAuthority,
+        state::{DirectiveScope, ReplicatedState},
+    },
 };
 use crate::{
     node::{ClusterName, NodeId, Role},

@@ -4,9 +4,9 @@
 //! knew (`origin`). Stored configurations and voter lists may go on using former ids, which are translated when they are read
 //! (`former_ids`). Paxos votes are kept, so an unfinished ballot continues under the new ids.
 
-pub(super) mod former_ids;
-pub(super) mod origin;
-pub(super) mod progress;
+pub(crate) mod former_ids;
+pub(crate) mod id_replacement;
 mod record;
+pub(crate) mod report_fields;
 
 pub use self::record::LegacyRecord;

@@ -3,16 +3,18 @@
 //! Every struct is encoded as a map with numbered fields, so that different versions can interoperate. Unknown fields
 //! are skipped. An unknown message type is a decoding error, and the caller drops the message.
 
+pub(crate) mod verify;
+
 use minicbor::{Decode, Encode};
 
 use super::{
-    ballot::Ballot,
     cbor,
-    certificate::Acceptance,
-    counted::Electorate,
-    founding::{ClusterId, Founder, InitialConfig},
-    knowledge::ReplicatedState,
-    terms::FounderExpectation,
+    cluster::{
+        founder_expectation::FounderExpectation,
+        initial_config::{ClusterId, Founder, InitialConfig},
+    },
+    paxos::{ballot::Ballot, certificate::Acceptance, electorate::Electorate},
+    replicated::state::ReplicatedState,
 };
 use crate::{
     node::{ClusterName, NodeId},

@@ -1,21 +1,31 @@
 //! Builds and evaluates operator overrides, and defines the errors of the `override`, `resolve`, `vouch` and `reset`
 //! commands.
 
+pub(crate) mod author;
+pub(crate) mod directive;
+pub(crate) mod node_removal;
+pub(crate) mod override_proposal;
+pub(crate) mod override_reply;
+pub(crate) mod tombstone;
+
 use std::collections::BTreeSet;
 
 use super::{
-    ballot::Ballot,
-    certificate::{Acceptance, Certificate},
-    consent::OverrideReply,
-    founding::{ClusterId, Founder, InitialConfig, Override},
-    knowledge::{DirectiveScope, MAX_INITIAL_CONFIGS},
-    offer,
-    record::BootstrapRecord,
-    speaker::Author,
-    terms::FounderExpectation,
-    word::GoneTarget,
+    cluster::{
+        founder_expectation::FounderExpectation,
+        initial_config::{ClusterId, Founder, InitialConfig, Override},
+    },
+    paxos::{
+        ballot::Ballot,
+        certificate::{Acceptance, Certificate},
+    },
+    replicated::state::{DirectiveScope, MAX_INITIAL_CONFIGS},
+    storage::record::BootstrapRecord,
 };
 use crate::node::{ClusterName, NodeId};
+use author::Author;
+use directive::GoneTarget;
+use override_reply::OverrideReply;
 
 /// The reason why a `bootstrap override` command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -131,7 +141,8 @@ fn evaluate_trusted_override(
         return OverrideReply::Doubted;
     }
     let active = record.active_clusters();
-    let accepted = offer::accepted_overrides(&record.knowledge, record.node_id(), &active.directives);
+    let accepted =
+        override_proposal::accepted_overrides(&record.knowledge, record.node_id(), &active.directives);
     let known = active.clusters.keys().copied().chain(accepted.into_iter().map(InitialConfig::id));
     let unnamed: BTreeSet<ClusterId> =
         known.filter(|id| *id != initial_config.id() && !operator.overrides.contains(id)).collect();
@@ -191,7 +202,7 @@ pub(super) fn build_override(
         let is_alike =
             other.founders() == entries && other.operator().is_some_and(|operator| operator.forced == forced);
         is_alike
-            && !offer::has_accepted(&record.knowledge, other, record.node_id())
+            && !override_proposal::has_accepted(&record.knowledge, other, record.node_id())
             && evaluate_trusted_override(record, other, server) == OverrideReply::Accepted
     };
     let said = certificates().filter(|_| founders.contains(&record.node_id())).filter(is_said_elsewhere);

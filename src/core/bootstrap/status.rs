@@ -3,8 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    advice::Decision, certificate::Certificate, cluster::Cluster, offer::OverrideProposal, reason::Reason,
-    server::ServerReport, server_id::ServerId, word::DirectiveSummary,
+    cluster::{Cluster, server_id::ServerId},
+    decision::{instruction::Decision, reason::Reason},
+    operator::{directive::DirectiveSummary, override_proposal::OverrideProposal},
+    paxos::certificate::Certificate,
+    server_report::ServerReport,
 };
 use crate::node::NodeId;
 

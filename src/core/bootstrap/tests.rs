@@ -3,13 +3,13 @@
 
 mod ballots;
 mod clusters;
-mod lies;
+mod directives;
+mod forgery;
 mod overrides;
 mod record;
 mod rollback;
 mod servers;
 mod voters;
-mod words;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,13 +8,15 @@ use std::{
 };
 
 use super::{
-    clock::{TimerDelay, TimerEvent},
+    encoding::tcp_messages::Request,
+    identity::{
+        peer::Peer,
+        signed_record::{GenerationProof, LeaveMessage},
+    },
     output::{Event, JoinId, KeysId},
-    peer::Peer,
-    record::{GenerationProof, LeaveMessage},
-    rumours::{Evidence, Rumour},
-    state::Request,
     swim::{member::MemberState, message::MessageType, timer::SwimTimer},
+    sync::rumours::{Evidence, Rumour},
+    timers::{TimerDelay, TimerEvent},
 };
 use crate::node::NodeId;
 

@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, time::Duration};
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{
-    peer::Peer,
-    rumours::Rumour,
+    identity::peer::Peer,
     swim::{codec::put_item, foca_adapter::OutgoingMessage, message::MessageType},
+    sync::rumours::Rumour,
 };
 use crate::{
     membership::{Coordinate, DIMENSIONS, distance},

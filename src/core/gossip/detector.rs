@@ -3,17 +3,17 @@
 //! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of in their own time, and the
 //! suspect is notified directly.
 
-mod accusers;
-mod asking;
-mod case;
-mod checks;
-mod health;
+mod confirm_probe;
+mod confirmations;
+mod flapping;
+mod local_health;
+mod notify;
+mod one_way_link;
 mod probe;
-mod speech;
+pub(super) mod probe_schedule;
+mod suspicion;
 #[cfg(test)]
 mod tests;
-mod trouble;
-pub(super) mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,36 +23,36 @@ use std::{
 use rand::rngs::StdRng;
 
 use self::{
-    accusers::Confirmations,
-    asking::{accusing_ping, notify_members, notify_suspect, request_confirmations},
-    case::{Suspicion, SuspicionTimeouts},
-    checks::{ConfirmProbe, ConfirmProbes},
-    health::LocalHealthScore,
+    confirm_probe::{ConfirmProbe, ConfirmProbes},
+    confirmations::Confirmations,
+    flapping::FlapDetector,
+    local_health::LocalHealthScore,
+    notify::{accusing_ping, notify_members, notify_suspect, request_confirmations},
+    one_way_link::OneWayDetector,
     probe::{Probes, SwimProbeOutcome},
-    speech::OneWayDetector,
-    trouble::FlapDetector,
+    suspicion::{Suspicion, SuspicionTimeouts},
 };
 pub(super) use self::{
-    case::suspect_declared,
     probe::{PathStats, Transport},
+    suspicion::suspect_declared,
 };
 use super::{
     action::{
         Action, DialPurpose, Dissemination, LocalConnectivity, OutboundRequest, SuspicionReport,
         SuspicionSource, SwimMessage,
     },
-    clock::{TimerDelay, TimerEvent},
-    facts::GossipContext,
+    context::GossipContext,
+    identity::peer::Peer,
+    members::{MemberLiveness, MemberTable, MemberTransition},
     output::DialError,
-    peer::Peer,
-    roster::{MemberLiveness, MemberTable, MemberTransition},
-    rumours::{Accusation, Evidence, Rumour},
     swim::{
         foca_adapter::OutgoingMessage,
         member::{MemberState, SwimStatus},
         message::{MessageType, SwimHeader},
         timer::SwimTimer,
     },
+    sync::rumours::{Accusation, Evidence, Rumour},
+    timers::{TimerDelay, TimerEvent},
     timing::Timing,
 };
 use crate::node::NodeId;
@@ -454,7 +454,7 @@ impl Detector {
         let round_trip = self.probes.record_ack(header, transport, context.now);
         self.probes.relay(header, context.timing, out);
         let last = self.probes.answered_target().map(|(_, sent)| sent);
-        let begins = matches!(header.message, MessageType::Ping(_)) && turns::is_due(last, context);
+        let begins = matches!(header.message, MessageType::Ping(_)) && probe_schedule::is_due(last, context);
         out.extend(begins.then_some(Action::Probe));
         round_trip
     }

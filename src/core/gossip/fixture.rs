@@ -8,11 +8,13 @@ use std::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
-    facts::GossipContext,
-    horizon::EpochLimit,
-    peer::Peer,
-    record::{LeaveMessage, Record, RecordVerifier, Stamp},
-    roster::MemberTable,
+    context::GossipContext,
+    identity::{
+        epoch_limit::EpochLimit,
+        peer::Peer,
+        signed_record::{LeaveMessage, Record, RecordVerifier, Stamp},
+    },
+    members::MemberTable,
     swim::{
         foca_adapter::FocaAdapter,
         member::{MemberState, SwimStatus},

@@ -16,21 +16,27 @@ use zeroize::Zeroizing;
 
 use super::{
     DialError, ExchangeId, Gossip, Peer, Settings, Timing,
-    challenge::Challenge,
-    frame::{self, FrameError},
-    leaving,
-    metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},
-    own::LocalKey,
-    parts::GossipPhase,
-    peer::put_generation,
-    record::{LeaveMessage, Record, RecordVerifier, Stamp},
-    rumours::{self, Accusation, Evidence, Rumour},
-    state::{EmbeddedDatagrams, EncodedState, QuorumConfidence, Reply, Request, SharedState, SideStrength},
+    dispatch::GossipPhase,
+    encoding::{
+        cbor::{self, FrameError},
+        metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},
+        tcp_messages::{
+            EmbeddedDatagrams, EncodedState, QuorumConfidence, Reply, Request, SharedState, SideStrength,
+        },
+    },
+    identity::{
+        duplicate_challenge::Challenge,
+        local_key::LocalKey,
+        peer::put_generation,
+        signed_record::{LeaveMessage, Record, RecordVerifier, Stamp},
+    },
+    leave,
     swim::{
         codec::{get_header, get_member, put_header, put_item, put_member, restore, shorten},
         member::{MemberState, SwimStatus},
         message::{MessageType, SwimHeader},
     },
+    sync::rumours::{self, Accusation, Evidence, Rumour},
 };
 use crate::{
     membership::{BootstrapSummary, Metadata},
@@ -86,13 +92,13 @@ pub(crate) fn metadata(data: &[u8]) {
 
 /// Checks that every stream frame that decodes survives a round trip through the encoder.
 pub(crate) fn frame(data: &[u8]) {
-    if let Ok(request) = frame::read::<Request>(data) {
+    if let Ok(request) = cbor::read::<Request>(data) {
         assert_round_trip(&request);
         if let Request::Exchange(state) | Request::SyncEntries(state, _) = request {
             assert_state_round_trip(state);
         }
     }
-    if let Ok(reply) = frame::read::<Reply>(data) {
+    if let Ok(reply) = cbor::read::<Reply>(data) {
         assert_round_trip(&reply);
         if let Reply::State(state) = reply {
             assert_state_round_trip(state);
@@ -106,9 +112,9 @@ pub(crate) fn frame(data: &[u8]) {
 }
 
 fn assert_round_trip<T: minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>>(value: &T) {
-    let bytes = frame::write(value);
-    let again: T = frame::read(&bytes).expect("it was written here");
-    assert_eq!(frame::write(&again), bytes);
+    let bytes = cbor::write(value);
+    let again: T = cbor::read(&bytes).expect("it was written here");
+    assert_eq!(cbor::write(&again), bytes);
 }
 
 fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
@@ -119,9 +125,9 @@ fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
 
 fn assert_state_round_trip(encoded: EncodedState) {
     let Ok(state) = decode(encoded) else { return };
-    let bytes = frame::write(&state.encode());
-    let again = frame::read(&bytes).ok().and_then(|encoded| decode(encoded).ok());
-    assert_eq!(again.map(|state| frame::write(&state.encode())), Some(bytes));
+    let bytes = cbor::write(&state.encode());
+    let again = cbor::read(&bytes).ok().and_then(|encoded| decode(encoded).ok());
+    assert_eq!(again.map(|state| cbor::write(&state.encode())), Some(bytes));
 }
 
 /// Returns the identity of the node under test.
@@ -355,7 +361,7 @@ impl GossipUnderTest {
                 self.datagram(from, Kind::Swim, &message);
             }
             5 => {
-                let leave = leaving::payload(&arbitrary_leave(u)?);
+                let leave = leave::payload(&arbitrary_leave(u)?);
                 self.datagram(from, Kind::Goodbye, &leave);
             }
             6 => {
@@ -404,16 +410,16 @@ impl GossipUnderTest {
 
     fn request(&self, u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         Ok(match u.int_in_range(0..=6)? {
-            0 => frame::write(&Request::Exchange(state(u)?.encode())),
-            1 => frame::write(&Request::SyncDigest(u.arbitrary()?)),
+            0 => cbor::write(&Request::Exchange(state(u)?.encode())),
+            1 => cbor::write(&Request::SyncDigest(u.arbitrary()?)),
             2 => {
                 let (from, message) = (peer(u)?.id, raw(u)?);
                 let seal = LocalKey::new(key_of(from), cluster(), 0, None).sign_message(id(1), &message);
-                frame::write(&Request::Bootstrap(seal, message.into()))
+                cbor::write(&Request::Bootstrap(seal, message.into()))
             }
-            3 => frame::write(&Request::Swim(message(u, *self.gossip.me())?.into())),
-            4 => frame::write(&Request::SyncEntries(state(u)?.encode(), raw(u)?.into())),
-            5 => frame::write(&Request::Challenge(challenge(u)?)),
+            3 => cbor::write(&Request::Swim(message(u, *self.gossip.me())?.into())),
+            4 => cbor::write(&Request::SyncEntries(state(u)?.encode(), raw(u)?.into())),
+            5 => cbor::write(&Request::Challenge(challenge(u)?)),
             _ => raw(u)?,
         })
     }
@@ -424,21 +430,21 @@ impl GossipUnderTest {
         }
         let exchange = self.dials.swap_remove(u.choose_index(self.dials.len())?);
         let payload = match u.int_in_range(0..=11_u8)? {
-            0..=2 => frame::write(&Reply::State(state(u)?.encode())),
-            3 => frame::write(u.choose(&[Reply::Same, Reply::Declined, Reply::Ack])?),
+            0..=2 => cbor::write(&Reply::State(state(u)?.encode())),
+            3 => cbor::write(u.choose(&[Reply::Same, Reply::Declined, Reply::Ack])?),
             4 => {
                 let answers = arbitrary_list(u, 3, |u| {
                     let message = shorten(&message(u, *self.gossip.me())?);
                     Ok(wire::seal(&cluster(), Kind::Swim, &message).to_vec().into())
                 })?;
-                frame::write(&Reply::Swim(EmbeddedDatagrams(answers)))
+                cbor::write(&Reply::Swim(EmbeddedDatagrams(answers)))
             }
             5 => raw(u)?,
-            6 => frame::write(&Reply::Differ(raw(u)?.into())),
+            6 => cbor::write(&Reply::Differ(raw(u)?.into())),
             7 => {
                 let (challenge, life) = (challenge(u)?, peer(u)?);
                 let own = LocalKey::new(key_of(life.id), cluster(), u.arbitrary()?, None);
-                frame::write(&Reply::Proof(own.prove(&challenge, life, u.arbitrary()?)))
+                cbor::write(&Reply::Proof(own.prove(&challenge, life, u.arbitrary()?)))
             }
             failure => {
                 self.gossip.handle_reply(exchange, Err(dial_error(failure)), self.now);
@@ -508,12 +514,12 @@ impl GossipUnderTest {
         let stamp = Stamp { epoch: me().epoch(), version: 1 };
         let record = own.record(addr(200), stamp, own_metadata()).expect("it is small");
         let stranger = record.life().peer();
-        let request = frame::write(&Request::SyncDigest(0));
+        let request = cbor::write(&Request::SyncDigest(0));
         let request = wire::seal(&cluster(), Kind::Request, &request);
         let reply =
             self.gossip.handle_request(stranger.addr(), &mut request.to_vec(), self.now).expect("an answer");
         let (kind, payload) = wire::open(&cluster(), &reply).expect("it was sealed here");
-        assert!(kind == Kind::Reply && frame::read::<Reply>(payload).is_ok());
+        assert!(kind == Kind::Reply && cbor::read::<Reply>(payload).is_ok());
         let me = *self.gossip.me();
         let header = SwimHeader { src: stranger, src_incarnation: 0, dst: me, message: MessageType::Ping(7) };
         let mut ping = Vec::new();

@@ -39,8 +39,8 @@
 //! - A message is a header, a 16-bit update count, the updates, and items with 16-bit length prefixes. We also read and
 //!   write this layout ourselves, and it is part of the wire protocol.
 //!
-//! After an upgrade, run `tests/guards.rs` and `tests/healing.rs`, which reproduce the behaviours that we work around,
-//! and `tests/traffic.rs`, which detects any change in the simulator's traffic.
+//! After an upgrade, run `tests/simulation/foca_workarounds.rs` and `tests/simulation/partition_recovery.rs`, which reproduce the behaviours that we work around,
+//! and `tests/simulation/traffic_hash.rs`, which detects any change in the simulator's traffic.
 
 pub(super) mod codec;
 pub(super) mod foca_adapter;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 
 use super::{
-    sightings::{PeerViewBuilder, SeedWaitPolicy},
+    peer_view::{PeerViewBuilder, SeedWaitPolicy},
     *,
 };
 use crate::{
@@ -13,9 +13,9 @@ use crate::{
         Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact, DirectiveScope,
         EstablishedReport, FounderExpectation, SeedGate, SeedListing, ServerJoinMethod, VoterRef,
     },
-    council::{self, ReportedServerState},
     gossip::{Record, Settings, Timing},
     membership::{BootstrapSummary, Member, MemberStatus, Metadata},
+    membership_rpc::{self, ReportedServerState},
     node::{Endpoints, Epoch, Role, Tags},
     signing::fixture::key,
 };
@@ -182,7 +182,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     let forgotten = [(id(2), LastNodeGeneration { epoch: Epoch(1), bump: 0, addr: addr(2) })].into();
     let v6: SocketAddr = "[fd00::4]:7946".parse().unwrap();
     let listed = [addr(0), addr(1), addr(2), addr(3), v6];
-    let seeds = sightings::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
+    let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
     let of = |both_families| {
         let awaited = SeedWaitPolicy { both_families, ..SeedWaitPolicy::default() };
         let lookout = PeerViewBuilder {
@@ -199,7 +199,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     };
     assert_eq!(of(false), [addr(3)]);
     assert_eq!(of(true), [addr(3), v6]);
-    let later = sightings::build_seed_list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
+    let later = peer_view::build_seed_list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
     let since: Vec<_> = later.values().map(|SeedListing { since, .. }| *since).collect();
     assert_eq!(since, [now, now + SECOND], "it has been listed since then");
 }
@@ -212,7 +212,7 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     let peer_view = machine.peer_view_builder().build(now);
     machine.bootstrap.handle_sightings(peer_view, now);
     assert!(!machine.peer_view_builder().has_aged(&machine.bootstrap, now));
-    machine.seeds = sightings::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
+    machine.seeds = peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
     assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "a silent address");
     machine.seeds.clear();
     machine.membership.members.insert(id(1), member(1, MemberStatus::Failed, [true; 2], now));
@@ -351,10 +351,10 @@ fn metadata_and_status_report_reflect_cluster_and_server_state() {
 #[test]
 fn direct_contact_lasts_three_probe_rounds_and_follows_gossip() {
     assert_eq!(
-        [3, 10].map(|members| sightings::direct_contact_window(SECOND, members)),
+        [3, 10].map(|members| peer_view::direct_contact_window(SECOND, members)),
         [9 * SECOND, 30 * SECOND]
     );
-    assert_eq!(sightings::direct_contact_window(SECOND, 1), 5 * SECOND);
+    assert_eq!(peer_view::direct_contact_window(SECOND, 1), 5 * SECOND);
     let now = now();
     let mut machine = machine(now);
     let member = Member { last_heard: Some(now), ..member(1, MemberStatus::Alive, [true; 2], now) };
@@ -407,7 +407,7 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     let take = |machine: &mut Machine, from, bytes: &[u8]| {
         let Machine { council: rpc, gossip, membership, bootstrap, .. } = machine;
         assert_eq!(
-            councils::handle_rpc_message(rpc, (gossip, membership, bootstrap), (from, bytes), now),
+            rpc_dispatch::handle_rpc_message(rpc, (gossip, membership, bootstrap), (from, bytes), now),
             RpcDispatch::Here
         );
     };
@@ -416,12 +416,14 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     take(&mut machine, id(1), &question);
     let (_, answer) = machine.council.poll_talk().unwrap();
     take(&mut other, id(0), &answer);
-    let Some(council::Event::Surveyed(_, reports)) = other.council.poll_event() else { panic!("no end") };
+    let Some(membership_rpc::Event::Surveyed(_, reports)) = other.council.poll_event() else {
+        panic!("no end")
+    };
     let account = &reports[&id(0)];
     assert_eq!([0, 1, 2].map(|number| account.has_away(id(number))), [false, false, true]);
     assert_eq!(account.ways.iter().map(|way| way.to).collect::<Vec<_>>(), [id(1)]);
     for (from, is_taken) in [(1, true), (2, false)] {
-        other.council.wish(id(0), council::ChangeOperation::Remove, "c".to_owned(), None);
+        other.council.wish(id(0), membership_rpc::ChangeOperation::Remove, "c".to_owned(), None);
         let (_, request) = other.council.poll_talk().unwrap();
         take(&mut machine, id(from), &request);
         assert_eq!(machine.council.poll_event().is_some(), is_taken);

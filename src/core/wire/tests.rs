@@ -2,7 +2,7 @@
 
 use zeroize::Zeroizing;
 
-use super::{packet_id::BOOT_ID_LEN, senders::MAX_SENDERS, *};
+use super::{packet_id::BOOT_ID_LEN, replay_window::MAX_SENDERS, *};
 
 fn key(number: u8) -> Key {
     Key::new(Zeroizing::new([number; Key::LEN]))

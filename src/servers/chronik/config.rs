@@ -6,9 +6,9 @@ use std::path::Path;
 use toml::{Table, Value};
 
 use crate::servers::launch::{
+    config_merge::ConfigMergeContext,
     error::ExecError,
     setting::{Setting, config_error},
-    start::ConfigMergeContext,
 };
 
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.

@@ -5,7 +5,7 @@ use crate::servers::{
     client::{http::Client, url::Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
-    launch::built_in::BuiltInTemplate,
+    launch::built_in_template::BuiltInTemplate,
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {

@@ -25,8 +25,8 @@ use super::{
     url::Url,
 };
 use crate::servers::{
+    admin_credential,
     driver::{Fault, ServerRequestError},
-    secret,
 };
 
 /// Maximum size of a response body. A list of a hundred members with long names takes a tenth of this.
@@ -92,7 +92,7 @@ impl Client {
 
     /// Reads the server's admin credential, if a secret file is configured.
     pub(crate) fn secret(&self) -> Result<Option<String>, Fault> {
-        self.tls.secret.as_deref().map(secret::read).transpose()
+        self.tls.secret.as_deref().map(admin_credential::read).transpose()
     }
 
     pub(crate) fn tls(&self) -> &TlsFiles {

@@ -10,12 +10,12 @@ use super::yaml::EtcdYamlDocument;
 use crate::servers::{
     driver::ServerDataDirs,
     launch::{
-        built_in::Directories,
-        command::ServerCommandLine,
+        built_in_template::Directories,
+        command_line::ServerCommandLine,
+        config_file::{RenderedConfigFile, read},
+        config_merge::ConfigMergeContext,
         error::ExecError,
-        file::{RenderedConfigFile, read},
         setting::{Setting, config_error, is_loopback, resolve, split_address},
-        start::ConfigMergeContext,
         template::TemplateRenderer,
     },
 };

@@ -4,12 +4,12 @@ use std::{ffi::OsString, path::Path};
 
 use super::{Etcd, PEER, config};
 use crate::servers::{
+    admin_credential,
     client::{http::Client, url::Url},
     descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Properties},
-    fault::Fault,
+    error::Fault,
     kind::{DefaultEndpoint, LogDirSettings, Recovery, ServerKindProperties},
-    launch::built_in::BuiltInTemplate,
-    secret,
+    launch::built_in_template::BuiltInTemplate,
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
@@ -49,7 +49,7 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
 const DEMO: Demo = Demo { program: "etcd", agent_flags: demo_agent_flags, arguments: demo_arguments };
 
 fn check_secret(path: &Path) -> Result<(), Fault> {
-    if secret::read(path)?.contains(':') {
+    if admin_credential::read(path)?.contains(':') {
         return Ok(());
     }
     Err(Fault::Secret(format!("{}: the file must contain USER:PASSWORD", path.display())))

@@ -14,10 +14,10 @@ use rand::RngExt as _;
 
 use super::{error::ExecError, template::sanitize_name};
 use crate::{
-    choice::StringEnum as _,
-    durable,
     node::{Endpoints, Epoch, NodeId},
+    os::atomic_file,
     servers::driver::{Driver, ServerDataDirs},
+    string_enum::StringEnum as _,
 };
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
@@ -244,7 +244,7 @@ fn inspect_dir(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<DataDirIn
     let id = new_id();
     let server_id = format!("{}-{}", sanitize_name(name), id.get(..8).unwrap_or(&id));
     // Write atomically: a truncated id would identify a different server at the next start.
-    durable::replace(&file, server_id.as_bytes(), ID_MODE)?;
+    atomic_file::replace(&file, server_id.as_bytes(), ID_MODE)?;
     Ok(DataDirInspection { server_id, has_state, group: None, starts, unwritten: false })
 }
 
@@ -283,7 +283,7 @@ fn has_data_recursive(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
 fn advance_start_counter(dir: &Path) -> io::Result<u64> {
     let Epoch(number) = Epoch::next(read_start_counter(dir)?.0.map(Epoch), unix_ms());
     let file = dir.join(START_COUNTER_FILE);
-    durable::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
+    atomic_file::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
     // Append in place, which does not change the directory's modification time.
     fs::OpenOptions::new().append(true).open(file)?.write_all(modification_stamp(dir)?.as_bytes())?;
     Ok(number)

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use super::config_parser::NatsConfigOutline;
 use crate::servers::launch::{
+    config_file::RenderedConfigFile,
+    config_merge::ConfigMergeContext,
     error::ExecError,
-    file::RenderedConfigFile,
     setting::{Setting, config_error, is_loopback, resolve, split_address},
-    start::ConfigMergeContext,
 };
 
 const STORE_DIR_KEYS: &[&str] =

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 
 use crate::servers::launch::{
+    config_merge::ConfigMergeContext,
     error::ExecError,
     setting::{Setting, config_error},
-    start::ConfigMergeContext,
 };
 
 /// The maximum nesting depth of blocks and includes, which also stops include cycles.

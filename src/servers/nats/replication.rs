@@ -7,7 +7,7 @@ use std::{
 
 use serde::Deserialize;
 
-use super::list::{Group, Peer};
+use super::members::{Group, Peer};
 
 /// The streams and consumers that one server holds. NATS omits empty lists.
 #[derive(Debug, Deserialize)]

@@ -7,11 +7,11 @@ use std::{
 };
 
 use crate::servers::launch::{
-    command::ServerCommandLine,
+    command_line::ServerCommandLine,
+    config_file::glob_files,
+    config_merge::ConfigMergeContext,
     error::ExecError,
-    file::glob_files,
     setting::{Setting, config_error},
-    start::ConfigMergeContext,
 };
 
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";

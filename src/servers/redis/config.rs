@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use crate::servers::launch::{
+    config_file::glob_files,
+    config_merge::ConfigMergeContext,
     error::ExecError,
-    file::glob_files,
     setting::{Setting, config_error, is_loopback},
-    start::ConfigMergeContext,
 };
 
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.

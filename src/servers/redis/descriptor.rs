@@ -1,11 +1,11 @@
 //! Registers Redis: its `--server` address, default ports, driver and templates.
 
-use super::{Redis, SENTINEL, SERVER, config, port::Login};
+use super::{Redis, SENTINEL, SERVER, client::Login, config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
     kind::{Recovery, ServerKindProperties},
-    launch::built_in::BuiltInTemplate,
+    launch::built_in_template::BuiltInTemplate,
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {

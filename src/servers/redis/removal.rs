@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use futures_util::future::{join_all, try_join_all};
 
 use super::{
-    list::{SentinelView, split},
-    port::RedisClient,
+    client::RedisClient,
+    replies::{SentinelView, split},
 };
 use crate::servers::driver::{Fault, ServerRequestError};
 
@@ -130,7 +130,7 @@ fn belongs_to(sentinel: &str, member: &str, monitor: &SentinelView, local_sentin
 
 #[cfg(test)]
 mod tests {
-    use super::{super::list::Instance, *};
+    use super::{super::replies::Instance, *};
 
     #[test]
     fn only_the_sentinel_of_the_leaving_member_is_stopped() {

@@ -6,8 +6,8 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    list::{Info, SentinelView},
-    port::RedisClient,
+    client::RedisClient,
+    replies::{Info, SentinelView},
 };
 use crate::servers::{driver::ServerRequestError, health::Replication};
 

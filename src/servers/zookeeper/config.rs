@@ -6,9 +6,9 @@ use std::{
 };
 
 use crate::servers::launch::{
+    config_merge::ConfigMergeContext,
     error::ExecError,
     setting::{Setting, config_error},
-    start::ConfigMergeContext,
 };
 
 const COMMAND_WHITELIST_KEY: &str = "4lw.commands.whitelist";

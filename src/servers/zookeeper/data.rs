@@ -9,7 +9,7 @@ use std::{
 
 use chronik_providers::text;
 
-use super::list::Server;
+use super::members::Server;
 use crate::servers::driver::{DataError, Identity};
 
 /// Size limit of ZooKeeper's text files, as for all server configuration.

@@ -1,15 +1,16 @@
 //! Registers ZooKeeper: its `--server` address, default ports, driver and template.
 
 use super::{
-    ZooKeeper, config,
-    list::{CLIENT, ELECTION, PEER},
-    port::SCHEMES,
+    ZooKeeper,
+    client::SCHEMES,
+    config,
+    members::{CLIENT, ELECTION, PEER},
 };
 use crate::servers::{
     client::url::Url,
     descriptor::{AddressSyntax, Descriptor, Properties},
     kind::{LogDirSettings, Recovery, ServerKindProperties},
-    launch::built_in::BuiltInTemplate,
+    launch::built_in_template::BuiltInTemplate,
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {

@@ -3,20 +3,24 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use super::origin::{self, MigrationOrigin};
+use super::report_fields::{self, MigrationOrigin};
 use crate::{
     bootstrap::{
-        cluster::Voter,
-        founding::{ClusterId, InitialConfig},
-        knowledge::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
-        report::GroupReport,
+        cluster::{
+            Voter,
+            initial_config::{ClusterId, InitialConfig},
+        },
+        replicated::{
+            node_report::GroupReport,
+            state::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
+        },
     },
     node::NodeId,
 };
 
 /// The mapping between pre-migration and current node ids, as one node sees it.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::bootstrap) struct FormerIds<'a> {
+pub(crate) struct FormerIds<'a> {
     pub knowledge: &'a ReplicatedState,
     pub me: NodeId,
     pub words: DirectiveScope,
@@ -24,13 +28,13 @@ pub(in crate::bootstrap) struct FormerIds<'a> {
 
 impl<'a> FormerIds<'a> {
     /// Returns this node's former id and other migration details, if it was migrated.
-    pub(in crate::bootstrap) fn own(self) -> Option<MigrationOrigin> {
+    pub(crate) fn own(self) -> Option<MigrationOrigin> {
         MigrationOrigin::of(self.knowledge.reports.get(&self.me)?)
     }
 
     /// Returns a node's pre-migration id; an id that is already one is returned unchanged. Without a gossip key any
     /// host can claim a former id, so `forget` withdraws the claim.
-    pub(in crate::bootstrap) fn former(self, id: NodeId) -> Option<NodeId> {
+    pub(crate) fn former(self, id: NodeId) -> Option<NodeId> {
         let former = if id.is_legacy() {
             id
         } else {
@@ -43,13 +47,13 @@ impl<'a> FormerIds<'a> {
 
     /// Returns the nodes that claim a former id. There are several if a state directory was copied, or restored and
     /// migrated again.
-    pub(in crate::bootstrap) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
+    pub(crate) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
         self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
     }
 
     /// Returns the new id for a former id. Any other id is returned unchanged, as is a former id that no node or
     /// several nodes claim. This node's own former id always maps to this node.
-    pub(in crate::bootstrap) fn successor(self, id: NodeId) -> NodeId {
+    pub(crate) fn successor(self, id: NodeId) -> NodeId {
         if !id.is_legacy() {
             return id;
         }
@@ -65,13 +69,13 @@ impl<'a> FormerIds<'a> {
 
     /// Returns the node that an entry in a voter list refers to. Another claimant of this node's former id cannot take
     /// its place.
-    pub(in crate::bootstrap) fn voter(self, id: NodeId) -> NodeId {
+    pub(crate) fn voter(self, id: NodeId) -> NodeId {
         let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
         if is_mine { self.me } else { self.successor(id) }
     }
 
     /// Returns true if two lists have the same voters, whether they use former ids or new ones.
-    pub(in crate::bootstrap) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
+    pub(crate) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
         let by_former_id = |group: &GroupReport| {
             let rename = |voter: &Voter| Voter {
                 id: voter.id.map(|id| self.former(id).unwrap_or(id)),
@@ -83,10 +87,7 @@ impl<'a> FormerIds<'a> {
     }
 
     /// Returns an initial configuration with its founders' former ids replaced by their new ones.
-    pub(in crate::bootstrap) fn with_current_ids(
-        self,
-        initial_config: &'a InitialConfig,
-    ) -> Cow<'a, InitialConfig> {
+    pub(crate) fn with_current_ids(self, initial_config: &'a InitialConfig) -> Cow<'a, InitialConfig> {
         if initial_config.is_legacy() {
             Cow::Owned(initial_config.clone().map_founder_ids(|id| self.successor(id)))
         } else {
@@ -96,7 +97,7 @@ impl<'a> FormerIds<'a> {
 
     /// Returns the initial configurations that migrated nodes knew and that have no certificate, with the new ids of
     /// their founders. Like a certified one, such a configuration remains in effect after its reporter is gone.
-    pub(in crate::bootstrap) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
+    pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
         let ReplicatedState { reports, foundings: certified, .. } = self.knowledge;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);
         for report in reports.get(&self.me).into_iter().chain(reports.values()) {
@@ -114,7 +115,7 @@ impl<'a> FormerIds<'a> {
                     && initial_config.ids().all(NodeId::is_legacy)
                     && (report.signer() == self.me || initial_config.is_genuine(report.cluster()))
             };
-            if let Some(initial_config) = origin::embedded_initial_config(report).filter(is_valid) {
+            if let Some(initial_config) = report_fields::embedded_initial_config(report).filter(is_valid) {
                 found.insert(id, initial_config.map_founder_ids(|id| self.successor(id)));
             }
         }

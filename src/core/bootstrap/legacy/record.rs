@@ -5,16 +5,20 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::origin::MigrationOrigin;
+use super::report_fields::MigrationOrigin;
 use crate::{
     bootstrap::{
-        ballot::Ballot,
-        cluster::{Cluster, Voter},
-        founding::{ClusterId, Founder, InitialConfig, Override},
-        notes::{BootstrapRecipient, StartHistory},
-        record::{AcceptedProposal, BootstrapRecord, NodeRecord},
-        report::{GroupReport, ListIndex, Report, VoterListGeneration},
-        server_id::ServerId,
+        cluster::{
+            Cluster, Voter,
+            initial_config::{ClusterId, Founder, InitialConfig, Override},
+            server_id::ServerId,
+        },
+        paxos::ballot::Ballot,
+        replicated::node_report::{GroupReport, ListIndex, Report, VoterListGeneration},
+        storage::{
+            record::{AcceptedProposal, BootstrapRecord, NodeRecord},
+            start_history::{BootstrapRecipient, StartHistory},
+        },
     },
     node::{ClusterName, Endpoints, Epoch, NodeId, Role, check_endpoint},
     signing::NodeKey,

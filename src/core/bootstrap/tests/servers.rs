@@ -424,8 +424,12 @@ fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     host.machine.server_attests(empty_server("a"), host.now);
     assert!(!host.machine.server_comes(host.now), "its heartbeat says nothing of a start");
     host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
-    assert!(host.machine.server_comes(host.now + look::SERVER_WAITING_TTL - Duration::from_millis(1)));
-    assert!(!host.machine.server_comes(host.now + look::SERVER_WAITING_TTL));
+    assert!(
+        host.machine.server_comes(
+            host.now + decision::empty_data_check::SERVER_WAITING_TTL - Duration::from_millis(1)
+        )
+    );
+    assert!(!host.machine.server_comes(host.now + decision::empty_data_check::SERVER_WAITING_TTL));
     host.machine.server_attests(ServerReport { once: true, ..server_with_data("a") }, host.now);
     assert!(!host.machine.server_comes(host.now));
 }

@@ -9,20 +9,20 @@ use std::{
 use bytes::Bytes;
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
-use super::health::LocalHealthScore;
+use super::local_health::LocalHealthScore;
 use crate::{
     gossip::{
         action::{Action, DialPurpose, OutboundRequest, SwimMessage},
-        clock::{TimerDelay, TimerEvent},
-        facts::GossipContext,
-        peer::Peer,
-        roster::MemberTable,
-        rumours::Rumour,
+        context::GossipContext,
+        identity::peer::Peer,
+        members::MemberTable,
         swim::{
             foca_adapter::OutgoingMessage,
             message::{MessageType, SwimHeader},
             timer::SwimTimer,
         },
+        sync::rumours::Rumour,
+        timers::{TimerDelay, TimerEvent},
         timing::Timing,
     },
     membership::Reach,
@@ -66,11 +66,11 @@ struct Probe {
 
 /// Measurements of the network path to a member.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::gossip) struct PathStats {
+pub(crate) struct PathStats {
     /// Smoothed round-trip time of UDP probes.
-    pub(in crate::gossip) rtt: Option<Duration>,
+    pub(crate) rtt: Option<Duration>,
     /// Path by which the last probe was answered: UDP, TCP or indirectly.
-    pub(in crate::gossip) reach: Option<Reach>,
+    pub(crate) reach: Option<Reach>,
 }
 
 /// The current probe, and statistics from earlier probes.
@@ -109,7 +109,7 @@ pub(super) enum SwimProbeOutcome {
 
 /// The transport over which a message arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::gossip) enum Transport {
+pub(crate) enum Transport {
     /// A UDP datagram.
     Datagram,
     /// A request or response on a TCP stream.

@@ -7,13 +7,13 @@ use super::{
     member::{MemberState, SwimStatus},
     message::{MessageType, SwimHeader},
 };
-use crate::gossip::peer::{
+use crate::gossip::identity::peer::{
     MAX_PEER_LEN, Peer, PeerError, get_generation, get_peer, put_generation, put_peer,
 };
 
 /// An error encoding or decoding a SWIM message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(in crate::gossip) enum CodecError {
+pub(crate) enum CodecError {
     /// The buffer is full.
     #[error("no room left")]
     Full,
@@ -38,7 +38,7 @@ pub(super) const MAX_HEADER_LEN: usize = MAX_PEER_LEN + 2 + 24 + 1 + 1 + MAX_PEE
 pub(super) const MAX_MEMBER_LEN: usize = MAX_PEER_LEN + 2 + 1;
 
 /// Encodes a message header.
-pub(in crate::gossip) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
+pub(crate) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
     put_peer(&header.src, out);
     out.put_u16(header.src_incarnation);
     put_generation(&header.dst, out);
@@ -65,7 +65,7 @@ pub(in crate::gossip) fn put_header(header: &SwimHeader, out: &mut impl BufMut) 
 }
 
 /// Decodes the output of `put_header`.
-pub(in crate::gossip) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError> {
+pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError> {
     let src = get_peer(bytes)?;
     let src_incarnation = bytes.try_get_u16()?;
     let dst = get_generation(bytes)?;
@@ -87,7 +87,7 @@ pub(in crate::gossip) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, 
 }
 
 /// Encodes a member state.
-pub(in crate::gossip) fn put_member(member: &MemberState, out: &mut impl BufMut) {
+pub(crate) fn put_member(member: &MemberState, out: &mut impl BufMut) {
     put_peer(&member.peer, out);
     out.put_u16(member.incarnation);
     out.put_u8(match member.status {
@@ -98,7 +98,7 @@ pub(in crate::gossip) fn put_member(member: &MemberState, out: &mut impl BufMut)
 }
 
 /// Decodes the output of `put_member`.
-pub(in crate::gossip) fn get_member(bytes: &mut impl Buf) -> Result<MemberState, CodecError> {
+pub(crate) fn get_member(bytes: &mut impl Buf) -> Result<MemberState, CodecError> {
     let peer = get_peer(bytes)?;
     let incarnation = bytes.try_get_u16()?;
     let status = match bytes.try_get_u8()? {
@@ -111,7 +111,7 @@ pub(in crate::gossip) fn get_member(bytes: &mut impl Buf) -> Result<MemberState,
 }
 
 /// Appends a length-prefixed piggybacked item to a message.
-pub(in crate::gossip) fn put_item(item: &[u8], message: &mut Vec<u8>) {
+pub(crate) fn put_item(item: &[u8], message: &mut Vec<u8>) {
     message.put_u16(u16::try_from(item.len()).unwrap_or(0));
     message.put_slice(item);
 }
@@ -131,11 +131,11 @@ fn fingerprint(life: &[u8]) -> [u8; 4] {
 }
 
 /// Number of bytes that `shorten` removes from a message.
-pub(in crate::gossip) const SHORTENED_BY: usize = 20;
+pub(crate) const SHORTENED_BY: usize = 20;
 
 /// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
 /// that the message is addressed to its current generation.
-pub(in crate::gossip) fn shorten(message: &[u8]) -> Vec<u8> {
+pub(crate) fn shorten(message: &[u8]) -> Vec<u8> {
     let at = destination_offset(message).expect("the codec wrote it");
     let (before, rest) = message.split_at(at);
     let (destination, after) = rest.split_at(24);
@@ -143,7 +143,7 @@ pub(in crate::gossip) fn shorten(message: &[u8]) -> Vec<u8> {
 }
 
 /// Reverses `shorten`. Returns an empty message if the destination is not `me`, or `None` if the input is truncated.
-pub(in crate::gossip) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
+pub(crate) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
     let mut destination = Vec::with_capacity(24);
     put_generation(me, &mut destination);
     let source = if *short.get(24)? == 4 { 24 + 1 + 4 + 2 } else { 24 + 1 + 16 + 2 };

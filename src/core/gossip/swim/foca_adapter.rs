@@ -22,11 +22,10 @@ use super::{
 use crate::{
     gossip::{
         action::{Dissemination, SwimMessage},
-        clock::TimerEvent,
-        packet::FilteredMessage,
-        peer::Peer,
-        record::RecordVerifier,
-        rumours::{Rumour, RumourHandler},
+        encoding::packet::FilteredMessage,
+        identity::{peer::Peer, signed_record::RecordVerifier},
+        sync::rumours::{Rumour, RumourHandler},
+        timers::TimerEvent,
         timing::{Timing, transmissions},
     },
     node::NodeId,
@@ -39,7 +38,7 @@ const SHRINK_THRESHOLD: usize = 64;
 
 /// A wrapper around the foca SWIM engine. Each call queues its output. Before the next input, drain `poll_output` and
 /// then `poll_rumour`.
-pub(in crate::gossip) struct FocaAdapter {
+pub(crate) struct FocaAdapter {
     foca: Foca<Peer, FocaCodec, StdRng, RumourHandler>,
     runtime: AccumulatingRuntime<Peer>,
     rumours: mpsc::Receiver<Rumour>,
@@ -63,10 +62,10 @@ pub(in crate::gossip) struct FocaAdapter {
 
 /// Members that may have changed since the member table was last reconciled with the SWIM engine.
 #[derive(Debug, Default)]
-pub(in crate::gossip) struct TouchedMembers {
-    pub(in crate::gossip) ids: BTreeSet<NodeId>,
+pub(crate) struct TouchedMembers {
+    pub(crate) ids: BTreeSet<NodeId>,
     /// True if the engine was restarted, so that any member may have changed.
-    pub(in crate::gossip) all: bool,
+    pub(crate) all: bool,
 }
 
 /// This node's identity and incarnation as last sent to a peer.
@@ -78,7 +77,7 @@ struct SentIdentity {
 
 /// An output of the SWIM engine.
 #[derive(Debug)]
-pub(in crate::gossip) enum FocaOutput {
+pub(crate) enum FocaOutput {
     /// A timer to schedule after the given delay.
     Timer(SwimTimer, Duration),
     /// A message to send.
@@ -99,17 +98,17 @@ pub(in crate::gossip) enum FocaOutput {
 
 /// An outgoing message from foca.
 #[derive(Debug)]
-pub(in crate::gossip) struct OutgoingMessage {
-    pub(in crate::gossip) to: Peer,
-    pub(in crate::gossip) header: SwimHeader,
-    pub(in crate::gossip) bytes: Vec<u8>,
+pub(crate) struct OutgoingMessage {
+    pub(crate) to: Peer,
+    pub(crate) header: SwimHeader,
+    pub(crate) bytes: Vec<u8>,
     /// True if foca has raised this node's incarnation since the last message in order to refute a suspicion.
-    pub(in crate::gossip) refutes: bool,
+    pub(crate) refutes: bool,
 }
 
 /// The probe stage that a foca timer triggers.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::gossip) enum ProbeStage {
+pub(crate) enum ProbeStage {
     /// The ack timeout: if the ping is still unanswered, other members are asked to ping the target.
     Indirect,
     /// The current probe ends and the next one starts.
@@ -118,7 +117,7 @@ pub(in crate::gossip) enum ProbeStage {
 
 impl FocaAdapter {
     /// Creates an engine with no members.
-    pub(in crate::gossip) fn new(me: Peer, timing: &Timing, rng: StdRng, reader: RecordVerifier) -> Self {
+    pub(crate) fn new(me: Peer, timing: &Timing, rng: StdRng, reader: RecordVerifier) -> Self {
         let (handler, rumours) = RumourHandler::new(reader.clone());
         Self {
             foca: Foca::with_custom_broadcast(me, foca_config(timing, 1), rng, FocaCodec, handler),
@@ -138,13 +137,7 @@ impl FocaAdapter {
 
     /// Restarts the engine as `me`, with the currently active members plus those in `there`, and gossips none of them.
     /// Members that this node considered failed are dropped, because it was partitioned from them at the time.
-    pub(in crate::gossip) fn restart(
-        &mut self,
-        me: Peer,
-        there: Vec<MemberState>,
-        timing: &Timing,
-        rng: StdRng,
-    ) {
+    pub(crate) fn restart(&mut self, me: Peer, there: Vec<MemberState>, timing: &Timing, rng: StdRng) {
         let active: Vec<_> = self.active_states().collect();
         // foca never revives a generation once it is marked failed, so active entries take precedence.
         let others = there.into_iter().filter(|member| member.peer.id != me.id);
@@ -177,7 +170,7 @@ impl FocaAdapter {
     }
 
     /// Applies member states, and gossips them if `telling` says so.
-    pub(in crate::gossip) fn apply_all(&mut self, members: Vec<MemberState>, telling: Dissemination) {
+    pub(crate) fn apply_all(&mut self, members: Vec<MemberState>, telling: Dissemination) {
         self.touched.ids.extend(members.iter().map(|member| member.peer.id));
         self.needs_shrink |= members.len() > SHRINK_THRESHOLD;
         let tell = telling == Dissemination::Gossiped;
@@ -185,18 +178,18 @@ impl FocaAdapter {
     }
 
     /// Applies one member state.
-    pub(in crate::gossip) fn apply(&mut self, member: MemberState, telling: Dissemination) {
+    pub(crate) fn apply(&mut self, member: MemberState, telling: Dissemination) {
         self.apply_all(vec![member], telling);
     }
 
     /// Processes a filtered incoming SWIM message.
-    pub(in crate::gossip) fn receive(&mut self, message: &FilteredMessage) {
+    pub(crate) fn receive(&mut self, message: &FilteredMessage) {
         self.touched.ids.extend(&message.affected);
         self.call(|foca, runtime| foca.handle_data(&message.bytes, runtime));
     }
 
     /// Sets the target of the next probe.
-    pub(in crate::gossip) fn set_probe_target(&mut self, turn: Option<Peer>) {
+    pub(crate) fn set_probe_target(&mut self, turn: Option<Peer>) {
         self.probe_target = turn;
     }
 
@@ -214,56 +207,56 @@ impl FocaAdapter {
     }
 
     /// Fires a timer that the engine requested.
-    pub(in crate::gossip) fn run_timer(&mut self, timer: SwimTimer) {
+    pub(crate) fn run_timer(&mut self, timer: SwimTimer) {
         self.call(|foca, runtime| foca.handle_timer(timer.into(), runtime));
     }
 
     /// Declares a member failed if its incarnation is still `incarnation`. foca notifies the member either way, so the
     /// caller must check that the suspicion has not been refuted.
-    pub(in crate::gossip) fn declare_failed(&mut self, accused: Peer, incarnation: u16) {
+    pub(crate) fn declare_failed(&mut self, accused: Peer, incarnation: u16) {
         let timer = Timer::ChangeSuspectToDown { member_id: accused, incarnation, token: self.token };
         self.touched.ids.insert(accused.id);
         self.call(|foca, runtime| foca.handle_timer(timer, runtime));
     }
 
     /// Removes a member if it is down.
-    pub(in crate::gossip) fn remove_down(&mut self, member: Peer) {
+    pub(crate) fn remove_down(&mut self, member: Peer) {
         self.touched.ids.insert(member.id);
         self.call(|foca, runtime| foca.handle_timer(Timer::RemoveDown(member), runtime));
     }
 
     /// Removes a member, whatever its state.
-    pub(in crate::gossip) fn forget(&mut self, member: Peer) {
+    pub(crate) fn forget(&mut self, member: Peer) {
         self.apply(MemberState::down(member), Dissemination::LocalOnly);
         self.remove_down(member);
     }
 
     /// Runs a gossip round immediately.
-    pub(in crate::gossip) fn gossip(&mut self) {
+    pub(crate) fn gossip(&mut self) {
         self.call(|foca, runtime| foca.gossip(runtime));
     }
 
     /// Announces that this node is leaving the cluster.
-    pub(in crate::gossip) fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.touched.ids.insert(self.me().id);
         self.call(|foca, runtime| foca.leave_cluster(runtime));
     }
 
     /// Switches this node's identity to `me`, a later generation.
-    pub(in crate::gossip) fn change_identity(&mut self, me: Peer) {
+    pub(crate) fn change_identity(&mut self, me: Peer) {
         self.touched.ids.insert(me.id);
         self.call(|foca, runtime| foca.change_identity(me, runtime));
     }
 
     /// Queues an encoded rumour for dissemination.
-    pub(in crate::gossip) fn broadcast(&mut self, rumour: &[u8]) {
+    pub(crate) fn broadcast(&mut self, rumour: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(rumour) {
             tracing::debug!(%error, "cannot broadcast a rumour");
         }
     }
 
     /// Updates foca's size-dependent configuration if the cluster size has changed by more than 20%.
-    pub(in crate::gossip) fn adapt_to_size(&mut self, timing: &Timing) {
+    pub(crate) fn adapt_to_size(&mut self, timing: &Timing) {
         let size = self.size();
         if size.abs_diff(self.configured_size) * 5 > self.configured_size {
             self.configured_size = size;
@@ -274,7 +267,7 @@ impl FocaAdapter {
     }
 
     /// Returns the next queued output: timers first, then messages, then notifications.
-    pub(in crate::gossip) fn poll_output(&mut self) -> Option<FocaOutput> {
+    pub(crate) fn poll_output(&mut self) -> Option<FocaOutput> {
         while let Some((after, timer)) = self.runtime.to_schedule() {
             if let Some(output) = self.convert_timer(&timer, after) {
                 return Some(output);
@@ -356,18 +349,18 @@ impl FocaAdapter {
     }
 
     /// Returns the next newly received rumour.
-    pub(in crate::gossip) fn poll_rumour(&mut self) -> Option<Rumour> {
+    pub(crate) fn poll_rumour(&mut self) -> Option<Rumour> {
         self.rumours.try_recv().ok()
     }
 
     /// Returns the members that may have changed since the last call, or `None` if there are none.
-    pub(in crate::gossip) fn take_touched(&mut self) -> Option<TouchedMembers> {
+    pub(crate) fn take_touched(&mut self) -> Option<TouchedMembers> {
         let any = self.touched.all || !self.touched.ids.is_empty();
         any.then(|| std::mem::take(&mut self.touched))
     }
 
     /// Returns the suspended gossip timer for rescheduling, if there is now something to gossip.
-    pub(in crate::gossip) fn resume_gossip(&mut self) -> Option<SwimTimer> {
+    pub(crate) fn resume_gossip(&mut self) -> Option<SwimTimer> {
         if self.is_backlog_empty() { None } else { self.suspended_gossip.take() }
     }
 
@@ -376,7 +369,7 @@ impl FocaAdapter {
     }
 
     /// Returns the probe stage that `timer` triggers, or `None` if it is not a probe timer or its token is stale.
-    pub(in crate::gossip) fn stage(&self, timer: &SwimTimer) -> Option<ProbeStage> {
+    pub(crate) fn stage(&self, timer: &SwimTimer) -> Option<ProbeStage> {
         match timer {
             SwimTimer::AckTimeout { token, .. } if *token == self.token => Some(ProbeStage::Indirect),
             SwimTimer::NextProbe { token } if *token == self.token => Some(ProbeStage::Next),
@@ -386,12 +379,12 @@ impl FocaAdapter {
 
     /// Returns true for the current probe's indirect-stage timer, which fires even after an ack, and for the timer that
     /// starts the next probe.
-    pub(in crate::gossip) fn is_probe(&self, tick: &TimerEvent) -> bool {
+    pub(crate) fn is_probe(&self, tick: &TimerEvent) -> bool {
         matches!(tick, TimerEvent::Swim(timer) if self.stage(timer).is_some())
     }
 
     /// Encodes a SWIM message that was built outside the engine.
-    pub(in crate::gossip) fn encode(&self, to: &Peer, draft: &SwimMessage) -> Vec<u8> {
+    pub(crate) fn encode(&self, to: &Peer, draft: &SwimMessage) -> Vec<u8> {
         let me = self.me();
         let src_incarnation = if self.last_sent.peer == me { self.last_sent.incarnation } else { 0 };
         let header = SwimHeader { src: me, src_incarnation, dst: *to, message: draft.message };
@@ -408,52 +401,52 @@ impl FocaAdapter {
     }
 
     /// Returns the verifier for other nodes' signed records.
-    pub(in crate::gossip) fn verifier(&self) -> &RecordVerifier {
+    pub(crate) fn verifier(&self) -> &RecordVerifier {
         &self.verifier
     }
 
     /// Returns this node's identity in its current generation.
-    pub(in crate::gossip) fn me(&self) -> Peer {
+    pub(crate) fn me(&self) -> Peer {
         *self.identity()
     }
 
     /// Returns a reference to this node's identity in its current generation.
-    pub(in crate::gossip) fn identity(&self) -> &Peer {
+    pub(crate) fn identity(&self) -> &Peer {
         self.foca.identity()
     }
 
     /// Returns the number of active nodes, including this one.
-    pub(in crate::gossip) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.foca.num_members() + 1
     }
 
     /// Returns true if this node is the only active member.
-    pub(in crate::gossip) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.foca.num_members() == 0
     }
 
     /// Returns the other active members, in arbitrary order.
-    pub(in crate::gossip) fn members(&self) -> impl Iterator<Item = &Peer> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Peer> {
         self.foca.iter_members().map(Member::id)
     }
 
     /// Returns the SWIM states of the other active members.
-    pub(in crate::gossip) fn active_states(&self) -> impl Iterator<Item = MemberState> {
+    pub(crate) fn active_states(&self) -> impl Iterator<Item = MemberState> {
         self.foca.iter_members().map(MemberState::from)
     }
 
     /// Returns the SWIM states of all members, including failed ones and earlier generations of this node.
-    pub(in crate::gossip) fn states(&self) -> impl Iterator<Item = MemberState> {
+    pub(crate) fn states(&self) -> impl Iterator<Item = MemberState> {
         self.foca.iter_membership_state().map(MemberState::from)
     }
 
     /// Returns the number of rumours queued for dissemination.
-    pub(in crate::gossip) fn backlog(&self) -> Backlog {
+    pub(crate) fn backlog(&self) -> Backlog {
         Backlog { updates: self.foca.updates_backlog(), items: self.foca.custom_broadcast_backlog() }
     }
 
     /// Returns the number of inputs that foca rejected.
-    pub(in crate::gossip) fn refused(&self) -> u64 {
+    pub(crate) fn refused(&self) -> u64 {
         self.refused
     }
 }

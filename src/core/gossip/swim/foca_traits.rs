@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     gossip::{
-        peer::Peer,
-        rumours::{RumourError, RumourHandler, RumourKey},
+        identity::peer::Peer,
+        sync::rumours::{RumourError, RumourHandler, RumourKey},
     },
     node::NodeId,
 };

@@ -1,15 +1,15 @@
 //! The header and the types of SWIM messages.
 
-use crate::gossip::peer::Peer;
+use crate::gossip::identity::peer::Peer;
 
 /// The start of every SWIM message. Membership updates and piggybacked items may follow it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::gossip) struct SwimHeader {
-    pub(in crate::gossip) src: Peer,
-    pub(in crate::gossip) src_incarnation: u16,
+pub(crate) struct SwimHeader {
+    pub(crate) src: Peer,
+    pub(crate) src_incarnation: u16,
     /// The receiver. Its address is not transmitted.
-    pub(in crate::gossip) dst: Peer,
-    pub(in crate::gossip) message: MessageType,
+    pub(crate) dst: Peer,
+    pub(crate) message: MessageType,
 }
 
 /// The type of a SWIM message, with its arguments.
@@ -17,7 +17,7 @@ pub(in crate::gossip) struct SwimHeader {
 /// An indirect probe takes four messages, all with the origin's probe number: `PingReq` from the origin to a relay,
 /// `IndirectPing` from the relay to the target, `IndirectAck` back to the relay, and `ForwardedAck` back to the origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::gossip) enum MessageType {
+pub(crate) enum MessageType {
     /// A direct probe, with its probe number.
     Ping(u8),
     /// The response to the ping with this probe number.

@@ -1,13 +1,13 @@
 //! The timers that drive the SWIM engine.
 
-use crate::gossip::peer::Peer;
+use crate::gossip::identity::peer::Peer;
 
 /// A timer that the SWIM engine has requested, to be passed back to it when due.
 ///
 /// Each holds the engine's token at the time of the request. The engine changes its token when it loses its last peer,
 /// leaves or changes identity, and then ignores the older timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::gossip) enum SwimTimer {
+pub(crate) enum SwimTimer {
     /// Ends the current probe and starts the next one.
     NextProbe { token: u8 },
     /// The ack timeout of the current probe.

@@ -1,0 +1,293 @@
+//! Parses documents that list addresses, whether written by hand, by other programs, or in Prometheus format.
+
+use std::{collections::BTreeSet, num::NonZeroU16};
+
+use serde_json::Value;
+
+use crate::{
+    address::{self, Address},
+    discovery::Seeds,
+    resolve_hosts::HostNameResolver,
+    sanitize::one_line_excerpt,
+    text,
+    validate::MAX_ADDRS,
+};
+
+/// Size limit of a document: [`MAX_ADDRS`] names of the maximum length, which is 253.
+pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
+
+/// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with a few
+/// labels for each address.
+const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
+
+/// Number of invalid entries that are reported individually.
+const MAX_REPORTED: usize = 8;
+
+/// Parses a document without resolving names, and returns its problems.
+#[cfg(feature = "file")]
+pub(crate) fn problems(document: &[u8]) -> Vec<String> {
+    ParsedAddressList::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
+}
+
+/// Parses a document and resolves the names in it. If `port` is set, it overrides the port of every address.
+///
+/// # Errors
+/// Returns a message that completes "the document ".
+pub(crate) async fn seeds(
+    document: &[u8],
+    port: Option<NonZeroU16>,
+    names: &HostNameResolver,
+) -> Result<Seeds, String> {
+    let ParsedAddressList { mut addrs, mut warnings, .. } = ParsedAddressList::read(document)?;
+    if addrs.is_empty() {
+        return Ok(Seeds::default());
+    }
+    if port.is_some() {
+        addrs.iter_mut().for_each(|addr| addr.port = port);
+    }
+    let found = names.look_up(&addrs).await;
+    let seeds = found.map_err(|fault| format!("lists no address that can be resolved: {fault}"))?;
+    warnings.extend(seeds.warnings);
+    Ok(Seeds { warnings, ..seeds })
+}
+
+/// The addresses parsed from a document.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ParsedAddressList {
+    /// The valid addresses, in document order.
+    addrs: Vec<Address>,
+    /// One-line warnings about entries that are not valid addresses.
+    warnings: Vec<String>,
+    /// The text of each entry in `addrs`, used to skip duplicates.
+    seen: BTreeSet<String>,
+    /// Number of entries that are not valid addresses.
+    invalid: usize,
+    /// True if there are more than [`MAX_ADDRS`] addresses.
+    is_truncated: bool,
+}
+
+impl ParsedAddressList {
+    /// Parses a document: lines of addresses or DNS records, a JSON list of addresses, or Prometheus groups with `targets`.
+    ///
+    /// # Errors
+    /// Completes "the document ": it has no valid address. `[]` is not an error, but an empty document is, because it may be
+    /// half written or come from a program that failed.
+    fn read(document: &[u8]) -> Result<Self, String> {
+        let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
+        let mut listed = Self::default();
+        if is_json(&text) {
+            if listed.add_json(&parse_json(&text)?)? == 0 {
+                return Ok(listed);
+            }
+        } else {
+            for (line, number) in address::without_brackets(&text).lines().zip(1..) {
+                listed.add_line(line, number);
+                if listed.is_truncated {
+                    break;
+                }
+            }
+        }
+        if listed.invalid > MAX_REPORTED {
+            listed.warnings.push(format!("{} more entries are not addresses", listed.invalid - MAX_REPORTED));
+        }
+        if listed.is_truncated {
+            listed
+                .warnings
+                .push(format!("more than {MAX_ADDRS} addresses: only the first {MAX_ADDRS} are used"));
+        }
+        match (listed.addrs.is_empty(), listed.warnings.is_empty()) {
+            (true, true) => Err("lists no address".to_owned()),
+            (true, false) => Err(format!("lists no address: {}", listed.warnings.join("; "))),
+            (false, _) => Ok(listed),
+        }
+    }
+
+    fn add_line(&mut self, line: &str, number: usize) {
+        let line = without_comment(line);
+        // The longest DNS record that is recognised has eight fields.
+        let fields: Vec<_> = line.split_whitespace().take(9).collect();
+        let is_number = |field: &&str| field.parse::<u16>().is_ok();
+        match fields[..] {
+            // An SRV record from `dig +short`, `dig` or `host`. The target `.` means that the service is not offered.
+            [priority, weight, port, target]
+            | [_, _, "IN", "SRV", priority, weight, port, target]
+            | [_, "has", "SRV", "record", priority, weight, port, target]
+                if [priority, weight, port].iter().all(is_number) =>
+            {
+                if target != "." {
+                    self.add_entry(&format!("{target}:{port}"), Some(number));
+                }
+            }
+            [_, _, "IN", "A" | "AAAA", ip]
+            | [_, "has", "address", ip]
+            | [_, "has", "IPv6", "address", ip] => {
+                self.add_entry(ip, Some(number));
+            }
+            [_, _, "IN", "CNAME" | "NS", _] => {}
+            // The dashes are those of a YAML list.
+            _ => {
+                let words = address::split_list(line).filter(|word| !matches!(*word, "-" | "---"));
+                words.for_each(|word| self.add_entry(word, Some(number)));
+            }
+        }
+    }
+
+    /// Adds the addresses from a JSON list, and returns the number of entries, valid or not.
+    fn add_json(&mut self, list: &Value) -> Result<usize, String> {
+        let fault = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' \
+         [{\"targets\": […]}]";
+        let mut words = 0;
+        for item in list.as_array().ok_or(fault)? {
+            let targets = match item.as_object() {
+                Some(group) => group.get("targets").and_then(Value::as_array).ok_or(fault)?,
+                None => std::slice::from_ref(item),
+            };
+            for target in targets {
+                self.add_entry(target.as_str().ok_or(fault)?.trim(), None);
+                words += 1;
+            }
+        }
+        Ok(words)
+    }
+
+    fn add_entry(&mut self, word: &str, line: Option<usize>) {
+        if self.is_truncated {
+            return;
+        }
+        let word = address::authority(word);
+        match word.parse() {
+            Ok(_) if self.seen.contains(word) => {}
+            Ok(_) if self.addrs.len() == MAX_ADDRS => self.is_truncated = true,
+            Ok(addr) => {
+                self.seen.insert(word.to_owned());
+                self.addrs.push(addr);
+            }
+            Err(_) if self.invalid >= MAX_REPORTED => self.invalid += 1,
+            Err(fault) => {
+                self.invalid += 1;
+                let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+                let fault = match address::parse_port(word) {
+                    Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
+                    Err(_) => fault.to_string(),
+                };
+                self.warnings.push(format!("{place}`{}` {fault}", one_line_excerpt(word)));
+            }
+        }
+    }
+}
+
+/// Removes a comment: from `#` or ` //` to the end of the line, or a whole line that begins with `//` or, as in `dig`, with `;`.
+fn without_comment(line: &str) -> &str {
+    let line = line.trim_start();
+    if line.starts_with(';') || line.starts_with("//") {
+        return "";
+    }
+    ["#", " //", "\t//"].iter().fold(line, |line, mark| line.split_once(mark).map_or(line, |(kept, _)| kept))
+}
+
+fn parse_json(text: &str) -> Result<Value, String> {
+    if text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > MAX_JSON_VALUES {
+        return Err(format!("has more than the limit of {MAX_JSON_VALUES} JSON values"));
+    }
+    serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))
+}
+
+/// Returns true if a document looks like JSON. A leading `[` is not enough, because it may begin an IPv6 address.
+fn is_json(text: &str) -> bool {
+    let text = text.trim_start();
+    let next = text.strip_prefix('[').map(str::trim_start);
+    text.starts_with('{') || next.is_some_and(|next| next.starts_with(['"', '{', '[', ']']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
+        let listed = ParsedAddressList::read(document.as_bytes())?;
+        let shown = |addr: &Address| match addr.port {
+            Some(port) => format!("{} {port}", addr.host),
+            None => addr.host.to_string(),
+        };
+        Ok((listed.addrs.iter().map(shown).collect(), listed.warnings))
+    }
+
+    #[test]
+    fn parses_every_supported_list_format() {
+        let one = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
+        for document in [
+            "10.0.0.1:7946\nnode-2.example.com\n[fd00::1]:1\n",
+            "# servers\r\n10.0.0.1:7946,node-2.example.com # two\r\n\r\n\t[fd00::1]:1",
+            "10.0.0.1:7946 node-2.example.com [fd00::1]:1",
+            "\u{feff}10.0.0.1:7946\rnode-2.example.com;[fd00::1]:1\r10.0.0.1:7946",
+            "\"10.0.0.1:7946\"\n'node-2.example.com'\n\"[fd00::1]:1\"\n",
+            "['10.0.0.1:7946', 'node-2.example.com', '[fd00::1]:1']\n",
+            "---\n- 10.0.0.1:7946 // one\n// 10.0.0.9\n- node-2.example.com\n- '[fd00::1]:1'\n",
+            "http://10.0.0.1:7946/\nhttps://me:secret@node-2.example.com/path\ntcp://[fd00::1]:1\n",
+            ";; no reply from 10.0.0.53#53\n0 5 7946 10.0.0.1\n0 0 0 .\nnode-2.example.com\n[fd00::1]:1",
+            r#"["10.0.0.1:7946", "node-2.example.com", "[fd00::1]:1"]"#,
+            "[\n  {\"targets\": [\"10.0.0.1:7946\", \"node-2.example.com\"], \"labels\": {\"env\": \"prod\"}},\n  \
+             {\"targets\": [\"[fd00::1]:1\"]}\n]\n",
+        ] {
+            assert_eq!(read(document), Ok((one.map(str::to_owned).to_vec(), vec![])), "{document}");
+        }
+        let first = Ok((vec!["fd00::1 1".to_owned()], vec![]));
+        assert_eq!(read("[fd00::1]:1"), first, "a bracket begins an address, too");
+        for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
+            assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
+        }
+    }
+
+    #[test]
+    fn extracts_target_from_dns_records() {
+        for (line, addr) in [
+            ("0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("_a._udp.test has SRV record 0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("a.test. 30 IN CNAME b.test.\nb.test. 30 IN A 10.0.0.1", "10.0.0.1"),
+            ("a.test has IPv6 address fd00::1", "fd00::1"),
+        ] {
+            assert_eq!(read(line), Ok((vec![addr.to_owned()], vec![])), "{line}");
+        }
+    }
+
+    #[test]
+    fn truncates_long_list_with_warning() {
+        let (addrs, warnings) =
+            read(&(1..=20_000).map(|port| format!("a:{port} ")).collect::<String>()).unwrap();
+        assert_eq!((addrs.len(), addrs.last().unwrap().as_str()), (MAX_ADDRS, "a 16384"));
+        assert_eq!(warnings, ["more than 16384 addresses: only the first 16384 are used"]);
+        let (_, warnings) = read(&format!("a{}", " 8301".repeat(100))).unwrap();
+        assert_eq!(warnings[0], "line 1: `8301` is a number, not an address: write a port as HOST:PORT");
+        assert_eq!(warnings[MAX_REPORTED..], ["92 more entries are not addresses"]);
+        let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
+        assert_eq!(read(&json).unwrap_err(), "has more than the limit of 131072 JSON values");
+    }
+
+    #[test]
+    fn skips_invalid_entry_with_warning() {
+        let bad_port = "has a bad port: a port is a number from 1 to 65535";
+        let listed = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
+        assert_eq!(listed.0, ["10.0.0.1", "10.0.0.3"]);
+        assert_eq!(listed.1, [format!("line 3: `10.0.0.2:x` {bad_port}")]);
+        assert_eq!(read(r#"["a", "b:0"]"#).unwrap().1, [format!("`b:0` {bad_port}")]);
+    }
+
+    #[test]
+    fn rejects_document_without_valid_addresses() {
+        for (document, fault) in [
+            ("", "lists no address"),
+            ("# nothing yet\n", "lists no address"),
+            ("a:x", "lists no address: line 1: `a:x` has a bad port: a port is a number from 1 to 65535"),
+            (r#"["10.0.0.1""#, "is not valid JSON: EOF while parsing a list at line 1 column 11"),
+            (
+                r#"{"targets": ["a"]}"#,
+                "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
+            ),
+        ] {
+            assert_eq!(read(document), Err(fault.to_owned()), "{document}");
+        }
+        assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
+        assert!(ParsedAddressList::read(b"a\nb\xff").unwrap_err().contains("line 2 is not valid UTF-8"));
+    }
+}

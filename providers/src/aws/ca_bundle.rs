@@ -1,0 +1,73 @@
+//! Selects the trusted CA certificates as other AWS tools do: the bundle named by `AWS_CA_BUNDLE` or the profile's
+//! `ca_bundle`, or else the system's.
+
+use aws_config::{ConfigLoader, provider_config::ProviderConfig};
+use aws_smithy_http_client::{
+    Builder,
+    tls::{Provider, TlsContext, TrustStore, rustls_provider::CryptoMode},
+};
+use aws_smithy_runtime_api::client::http::SharedHttpClient;
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+
+use super::{
+    error::AwsPollError,
+    settings::{Settings, env_var},
+};
+use crate::discovery::FailureKind;
+
+/// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
+pub(crate) struct AwsCaBundle {
+    client: Option<SharedHttpClient>,
+    /// Location of the CA bundle in use, for error messages about untrusted certificates.
+    pub(crate) location: String,
+}
+
+impl AwsCaBundle {
+    /// Reads and validates the custom CA bundle, if one is configured.
+    pub(crate) fn read(settings: &Settings) -> Result<Self, AwsPollError> {
+        let from_profile = || Some(("ca_bundle of the profile", settings.value("ca_bundle")?.to_owned()));
+        let named = env_var("AWS_CA_BUNDLE").map(|path| ("AWS_CA_BUNDLE", path)).or_else(from_profile);
+        let Some((name, path)) = named else {
+            return Ok(Self { client: None, location: "/etc/ssl/certs/ca-certificates.crt".to_owned() });
+        };
+        let fault =
+            |message: String| AwsPollError::new(FailureKind::Rejected, &format!("{name}: {path} {message}"));
+        let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
+        let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
+        let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
+        let certificates =
+            certificates.map_err(|e| fault(format!("is not a valid certificate bundle: {e}")))?;
+        let bad = certificates.iter().position(|der| webpki::anchor_from_trusted_cert(der).is_err());
+        match bad {
+            Some(position) => {
+                Err(fault(format!("has a certificate that cannot be read, number {}", position + 1)))
+            }
+            None if certificates.is_empty() => Err(fault("has no certificate in it".to_owned())),
+            None => Ok(Self { client: Some(client(pem)?), location: format!("{name}={path}") }),
+        }
+    }
+
+    /// Makes an SDK configuration use the custom CA bundle, if there is one.
+    pub(crate) fn apply(&self, loader: ConfigLoader) -> ConfigLoader {
+        match &self.client {
+            Some(client) => loader.http_client(client.clone()),
+            None => loader,
+        }
+    }
+
+    /// Makes a credential provider configuration use the custom CA bundle, if there is one.
+    pub(crate) fn configure(&self, config: ProviderConfig) -> ProviderConfig {
+        match &self.client {
+            Some(client) => config.with_http_client(client.clone()),
+            None => config,
+        }
+    }
+}
+
+fn client(pem: Vec<u8>) -> Result<SharedHttpClient, AwsPollError> {
+    let store = TrustStore::empty().with_pem_certificate(pem);
+    let context = TlsContext::builder().with_trust_store(store).build();
+    let context = context.map_err(|e| AwsPollError::new(FailureKind::Rejected, &e.to_string()))?;
+    let provider = Provider::Rustls(CryptoMode::AwsLc);
+    Ok(Builder::new().tls_provider(provider).tls_context(context).build_https())
+}

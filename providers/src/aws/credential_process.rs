@@ -1,0 +1,155 @@
+//! Runs a profile's `credential_process`, a command that prints credentials. On timeout, the command and all its child
+//! processes are killed.
+
+use std::{process::Stdio, time::Duration};
+
+use aws_sdk_ec2::{
+    config::Credentials,
+    primitives::{DateTime, DateTimeFormat},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    time::timeout,
+};
+
+use crate::process_group::ShellProcessGroup;
+
+/// Timeout for the command. It leaves enough of a 15 s poll for the EC2 calls.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Maximum number of bytes read from the command's output. Credentials take a few thousand at most.
+const MAX_OUTPUT: u64 = 64 * 1024;
+
+/// Runs the command and parses the credentials that it prints.
+///
+/// # Errors
+/// Returns a message that is meant to follow the command's name. It never includes the command's output, which may be
+/// secret.
+pub(crate) async fn run(command: &str) -> Result<Credentials, String> {
+    run_with_timeout(command, PROCESS_TIMEOUT).await
+}
+
+async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, String> {
+    let mut group =
+        ShellProcessGroup::start(command, Stdio::null()).map_err(|e| format!("cannot be started: {e}"))?;
+    let output = group.0.stdout.take();
+    let outcome = timeout(time, async {
+        let output = read(output).await.map_err(|e| format!("cannot be read: {e}"))?;
+        let status = group.0.wait().await.map_err(|e| format!("cannot be waited for: {e}"))?;
+        if status.success() {
+            parse(&output)
+        } else {
+            Err(format!("failed ({status}); run it by hand to see why: what it prints may be secret"))
+        }
+    });
+    outcome.await.unwrap_or_else(|_| Err(format!("printed no credentials within {time:?} and was killed")))
+}
+
+async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(output) = output {
+        output.take(MAX_OUTPUT).read_to_end(&mut bytes).await?;
+    }
+    Ok(bytes)
+}
+
+/// Parses `{"Version": 1, "AccessKeyId": …, "SecretAccessKey": …, "SessionToken": …, "Expiration": …}`.
+fn parse(output: &[u8]) -> Result<Credentials, String> {
+    let printed: serde_json::Value = serde_json::from_slice(output)
+        .map_err(|e| format!("printed invalid JSON: line {}, column {}", e.line(), e.column()))?;
+    if printed["Version"] != 1 {
+        return Err("printed no `\"Version\": 1`".to_owned());
+    }
+    let text = |key: &str| printed[key].as_str().filter(|text| !text.is_empty());
+    let need = |key: &str| text(key).ok_or_else(|| format!("printed no `{key}`"));
+    let expiry = match text("Expiration") {
+        Some(text) => {
+            let time = DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset);
+            let time = time.ok().and_then(|time| std::time::SystemTime::try_from(time).ok());
+            Some(time.ok_or("printed an invalid `Expiration` time")?)
+        }
+        None => None,
+    };
+    let token = text("SessionToken").map(str::to_owned);
+    Ok(Credentials::new(need("AccessKeyId")?, need("SecretAccessKey")?, token, expiry, "credential_process"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+
+    async fn error(command: &str) -> String {
+        run_with_timeout(command, LONG_TIMEOUT).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn parses_printed_credentials() {
+        let printed = r#"{"Version":1,"AccessKeyId":"a","SecretAccessKey":"b","SessionToken":"c","Expiration":"2030-01-02T03:04:05Z"}"#;
+        let credentials = run_with_timeout(&format!("echo '{printed}'"), LONG_TIMEOUT).await.unwrap();
+        assert_eq!((credentials.access_key_id(), credentials.secret_access_key()), ("a", "b"));
+        assert_eq!(credentials.session_token(), Some("c"));
+        let expiry = credentials.expiry().unwrap().duration_since(std::time::UNIX_EPOCH).unwrap();
+        assert_eq!(expiry.as_secs(), 1_893_553_445);
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_cause_without_leaking_secrets() {
+        let secret = "wJalrXUtnFEMI";
+        for (command, message) in [
+            (format!("echo {secret} >&2; exit 3"), "failed (exit status: 3)"),
+            (format!("echo {secret}"), "printed invalid JSON: line 1, column 1"),
+            ("echo '{}'".to_owned(), "printed no `\"Version\": 1`"),
+            (
+                format!("echo '{{\"Version\":1,\"SecretAccessKey\":\"{secret}\"}}'"),
+                "printed no `AccessKeyId`",
+            ),
+            (
+                "echo '{\"Version\":1,\"AccessKeyId\":\"a\",\"SecretAccessKey\":\"b\",\"Expiration\":\"x\"}'"
+                    .to_owned(),
+                "printed an invalid `Expiration` time",
+            ),
+            ("yes".to_owned(), "failed ("),
+        ] {
+            let error = error(&command).await;
+            assert!(error.starts_with(message) && !error.contains(secret), "{command}: {error}");
+        }
+    }
+
+    /// Counts the processes whose command line contains `mark`.
+    fn count_processes(mark: &str) -> usize {
+        let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
+        let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
+        lines.filter(|line| String::from_utf8_lossy(line).contains(mark)).count()
+    }
+
+    /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
+    /// it.
+    async fn wait_for_processes_to_exit(mark: &str) {
+        let gone = async {
+            while count_processes(mark) > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(LONG_TIMEOUT, gone).await.unwrap_or_else(|_| panic!("{} are left", count_processes(mark)));
+    }
+
+    #[tokio::test]
+    async fn timeout_kills_command_and_its_children() {
+        let mark = format!("86{}", std::process::id());
+        let command = format!("sleep {mark} & sleep {mark}; true");
+        let error = run_with_timeout(&command, Duration::from_millis(200)).await.unwrap_err();
+        assert_eq!(error, "printed no credentials within 200ms and was killed");
+        wait_for_processes_to_exit(&mark).await;
+    }
+
+    #[tokio::test]
+    async fn cancellation_kills_command_and_its_children() {
+        let mark = format!("87{}", std::process::id());
+        let command = format!("sleep {mark} & sleep {mark}; true");
+        let run = run_with_timeout(&command, LONG_TIMEOUT);
+        assert!(timeout(Duration::from_millis(200), run).await.is_err());
+        wait_for_processes_to_exit(&mark).await;
+    }
+}

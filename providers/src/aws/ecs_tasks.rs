@@ -1,0 +1,154 @@
+//! Lists the running tasks in each ECS cluster, and extracts the addresses of tasks that have their own IP address.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use aws_sdk_ecs::{
+    Client,
+    types::{DesiredStatus, Task, TaskField},
+};
+
+use super::{
+    error::{AwsEndpointInfo, AwsPollError},
+    spec::EcsTaskFilter,
+};
+use crate::{
+    discovery::{FailureKind, Instance as Facts, Seeds},
+    sanitize::one_line_excerpt,
+};
+
+/// Maximum number of API calls per poll, the same as the page limit for EC2 instances.
+const MAX_CALLS: usize = 200;
+
+/// The state of one poll: the task filter, and the number of API calls made so far.
+struct EcsTaskPoll<'a> {
+    client: &'a Client,
+    filter: &'a EcsTaskFilter,
+    way: &'a AwsEndpointInfo,
+    calls: usize,
+}
+
+/// The accumulated results of the tasks read so far.
+#[derive(Default)]
+struct EcsTaskListing {
+    instances: BTreeMap<SocketAddr, Facts>,
+    /// Number of tasks.
+    tasks: usize,
+}
+
+/// Fetches all matching tasks from ECS. If any call fails, the whole poll fails, because a partial list would make the
+/// caller forget the remaining seeds.
+pub(crate) async fn list(
+    client: &Client,
+    sought: &EcsTaskFilter,
+    port: u16,
+    way: &AwsEndpointInfo,
+) -> Result<Seeds, AwsPollError> {
+    let mut poll = EcsTaskPoll { client, filter: sought, way, calls: 0 };
+    let clusters = match &sought.cluster {
+        Some(cluster) => vec![cluster.clone()],
+        None => poll.clusters().await?,
+    };
+    let mut listing = EcsTaskListing::default();
+    for cluster in clusters {
+        let arns = poll.list_task_arns(&cluster).await?;
+        for arns in arns.chunks(100) {
+            for task in poll.describe(&cluster, arns).await? {
+                listing.add(&task, sought, port);
+            }
+        }
+    }
+    Ok(listing.into_seeds())
+}
+
+impl EcsTaskPoll<'_> {
+    /// Counts an API call, and fails above the limit: an endpoint that paginates endlessly is broken.
+    fn count_call(&mut self) -> Result<(), AwsPollError> {
+        self.calls += 1;
+        if self.calls > MAX_CALLS {
+            let message =
+                format!("ECS returned too many pages: stopped after {MAX_CALLS}; is the endpoint ECS?");
+            return Err(AwsPollError::new(FailureKind::Unavailable, &message));
+        }
+        Ok(())
+    }
+
+    async fn clusters(&mut self) -> Result<Vec<String>, AwsPollError> {
+        let (mut clusters, mut token) = (Vec::new(), None);
+        loop {
+            self.count_call()?;
+            let page = self.client.list_clusters().set_next_token(token).send().await;
+            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
+            clusters.extend(page.cluster_arns.unwrap_or_default());
+            token = page.next_token.filter(|next| !next.is_empty());
+            if token.is_none() {
+                return Ok(clusters);
+            }
+        }
+    }
+
+    async fn list_task_arns(&mut self, cluster: &str) -> Result<Vec<String>, AwsPollError> {
+        let (mut arns, mut token) = (BTreeSet::new(), None);
+        loop {
+            self.count_call()?;
+            let question = self.client.list_tasks().cluster(cluster).desired_status(DesiredStatus::Running);
+            let question = question.set_family(self.filter.family.clone()).set_next_token(token);
+            let page = question.send().await.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
+            arns.extend(page.task_arns.unwrap_or_default());
+            token = page.next_token.filter(|next| !next.is_empty());
+            if token.is_none() {
+                return Ok(arns.into_iter().collect());
+            }
+        }
+    }
+
+    async fn describe(&mut self, cluster: &str, arns: &[String]) -> Result<Vec<Task>, AwsPollError> {
+        self.count_call()?;
+        let question = self.client.describe_tasks().cluster(cluster).set_tasks(Some(arns.to_vec()));
+        let answer = question.include(TaskField::Tags).send().await;
+        Ok(answer.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?.tasks.unwrap_or_default())
+    }
+}
+
+impl EcsTaskListing {
+    fn add(&mut self, task: &Task, sought: &EcsTaskFilter, port: u16) {
+        let has = |(key, value): (&String, &String)| {
+            task.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
+        };
+        // A task that is about to start has no address yet.
+        if !sought.tags.iter().all(has) || task.last_status() != Some("RUNNING") {
+            return;
+        }
+        self.tasks += 1;
+        let details = task.attachments().iter().flat_map(|attachment| attachment.details());
+        let addr =
+            details.filter(|detail| detail.name() == Some("privateIPv4Address")).find_map(|it| it.value());
+        if let Some(ip) = addr.and_then(|addr| addr.parse::<Ipv4Addr>().ok()) {
+            self.instances.insert((ip, port).into(), describe_task(task));
+        }
+    }
+
+    fn into_seeds(self) -> Seeds {
+        let Self { instances, tasks } = self;
+        let bare = tasks - instances.len().min(tasks);
+        let warning = format!(
+            "{bare} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, or look for their \
+             instances with service=ec2"
+        );
+        let addrs = instances.keys().copied().collect();
+        let warnings = (bare > 0).then_some(warning).into_iter().collect();
+        Seeds { addrs, valid_for: None, warnings, instances }
+    }
+}
+
+/// Returns the id, state and availability zone of a task.
+fn describe_task(task: &Task) -> Facts {
+    let id = task.task_arn().and_then(|arn| arn.rsplit('/').next()).unwrap_or_default();
+    Facts {
+        id: one_line_excerpt(id),
+        state: one_line_excerpt(&task.last_status().unwrap_or_default().to_lowercase()),
+        zone: task.availability_zone().filter(|zone| !zone.is_empty()).map(one_line_excerpt),
+    }
+}

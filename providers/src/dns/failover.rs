@@ -1,0 +1,232 @@
+//! Queries a list of name servers with failover. As in the C library, servers are tried in order, moving on after an
+//! error or an empty response. If a server is slow, the next one is queried in parallel instead of after a timeout.
+//!
+//! hickory has failover of its own, but it is not enough. `servers/tests.rs` shows each case:
+//!
+//! - It gives up at the first SERVFAIL, REFUSED or lame response (`hickory_alone_stops_at_the_first_bad_server`).
+//! - Querying in order, it spends its whole timeout on a silent server. Querying in parallel, it lets a later server's
+//!   NXDOMAIN override the first server's records (`hickory_alone_needs_a_prompt_first_server`).
+//! - It never retries without EDNS (`hickory_alone_misses_answers_of_a_single_server`).
+//! - Its errors do not name the server (`hickory_alone_loses_the_cause_of_a_failure`).
+
+use std::{
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use hickory_resolver::{
+    net::NetError,
+    proto::{
+        op::{Query, ResponseCode},
+        rr::{Name, RecordType},
+    },
+};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    exchange::{EdnsMode, Network, Transport, request},
+    resolv_conf::DNS_PORT,
+    response::{ConclusiveDnsAnswer, DnsResponseClass, NegativeAnswerKind, classify},
+};
+
+/// The default query timeouts. A name server on the same network responds in milliseconds, or in tens to hundreds if it
+/// has to recurse. The C library waits 5 s for each server (resolv.conf(5), `timeout`) before it tries the next.
+pub(crate) const DEFAULT_TIMEOUTS: DnsQueryTimeouts = DnsQueryTimeouts {
+    failover_delay: Duration::from_secs(1),
+    negative_answer_grace: Duration::from_secs(3),
+    total: Duration::from_secs(5),
+};
+
+/// The timeouts for one DNS query.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DnsQueryTimeouts {
+    /// How long to wait for a server before also querying it without EDNS, and querying the next one. The first
+    /// query may still be answered.
+    pub(crate) failover_delay: Duration,
+    /// How long to hold a negative answer, measured from the start of the query, while name servers earlier in the list
+    /// have not replied. They may still return records.
+    pub(crate) negative_answer_grace: Duration,
+    /// Overall timeout for the query, across all servers.
+    pub(crate) total: Duration,
+}
+
+/// The name servers for one poll, with what has been learnt about their behaviour. Without that, every SRV target
+/// would wait again for a server that is silent or ignores EDNS.
+pub(crate) struct NameServerPool {
+    network: Arc<dyn Network>,
+    transport: Transport,
+    timeouts: DnsQueryTimeouts,
+    servers: Vec<Server>,
+}
+
+/// A name server.
+struct Server {
+    addr: SocketAddr,
+    /// Set once the server has answered a plain query after rejecting or ignoring one with EDNS.
+    lacks_edns: AtomicBool,
+    /// Set while the server has failed to respond in time, so that later queries try the other servers first.
+    is_unresponsive: AtomicBool,
+}
+
+/// One server's classified response, or the reason why there is none.
+type Outcome = Result<DnsResponseClass, NetError>;
+
+impl NameServerPool {
+    /// Creates the server list, with no history for any server.
+    pub(crate) fn new(
+        network: Arc<dyn Network>,
+        transport: Transport,
+        pace: DnsQueryTimeouts,
+        addrs: impl IntoIterator<Item = SocketAddr>,
+    ) -> Self {
+        let servers = addrs.into_iter().map(|addr| Server {
+            addr,
+            lacks_edns: AtomicBool::new(false),
+            is_unresponsive: AtomicBool::new(false),
+        });
+        Self { network, transport, timeouts: pace, servers: servers.collect() }
+    }
+
+    /// Queries the servers for the records of a name until one gives a conclusive answer.
+    ///
+    /// # Errors
+    /// Returns a message that names each server and how it failed.
+    pub(crate) async fn query(&self, name: &Name, kind: RecordType) -> Result<ConclusiveDnsAnswer, String> {
+        let mut order: Vec<&Server> = self.servers.iter().collect();
+        order.sort_by_key(|server| server.is_unresponsive.load(Ordering::Relaxed));
+        let query = Query::query(name.clone(), kind);
+        let mut outcomes = vec![None; order.len()];
+        let in_time = timeout(self.timeouts.total, self.race(&order, &query, &mut outcomes)).await;
+        if let Some(answer) = in_time.ok().flatten() {
+            return Ok(answer);
+        }
+        if let Some((_, absence)) = first_negative(&outcomes) {
+            return Ok(ConclusiveDnsAnswer::Negative(absence));
+        }
+        // Empty responses count as a negative answer only if every server gave one.
+        if !order.is_empty()
+            && outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))))
+        {
+            return Ok(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData));
+        }
+        let failures = order.iter().zip(outcomes);
+        let failures = failures.map(|(server, outcome)| {
+            format!("{} {}", format_server_addr(server.addr), describe_io_error(outcome))
+        });
+        Err(format!("no name server answers for {name}: {}", failures.collect::<Vec<_>>().join(", ")))
+    }
+
+    /// Queries the servers in order, with overlapping requests, until one returns records. Every other result is stored
+    /// in `outcomes`, at the server's index in `order`.
+    async fn race(
+        &self,
+        order: &[&Server],
+        query: &Query,
+        outcomes: &mut [Option<Outcome>],
+    ) -> Option<ConclusiveDnsAnswer> {
+        let mut started = 0;
+        let mut in_flight = FuturesUnordered::new();
+        let mut hold_negative = pin!(sleep(self.timeouts.negative_answer_grace));
+        loop {
+            // A negative answer is final once no earlier server can contradict it. Later servers are not queried.
+            let negative = first_negative(outcomes);
+            if negative.is_some_and(|(index, _)| outcomes[..index].iter().all(Option::is_some)) {
+                return None;
+            }
+            let next = order.get(started).filter(|_| negative.is_none());
+            if let Some(server) = next {
+                in_flight.push(async move { (started, self.query_server(server, query).await) });
+                started += 1;
+            }
+            tokio::select! {
+                finished = in_flight.next() => {
+                    let (index, outcome) = finished?;
+                    order[index].is_unresponsive.store(false, Ordering::Relaxed);
+                    match outcome {
+                        Ok(DnsResponseClass::Answer(answer @ (ConclusiveDnsAnswer::Records(_) | ConclusiveDnsAnswer::Alias(_)))) => return Some(answer),
+                        outcome => outcomes[index] = Some(outcome),
+                    }
+                }
+                () = sleep(self.timeouts.failover_delay), if next.is_some() => {
+                    for index in (0..started).filter(|index| outcomes[*index].is_none()) {
+                        order[index].is_unresponsive.store(true, Ordering::Relaxed);
+                    }
+                }
+                () = &mut hold_negative, if negative.is_some() => return None,
+            }
+        }
+    }
+
+    /// Queries one server, and queries it a second time, without EDNS, if it fails or is slow (RFC 6891, 6.2.2).
+    async fn query_server(&self, server: &Server, query: &Query) -> Outcome {
+        let send = async |extension| {
+            let result = self.network.exchange(server.addr, self.transport, request(query, extension)).await;
+            let outcome = classify(result, query.name(), query.query_type());
+            if extension == EdnsMode::Plain && matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
+                server.lacks_edns.store(true, Ordering::Relaxed);
+            }
+            outcome
+        };
+        let first = if server.lacks_edns.load(Ordering::Relaxed) { EdnsMode::Plain } else { EdnsMode::Edns };
+        let mut second = pin!(send(EdnsMode::Plain));
+        tokio::select! {
+            outcome = send(first) => if matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
+                return outcome;
+            },
+            outcome = async { sleep(self.timeouts.failover_delay).await; second.as_mut().await } => return outcome,
+        }
+        second.await
+    }
+}
+
+/// Returns the index of the earliest server that gave a negative answer, and the kind of that answer.
+fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, NegativeAnswerKind)> {
+    outcomes.iter().enumerate().find_map(|(index, outcome)| match outcome {
+        Some(Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence)))) => Some((index, *absence)),
+        _ => None,
+    })
+}
+
+/// Describes how a server failed, as a phrase that follows its address.
+fn describe_io_error(outcome: Option<Outcome>) -> String {
+    match outcome {
+        None | Some(Err(NetError::Timeout)) => "did not respond".to_owned(),
+        Some(Ok(DnsResponseClass::ErrorCode(code))) => format!("returned {}", code_name(code)),
+        Some(Ok(DnsResponseClass::Empty | DnsResponseClass::Answer(_))) => {
+            "returned an empty response".to_owned()
+        }
+        Some(Err(NetError::Proto(error))) => format!("sent an invalid response: {error}"),
+        Some(Err(NetError::Msg(phrase))) => phrase,
+        Some(Err(error)) => format!("cannot be queried: {error}"),
+    }
+}
+
+/// Returns the conventional name of a DNS response code, as name servers and their tools print it.
+#[expect(clippy::wildcard_enum_match_arm, reason = "names that hickory spells as others do")]
+fn code_name(code: ResponseCode) -> String {
+    match code {
+        ResponseCode::FormErr => "FORMERR".to_owned(),
+        ResponseCode::ServFail => "SERVFAIL".to_owned(),
+        ResponseCode::NotImp => "NOTIMP".to_owned(),
+        ResponseCode::Refused => "REFUSED".to_owned(),
+        // BADSIG has the same number, but applies only to signed queries.
+        ResponseCode::BADSIG => "BADVERS".to_owned(),
+        other => format!("{other:?}").to_uppercase(),
+    }
+}
+
+/// Formats a name server's address as in its configuration, omitting the default port.
+fn format_server_addr(addr: SocketAddr) -> String {
+    if addr.port() == DNS_PORT { addr.ip().to_string() } else { addr.to_string() }
+}
+
+#[cfg(test)]
+mod fixture;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,298 @@
+//! Validates the results of every provider: limits the poll duration, the number of addresses and the length of
+//! messages, and drops addresses that cannot be seeds.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use tokio::time::timeout;
+
+use crate::{
+    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    sanitize::one_line,
+};
+
+/// Timeout for any poll. It exceeds the longest timeout that a provider applies itself: 10 s for a command plus 16 s to
+/// resolve the names that it prints. A later result is discarded.
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of addresses in a result. No cluster has more members.
+pub(crate) const MAX_ADDRS: usize = 16_384;
+
+/// Maximum number of warnings shown per result. Further warnings are only counted.
+const MAX_WARNINGS: usize = 16;
+
+/// Maximum length of a warning or error, in characters. An AWS access denial includes about a thousand characters of
+/// encoded text that only AWS can decode.
+const MAX_CHARS: usize = 600;
+
+/// The address families that the caller's socket can send to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Both IPv4 and IPv6.
+    All,
+    /// IPv4 only.
+    V4,
+    /// IPv6 only.
+    V6,
+}
+
+impl Reach {
+    /// Returns the address families reachable from a socket bound to `limit_warnings`. A socket bound to `[::]` also reaches
+    /// IPv4.
+    #[must_use]
+    pub fn of(bound: SocketAddr) -> Self {
+        match bound.ip() {
+            IpAddr::V4(_) => Self::V4,
+            IpAddr::V6(ip) if ip.is_unspecified() => Self::All,
+            IpAddr::V6(_) => Self::V6,
+        }
+    }
+
+    fn contains(self, ip: IpAddr) -> bool {
+        match self {
+            Self::All => true,
+            Self::V4 => ip.is_ipv4(),
+            Self::V6 => ip.is_ipv6(),
+        }
+    }
+}
+
+/// Returns the reason why `ip` cannot be a seed, if any. The text is meant to follow the address in a message.
+pub(crate) fn invalid_seed_reason(ip: IpAddr) -> Option<&'static str> {
+    match ip {
+        IpAddr::V4(ip) if ip.octets()[0] == 0 => {
+            Some("is not a host address (DNS filters return it for blocked names)")
+        }
+        IpAddr::V4(ip) if ip.is_broadcast() => Some("is the broadcast address"),
+        IpAddr::V6(ip) if ip.is_unspecified() => Some("is not a host address"),
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => Some("is a link-local address without an interface"),
+        ip if ip.is_multicast() => Some("is a multicast address"),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
+    }
+}
+
+/// A wrapper that applies a timeout to a provider and validates its results.
+pub(crate) struct ValidatingProvider {
+    /// The provider's name, as in `provider=NAME`.
+    pub(crate) name: &'static str,
+    /// The wrapped provider.
+    pub(crate) provider: Box<dyn Discover>,
+    /// The address families that the caller can reach.
+    pub(crate) reach: Reach,
+    /// Timeout for one poll.
+    pub(crate) timeout: Duration,
+}
+
+#[async_trait]
+impl Discover for ValidatingProvider {
+    async fn discover(&self) -> Result<Seeds, DiscoverError> {
+        let fail = |kind, message: &str| DiscoverError {
+            provider: self.name,
+            kind,
+            message: truncate_message(message),
+        };
+        let late = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
+        let answer = timeout(self.timeout, self.provider.discover()).await.unwrap_or_else(|_| Err(late()));
+        let answer = answer.map_err(|error| fail(error.kind, &error.message))?;
+        check(answer, self.reach).map_err(|problem| fail(FailureKind::Unavailable, &problem))
+    }
+
+    fn cadence(&self) -> Cadence {
+        self.provider.cadence()
+    }
+}
+
+/// Drops addresses that cannot be seeds, with a warning. Fails if that empties a non-empty list, because an empty
+/// result would make the caller forget the members that it knows.
+fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
+    let Seeds { addrs, valid_for, mut warnings, instances } = seeds;
+    let listed = addrs.len();
+    let mut elsewhere = BTreeSet::new();
+    let mut seen = BTreeSet::new();
+    let mut good = Vec::new();
+    for addr in addrs {
+        let addr = to_canonical_addr(addr);
+        if !seen.insert(addr) {
+            continue;
+        }
+        match (invalid_seed_reason(addr.ip()), addr.port()) {
+            (Some(fault), _) => warnings.push(format!("{} {fault}: ignored", addr.ip())),
+            (None, 0) => warnings.push(format!("{addr} has the invalid port 0: ignored")),
+            (None, _) if reach.contains(addr.ip()) => good.push(addr),
+            (None, _) => {
+                elsewhere.insert(addr);
+            }
+        }
+    }
+    if good.len() > MAX_ADDRS {
+        warnings.push(format!("{} addresses: only the first {MAX_ADDRS} are used", good.len()));
+        good.truncate(MAX_ADDRS);
+    }
+    limit_warnings(&mut warnings);
+    if listed > 0 && good.is_empty() {
+        return Err(no_usable_address_message(listed, elsewhere.first(), reach, &warnings));
+    }
+    if !elsewhere.is_empty() {
+        tracing::debug!(?elsewhere, "ignoring addresses of an IP family that the socket cannot reach");
+    }
+    let instances = instances.into_iter().map(|(addr, instance)| (to_canonical_addr(addr), instance));
+    let instances = instances.filter(|(addr, _)| seen.contains(addr)).collect();
+    Ok(Seeds { addrs: good, valid_for, warnings, instances })
+}
+
+/// Builds the error message for a list in which no address is usable.
+fn no_usable_address_message(
+    listed: usize,
+    elsewhere: Option<&SocketAddr>,
+    reach: Reach,
+    warnings: &[String],
+) -> String {
+    let mut reasons = warnings.to_vec();
+    if let Some(first) = elsewhere {
+        let (this, other) = if reach == Reach::V4 { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
+        reasons.push(format!(
+            "this agent listens on {this} alone, and {first} is {other}: choose a --bind of that family, or [::] for both"
+        ));
+    }
+    format!("none of the {listed} addresses listed can be a seed: {}", reasons.join("; "))
+}
+
+/// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to plain IPv4.
+fn to_canonical_addr(addr: SocketAddr) -> SocketAddr {
+    SocketAddr::new(addr.ip().to_canonical(), addr.port())
+}
+
+fn limit_warnings(warnings: &mut Vec<String>) {
+    let more = warnings.len().saturating_sub(MAX_WARNINGS);
+    warnings.truncate(MAX_WARNINGS);
+    for warning in warnings.iter_mut() {
+        *warning = truncate_message(warning);
+    }
+    if more > 0 {
+        warnings.push(format!("{more} more warnings"));
+    }
+}
+
+/// Collapses `text` to one line and truncates it to a readable length.
+fn truncate_message(text: &str) -> String {
+    let mut text = one_line(text);
+    if let Some((end, _)) = text.char_indices().nth(MAX_CHARS) {
+        text.truncate(end);
+        text.push('…');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seeds(addrs: &[&str]) -> Seeds {
+        let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
+        Seeds { addrs, valid_for: Some(Duration::from_secs(1)), ..Seeds::default() }
+    }
+
+    fn addr_strings(seeds: &Seeds) -> Vec<String> {
+        seeds.addrs.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn drops_invalid_seed_addresses_with_warning() {
+        let bad = [
+            ("0.0.0.0:1", "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored"),
+            ("255.255.255.255:1", "255.255.255.255 is the broadcast address: ignored"),
+            ("224.0.0.1:1", "224.0.0.1 is a multicast address: ignored"),
+            ("[::]:1", ":: is not a host address: ignored"),
+            ("[ff02::1]:1", "ff02::1 is a multicast address: ignored"),
+            ("[fe80::1]:1", "fe80::1 is a link-local address without an interface: ignored"),
+            ("10.0.0.1:0", "10.0.0.1:0 has the invalid port 0: ignored"),
+        ];
+        for (addr, warning) in bad {
+            let answer = check(seeds(&[addr, "10.0.0.2:1"]), Reach::All).unwrap();
+            assert_eq!(
+                (addr_strings(&answer), answer.warnings),
+                (vec!["10.0.0.2:1".to_owned()], vec![warning.to_owned()])
+            );
+            let alone = check(seeds(&[addr]), Reach::All).unwrap_err();
+            assert_eq!(alone, format!("none of the 1 addresses listed can be a seed: {warning}"));
+        }
+    }
+
+    #[test]
+    fn valid_seeds_keep_order_and_are_deduplicated() {
+        let listed =
+            ["[fd00::1]:1", "10.0.0.2:1", "[::ffff:10.0.0.2]:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"];
+        let answer = check(seeds(&listed), Reach::All).unwrap();
+        assert_eq!(
+            addr_strings(&answer),
+            ["[fd00::1]:1", "10.0.0.2:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"]
+        );
+        assert_eq!((answer.valid_for, answer.warnings), (Some(Duration::from_secs(1)), vec![]));
+        assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()), "an empty list is no error");
+    }
+
+    #[test]
+    fn keeps_only_families_reachable_from_bind_address() {
+        let reach = |bound: &str| Reach::of(bound.parse().unwrap());
+        let both = || seeds(&["10.0.0.1:1", "[fd00::1]:1"]);
+        for (bound, taken) in [
+            ("0.0.0.0:7946", vec!["10.0.0.1:1"]),
+            ("10.0.0.9:7946", vec!["10.0.0.1:1"]),
+            ("[fd00::9]:7946", vec!["[fd00::1]:1"]),
+            ("[::]:7946", vec!["10.0.0.1:1", "[fd00::1]:1"]),
+        ] {
+            let answer = check(both(), reach(bound)).unwrap();
+            assert_eq!(
+                (addr_strings(&answer), answer.warnings.len()),
+                (taken.iter().map(|t| String::from(*t)).collect(), 0)
+            );
+        }
+        assert_eq!(
+            check(seeds(&["[fd00::1]:1"]), Reach::V4).unwrap_err(),
+            "none of the 1 addresses listed can be a seed: this agent listens on IPv4 alone, and [fd00::1]:1 is IPv6: \
+             choose a --bind of that family, or [::] for both"
+        );
+    }
+
+    #[test]
+    fn limits_addresses_and_warnings() {
+        let many = (0..=MAX_ADDRS)
+            .map(|n| SocketAddr::from(([10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]], 1)));
+        let warnings = (0..100).map(|n| format!("{n} {}\n", "long ".repeat(1_000))).collect();
+        let answer =
+            check(Seeds { addrs: many.collect(), warnings, ..Seeds::default() }, Reach::All).unwrap();
+        assert_eq!((answer.addrs.len(), answer.warnings.len()), (MAX_ADDRS, MAX_WARNINGS + 1));
+        assert_eq!(answer.warnings.last().map(String::as_str), Some("85 more warnings"));
+        assert!(answer.warnings.iter().all(|warning| warning.chars().count() <= MAX_CHARS + 1));
+    }
+
+    /// A provider that never answers.
+    struct HangingProvider;
+
+    #[async_trait]
+    impl Discover for HangingProvider {
+        async fn discover(&self) -> Result<Seeds, DiscoverError> {
+            std::future::pending().await
+        }
+
+        fn cadence(&self) -> Cadence {
+            Cadence { floor: Duration::ZERO, settled: Duration::ZERO, rationed: false }
+        }
+    }
+
+    #[tokio::test]
+    async fn hanging_poll_times_out() {
+        let longest = Duration::from_millis(1);
+        let checked = ValidatingProvider {
+            name: "mute",
+            provider: Box::new(HangingProvider),
+            reach: Reach::All,
+            timeout: longest,
+        };
+        assert_eq!(checked.discover().await.unwrap_err().to_string(), "mute: no answer within 1ms");
+    }
+}

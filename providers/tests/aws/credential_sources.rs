@@ -1,0 +1,370 @@
+//! Tests each source of AWS credentials and region. The provider and boto3 (AWS's Python SDK) run in the same
+//! environment, against doubles of EC2, STS, instance metadata and the container credentials service.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use super::{
+    single_error_line,
+    test_environment::{AwsTestEnvironment, signer, sts},
+};
+use crate::{
+    aws::ONE_INSTANCE,
+    aws_faults::error_document,
+    black_hole::BlackHole,
+    daemon::free_port,
+    example_process::discover,
+    http_double::{HttpDouble, Identity, Reply},
+};
+
+/// An access key in the environment.
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIAENV"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+/// A test case: its name, its environment, the last octet of the address that the EC2 double returns for the expected
+/// credentials, and whether boto3 finds that address too.
+type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool);
+
+/// Creates a test environment whose home directory contains AWS configuration and credentials files.
+fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
+    let world = AwsTestEnvironment::new(name);
+    let process = r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
+    world.write_aws_file(
+        "config",
+        &format!(
+            "[default]\nregion = eu-north-1\n[profile two]\nregion = eu-north-1\n\
+             [profile role]\nrole_arn = arn:aws:iam::1:role/r\nsource_profile = two\nregion = us-east-1\n\
+             [profile process]\ncredential_process = {process}\nregion = us-east-1\n\
+             [profile both]\nrole_arn = arn:aws:iam::1:role/r\nsource_profile = process\nregion = us-east-1\n"
+        ),
+    );
+    let key = |id| format!("aws_access_key_id = {id}\naws_secret_access_key = s\n");
+    world.write_aws_file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
+    world
+}
+
+/// Checks that the provider and boto3 pick the same credentials and region. botocore treats an empty `AWS_REGION` as a
+/// region, unlike the provider, the Go SDKs and tools built on them, so those cases are not compared with boto3.
+#[test]
+fn selects_same_credentials_and_region_as_boto3() {
+    let world = environment_with_profiles("found");
+    let [id, secret] = KEYS;
+    let region = ("AWS_REGION", "us-east-1");
+    let old = ("AWS_DEFAULT_REGION", "us-east-1");
+    let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
+    let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
+    let nowhere = [("AWS_CONFIG_FILE", "/no/such"), ("AWS_SHARED_CREDENTIALS_FILE", "/no/such")];
+    let [no_config, no_credentials] = nowhere;
+    let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
+    let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
+    let empty = |name: &'static str| (name, "");
+    let rows: [CredentialTestCase<'_>; 16] = [
+        ("keys and region", &[id, secret, ("AWS_DEFAULT_REGION", "eu-west-3")], "1", true),
+        ("keys, region of the profile", &[id, secret], "8", true),
+        (
+            "an empty AWS_REGION, AWS_DEFAULT_REGION",
+            &[id, secret, empty("AWS_REGION"), ("AWS_DEFAULT_REGION", "eu-west-3")],
+            "1",
+            false,
+        ),
+        ("an empty AWS_REGION, region of the profile", &[id, secret, empty("AWS_REGION")], "8", false),
+        ("empty keys, the file's", &[empty("AWS_ACCESS_KEY_ID"), empty("AWS_SECRET_ACCESS_KEY")], "2", true),
+        ("the default profile", &[], "2", true),
+        ("an empty AWS_PROFILE", &[empty("AWS_PROFILE")], "2", false),
+        (
+            "empty names of files",
+            &[empty("AWS_CONFIG_FILE"), empty("AWS_SHARED_CREDENTIALS_FILE")],
+            "2",
+            false,
+        ),
+        ("another profile", &[("AWS_PROFILE", "two")], "3", true),
+        ("the role of a profile", &[("AWS_PROFILE", "role")], "4", true),
+        ("a web identity", &[no_config, no_credentials, old, token, arn], "4", true),
+        (
+            "a container's credentials",
+            &[no_config, no_credentials, old, uri, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token")],
+            "5",
+            true,
+        ),
+        ("instance metadata", &[no_config, no_credentials, old, metadata], "6", true),
+        (
+            "instance metadata, the region too",
+            &[no_config, no_credentials, metadata, empty("AWS_REGION")],
+            "6",
+            false,
+        ),
+        ("a command", &[("AWS_PROFILE", "process")], "7", true),
+        ("the role of a command", &[("AWS_PROFILE", "both"), region], "4", true),
+    ];
+    for (row, environment, last, has_boto) in rows {
+        let ours = world.poll("", environment);
+        let boto = if has_boto { world.run_boto3(environment) } else { "not asked".to_owned() };
+        println!("{row:45} provider {:?} {:?}, boto3 {boto}", ours.addrs, ours.stderr_lines);
+        assert_eq!(ours.addrs, [format!("10.0.0.{last}:7946")], "{row}: {ours:?}");
+        if has_boto {
+            assert_eq!(boto, format!("['10.0.0.{last}']"), "{row}");
+        }
+    }
+}
+
+/// Asserts that a poll fails with a one-line error that contains all of `words`.
+fn assert_error_contains(world: &AwsTestEnvironment, keys: &str, row: &[(&str, &str)], words: &[&str]) {
+    let output = world.poll(keys, row);
+    let line = single_error_line(&output, 4);
+    for word in words {
+        assert!(line.contains(word), "{word}: {line}");
+    }
+    assert!(output.elapsed < Duration::from_secs(16), "{output:?}");
+}
+
+#[test]
+fn error_names_the_credential_source() {
+    let world = AwsTestEnvironment::new("named");
+    let [id, secret] = KEYS;
+    let region = "region=us-east-1";
+    let other = |half| format!("{half} is set, but the credentials are incomplete");
+    assert_error_contains(
+        &world,
+        region,
+        &[id],
+        &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"],
+    );
+    assert_error_contains(
+        &world,
+        region,
+        &[secret],
+        &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"],
+    );
+    let session = [("AWS_SESSION_TOKEN", "t")];
+    assert_error_contains(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
+    for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
+        let message = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
+        assert_error_contains(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
+    }
+    let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
+    let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
+    assert_error_contains(&world, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
+    let closed = format!("http://127.0.0.1:{}", free_port());
+    let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
+    assert_error_contains(
+        &world,
+        region,
+        &gone,
+        &[&format!("aws: STS at {closed}, called with the token from"), "Connection refused"],
+    );
+    let refusing = HttpDouble::start(|_, _| {
+        let text = "<ErrorResponse><Error><Code>AccessDenied</Code><Message>Not authorized to perform \
+            sts:AssumeRoleWithWebIdentity</Message></Error></ErrorResponse>";
+        Reply::Response(403, "", text.to_owned())
+    });
+    let url = refusing.url();
+    let refused = [token, arn, ("AWS_ENDPOINT_URL_STS", url.as_str())];
+    assert_error_contains(
+        &world,
+        region,
+        &refused,
+        &["refused the request", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
+    );
+    let silent = HttpDouble::start(|_, _| Reply::Hang).url();
+    let silence = [token, arn, ("AWS_ENDPOINT_URL_STS", silent.as_str())];
+    let message = format!(
+        "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
+    );
+    assert_error_contains(&world, region, &silence, &[&message]);
+    let container = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
+    ];
+    let place =
+        format!("the container's credential service at {}/v1 returned no credentials", world.container.url());
+    assert_error_contains(&world, region, &container, &[&place]);
+    let missing = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such"),
+    ];
+    assert_error_contains(
+        &world,
+        region,
+        &missing,
+        &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/no/such cannot be read"],
+    );
+}
+
+#[test]
+fn error_names_the_file_and_the_command() {
+    let world = AwsTestEnvironment::new("files");
+    let broken = "the AWS configuration files cannot be parsed: error parsing ";
+    world.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
+    assert_error_contains(&world, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
+    assert_error_contains(&world, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
+    world.write_aws_file("credentials", "");
+    world.write_aws_file("config", "[profile x\nregion=us-east-1\n");
+    assert_error_contains(&world, "", &KEYS, &[broken, ".aws/config on line 1"]);
+    let secret = "wJalrXUtnFEMI";
+    world.write_aws_file(
+        "config",
+        &format!(
+            "[profile p]\nregion=us-east-1\ncredential_process=echo {secret} >&2; exit 3\n\
+             [profile s]\nregion=us-east-1\nsso_start_url=https://x.awsapps.com/start\nsso_region=us-east-1\n\
+             sso_account_id=1\nsso_role_name=r\n"
+        ),
+    );
+    let output = world.poll("profile=p", &[]);
+    let line = single_error_line(&output, 4);
+    assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
+    assert!(!line.contains(secret), "{line}");
+    assert_error_contains(
+        &world,
+        "profile=s",
+        &[],
+        &["the profile `s` needs an interactive login (SSO), which is not supported"],
+    );
+}
+
+/// Returns the number of processes with the given command line.
+fn count_processes(words: &[&str]) -> usize {
+    let line = words.join("\0");
+    let entries = fs::read_dir("/proc").unwrap().map_while(Result::ok);
+    let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
+    lines.filter(|found| String::from_utf8_lossy(found).starts_with(&line)).count()
+}
+
+#[tokio::test]
+async fn hanging_credential_process_is_killed() {
+    let world = AwsTestEnvironment::new("hanging");
+    let mark = format!("88{}", std::process::id());
+    let command = format!("sleep {mark} & sleep {mark}; true");
+    world.write_aws_file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
+    let message = "the credential_process of the profile `p` printed no credentials within 8s and was killed";
+    assert_error_contains(&world, "profile=p", &[], &[message]);
+    // A killed process exits only when it is next scheduled.
+    let gone = async {
+        while count_processes(&["sleep", &mark]) > 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), gone).await.expect("none is left");
+}
+
+#[test]
+fn error_names_the_proxy() {
+    let world = AwsTestEnvironment::new("proxied");
+    let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
+    let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
+    let [id, secret] = KEYS;
+    for (proxy, host) in [(&refusing, &refusing[7..]), (&closed, closed.rsplit('@').next().unwrap())] {
+        let row = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "")];
+        let message = format!(
+            "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
+        );
+        let environment = world.environment(&row);
+        let environment: Vec<_> =
+            environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let output =
+            discover("provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test", 1, &environment);
+        let line = single_error_line(&output, 4);
+        assert!(line.contains(&message) && !line.contains("user:secret"), "{line}");
+        // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
+        let direct = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.1")];
+        assert_error_contains(&world, "region=xx", &direct, &["AKIAENV-xx"]);
+    }
+}
+
+/// Checks that only EC2 requests use the proxy, which could otherwise read the role's credentials or substitute its
+/// own.
+#[test]
+fn metadata_requests_bypass_the_proxy() {
+    let world = environment_with_profiles("past");
+    let seen = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&seen);
+    let proxy = HttpDouble::start(move |request, _| {
+        counted.fetch_add(usize::from(!signer(request).starts_with("ASIA")), Ordering::SeqCst);
+        Reply::Response(403, "", String::new())
+    });
+    let proxy = [("HTTP_PROXY", proxy.url()), ("NO_PROXY", String::new())];
+    let [proxy, no_proxy] = proxy.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let no_config = ("AWS_CONFIG_FILE", "/no/such");
+    let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
+    let region = ("AWS_DEFAULT_REGION", "us-east-1");
+    let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
+    let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
+    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
+    for place in [&[metadata][..], &[region, container, token]] {
+        let row = [&[proxy, no_proxy, no_config, no_credentials], place].concat();
+        assert_error_contains(&world, "", &row, &["the answer is not from EC2", "a proxy in between"]);
+    }
+    assert_eq!(seen.load(Ordering::SeqCst), 0, "requests without a signature by keys of a role");
+}
+
+/// Tests EC2 and STS over TLS with a certificate that the system does not trust.
+#[test]
+fn custom_ca_bundle_applies_to_ec2_and_sts() {
+    let world = AwsTestEnvironment::new("bundle");
+    let identity = Identity::new("bundle");
+    let signers = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&signers);
+    let ec2 = HttpDouble::start_tls(&identity, move |request, _| {
+        if signer(request).starts_with("ASIASTS") {
+            counted.fetch_add(1, Ordering::SeqCst);
+        }
+        Reply::Response(200, "", ONE_INSTANCE.to_owned())
+    });
+    let sts = HttpDouble::start_tls(&identity, |request, _| sts(request));
+    let ask = |environment: &[(&str, &str)]| {
+        let url = sts.url();
+        let row = [
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token"),
+            ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"),
+            ("AWS_ENDPOINT_URL_STS", url.as_str()),
+        ];
+        let environment = world.environment(&[&row[..], environment].concat());
+        let environment: Vec<_> =
+            environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        discover(&format!("provider=aws tag.a=b region=us-east-1 endpoint={}", ec2.url()), 1, &environment)
+    };
+    assert!(single_error_line(&ask(&[]), 4).contains("invalid peer certificate"), "STS is asked first");
+    let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
+    assert_eq!(ask(&bundle).addrs, ["10.0.0.1:7946"]);
+    world.write_aws_file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
+    assert_eq!(ask(&[("AWS_CA_BUNDLE", "")]).addrs, ["10.0.0.1:7946"], "the profile's");
+    assert_eq!(signers.load(Ordering::SeqCst), 2);
+    let missing = ask(&[("AWS_CA_BUNDLE", "/no/such")]);
+    assert!(single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"), "{missing:?}");
+    let empty = ask(&[("AWS_CA_BUNDLE", "/dev/null")]);
+    assert!(
+        single_error_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"),
+        "{empty:?}"
+    );
+}
+
+/// Checks that the error names STS instead of EC2 when STS is unresponsive or unreachable, and that the poll has enough
+/// time to report it.
+#[tokio::test]
+async fn sts_timeout_is_attributed_to_sts() {
+    let world = environment_with_profiles("dark");
+    let hole = BlackHole::open().await;
+    let row = [("AWS_PROFILE", "role"), ("AWS_ENDPOINT_URL_STS", hole.url.as_str())];
+    let place = format!("aws: STS at {}, called to assume the role of the profile `role`,", hole.url);
+    assert_error_contains(&world, "", &row, &[&place]);
+}
+
+/// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.
+#[test]
+fn distinguishes_clock_skew_from_wrong_key() {
+    for (headers, message) in [
+        ("Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n", "min behind EC2's: set it (NTP) (AuthFailure"),
+        ("Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n", "min ahead of EC2's: set it (NTP) (AuthFailure"),
+        ("", "check access key, secret and session token, and this host's clock (AuthFailure"),
+    ] {
+        let ec2 = HttpDouble::start(move |_, _| Reply::Response(401, headers, error_document("AuthFailure")));
+        let spec =
+            format!("provider=aws tag.a=b endpoint={} {}", ec2.url(), crate::aws::REGION_AND_CREDENTIALS);
+        let output = discover(&spec, 1, &[]);
+        assert!(single_error_line(&output, 4).contains(message), "{output:?}");
+    }
+}

@@ -1,0 +1,110 @@
+//! Compares the DNS provider with the C library's resolver, using the same real name servers: knot, unbound, dnsmasq
+//! and BIND.
+
+use std::net::IpAddr;
+
+use super::isolated_network::IsolatedDnsNetwork;
+
+/// The name servers' addresses, keyed by a label for their behaviour. [`IsolatedDnsNetwork`] starts them.
+const SERVERS: &[(&str, &str)] = &[
+    ("good", "127.0.0.11"),      // knot, which has the zone
+    ("bogus", "127.0.0.12"),     // unbound, which returns SERVFAIL: its trust anchor does not match
+    ("recursive", "127.0.0.14"), // unbound, which queries knot
+    ("refusing", "127.0.0.15"),  // unbound, which refuses without repeating the question
+    ("idle", "127.0.0.16"),      // dnsmasq, which has no upstream server and returns REFUSED
+    ("cache", "127.0.0.17"),     // dnsmasq, which forwards to knot
+    ("foreign", "127.0.0.18"),   // BIND, which has no zone and returns REFUSED
+    ("lame", "127.0.0.19"),      // BIND, which refers to a server that does not exist
+    ("silent", "10.255.0.2"),    // no server; packets are dropped
+    ("closed", "127.0.0.99"),    // no server; the port is closed
+];
+
+/// Lists of name servers with which the C library resolves the name.
+const SERVER_COMBINATIONS: &[&str] = &[
+    "good",
+    "cache",
+    "recursive",
+    "bogus good",
+    "refusing good",
+    "idle good",
+    "foreign good",
+    "lame good",
+    "closed good",
+    "recursive cache",
+    "good bogus",
+    "good foreign",
+    "cache idle",
+    "foreign idle good",
+    "bogus refusing recursive",
+    "closed closed cache",
+    "silent good",
+    "silent bogus good",
+];
+
+fn resolv_conf(row: &str) -> String {
+    let addr = |word: &str| SERVERS.iter().find(|(known, _)| *known == word).unwrap().1;
+    let servers: String = row.split(' ').map(|word| format!("nameserver {}\n", addr(word))).collect();
+    // By default the C library waits 5 s for an unresponsive server.
+    servers + "options timeout:1\n"
+}
+
+#[test]
+fn resolves_whenever_libc_does() {
+    let island = IsolatedDnsNetwork::start();
+    let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+    for row in SERVER_COMBINATIONS {
+        island.write_resolv_conf(&resolv_conf(row));
+        let hosts = island.run_provider("provider=dns name=m.svc.test");
+        let service = island.run_provider("provider=dns name=_c._udp.svc.test");
+        let c_library = island.resolve_with_libc("m.svc.test");
+        println!("{row:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
+        assert_eq!(c_library, members, "{row}");
+        assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{row}");
+        assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{row}");
+    }
+}
+
+#[test]
+fn search_list_is_used_only_if_enabled() {
+    let island = IsolatedDnsNetwork::start();
+    let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+    for (search, ndots) in [("svc.test", 1), ("x.svc.test svc.test", 5)] {
+        island.write_resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
+        assert_eq!(island.resolve_with_libc("m"), members, "{search}");
+        let found = island.run_provider("provider=dns name=m search=yes");
+        assert_eq!(found, ["10.0.0.1:7946", "10.0.0.2:7946"], "{search}");
+        let service = island.run_provider("provider=dns name=_c._udp search=yes");
+        assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
+        let [error] = &island.run_provider("provider=dns name=m")[..] else { panic!("more than a line") };
+        assert!(error.contains("returned REFUSED"), "{error}");
+    }
+}
+
+/// Checks that the error names each server and how it failed.
+#[test]
+fn error_names_each_failing_name_server() {
+    let island = IsolatedDnsNetwork::start();
+    island.write_resolv_conf(&resolv_conf("bogus foreign closed"));
+    let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
+        127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
+    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
+    // Without a `nameserver` line, the local host is queried, as the C library does.
+    island.write_resolv_conf("");
+    let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
+    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
+}
+
+#[test]
+fn link_local_name_server_is_reached_through_its_interface() {
+    let mut island = IsolatedDnsNetwork::start();
+    island.serve_link_local();
+    for options in ["", "options use-vc\n"] {
+        island.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
+        assert_eq!(island.resolve_with_libc("m.svc.test").len(), 2, "{options}");
+        assert_eq!(
+            island.run_provider("provider=dns name=m.svc.test"),
+            ["10.0.0.1:7946", "10.0.0.2:7946"],
+            "{options}"
+        );
+    }
+}

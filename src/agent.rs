@@ -1,0 +1,444 @@
+//! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
+
+mod address_watch;
+mod cpu_limiter;
+mod error;
+pub(crate) mod event_hooks;
+mod event_loop;
+mod key_reload;
+mod membership_rpc;
+mod peer_cache;
+mod pending_replies;
+mod persist;
+mod provider_tasks;
+mod publish;
+mod reload;
+mod settings;
+mod snapshot_diff;
+mod timerfd;
+mod wait_reason_log;
+
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+use zeroize::Zeroizing;
+
+pub use self::{error::AgentError, event_loop::AgentExit};
+use self::{
+    event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
+    reload::ConfigReloader,
+};
+use crate::{
+    bootstrap::{BootstrapRecord, NodeRecord, SeedGate},
+    config::{Config, sources::Sources},
+    gossip::{self, Gossip, Peer, Settings},
+    handle::{Command, Handle, live_config::LiveConfig},
+    http,
+    machine::Machine,
+    net::{
+        advertise::{self, Advertised},
+        sockets::{self, Sockets},
+        transport,
+    },
+    node::{Endpoints, Epoch},
+    os::{
+        fd_limit,
+        log::{Log, subscriber::Levels},
+        signals::Signals,
+        systemd::ServiceManager,
+        watchdog,
+    },
+    reconciler::{QueuedChangeRequest, Reconciler, data_loss},
+    retry_join::ProviderPoller,
+    servers::Driver,
+    signing::NodeKey,
+    snapshot::{AgentStartupInfo, Clock, Snapshot},
+    storage::{
+        api_token::Token,
+        state_dir::{StateDir, StateError},
+    },
+    string_enum::StringEnum as _,
+    wire::KeyChange,
+};
+
+pub use crate::compat::agent::*;
+
+/// Capacity of each channel between tasks. A sender waits if the channel is full.
+const CHANNEL_CAPACITY: usize = 256;
+
+/// Runs an agent until SIGTERM, SIGINT or a `leave` request. If the agent hangs, a watchdog logs an error and exits the
+/// process. SIGHUP reloads `sources`, from which `config` was built.
+///
+/// # Errors
+/// Fails if the agent cannot start, or if a second signal interrupts the graceful leave.
+pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
+    let mut signals = Signals::catch()?;
+    fd_limit::raise();
+    let (mut keeper, configuration) = ConfigReloader::new(config, sources, levels)?;
+    loop {
+        match Box::pin(run_until_restart(configuration.clone(), &mut keeper, log, &mut signals)).await? {
+            AgentExit::Left => return Ok(()),
+            AgentExit::StartOver => tracing::info!("starting over as a new node"),
+            AgentExit::Moved => tracing::info!("restarting at this host's new address"),
+        }
+    }
+}
+
+async fn run_until_restart(
+    configuration: LiveConfig,
+    keeper: &mut ConfigReloader,
+    log: &Log,
+    signals: &mut Signals,
+) -> Result<AgentExit, AgentError> {
+    let config = configuration.now().config.clone();
+    let mut agent = Agent::bind_with(configuration).await?;
+    let handle = agent.handle();
+    let at = handle.snapshot().about.advertised;
+    agent.event_loop.set_service_manager(ServiceManager::of_this_process());
+    watchdog::watch(agent.event_loop.heartbeat(), log.clone())?;
+    let (stop, stopping) = watch::channel(false);
+    let running = agent.run(async move {
+        let mut stopping = stopping;
+        // An error means that the sender was dropped without a stop signal, so none can arrive.
+        if stopping.wait_for(|stop| *stop).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    });
+    tokio::pin!(running);
+    let moves = async {
+        let next = address_watch::wait_for_address_change(&config, at).await;
+        tracing::info!(
+            was = %at, now = %next.addr, because = next.because,
+            "this host's address has changed; the agent is moving to the new one"
+        );
+        handle.leave_to_move().await;
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        ended = &mut running => return ended,
+        () = signals.next() => stop.send_replace(true),
+        () = moves => return Ok(AgentExit::Moved),
+        () = keeper.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
+    };
+    tokio::select! {
+        ended = running => ended,
+        () = signals.next_stop() => Err(AgentError::Aborted),
+    }
+}
+
+/// Checks that the node name, endpoints and tags fit into a gossip record, as is done at startup.
+///
+/// # Errors
+/// Fails if they are too large.
+pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), AgentError> {
+    Ok(gossip::encode(&settings::metadata(config, advertised)).map(drop)?)
+}
+
+/// An agent with its sockets and its state, ready to run.
+#[derive(Debug)]
+pub struct Agent {
+    configuration: LiveConfig,
+    /// The event loop. Boxed because it is large and is moved into its task.
+    event_loop: Box<EventLoop>,
+    /// The seed providers, and the RNG for providers created by a later reload.
+    pollers: (Vec<ProviderPoller>, StdRng),
+    /// The local server's driver, and the server endpoints that the agent announces.
+    driver: Option<(Box<dyn Driver>, Endpoints)>,
+    change_requests: mpsc::Receiver<QueuedChangeRequest>,
+    listeners: Vec<http::Listener>,
+    streams: tokio::net::TcpListener,
+    requests: mpsc::Sender<transport::Request>,
+    updates: mpsc::Sender<crate::retry_join::Update>,
+    changed_keys: mpsc::Receiver<KeyChange>,
+    handle: Handle,
+}
+
+impl Agent {
+    /// Binds all sockets and loads the state, so that startup errors are detected before any packet is sent.
+    ///
+    /// # Errors
+    /// Returns the first problem found, with its flag, value and a suggested fix.
+    pub async fn bind(config: impl Into<Arc<Config>>) -> Result<Self, AgentError> {
+        let config = config.into();
+        let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
+        Self::bind_with(LiveConfig::fixed(config, token)).await
+    }
+
+    async fn bind_with(configuration: LiveConfig) -> Result<Self, AgentError> {
+        let config = configuration.now().config.clone();
+        let state = StateDir::open(&config.state_dir)?;
+        let listeners = http::bind(&config.http).await?;
+        let interfaces = advertise::interfaces()?;
+        let bound = advertise::bound_for(config.bind, &interfaces);
+        let Sockets { datagrams, tcp, addr } = sockets::bind(bound).await?;
+        let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
+        let started = clock();
+        let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
+        let metadata = settings::metadata(&config, advertised.addr);
+        state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
+        let StartupState { node, previous_epoch: former, fault } = load_startup_state(&state, started)?;
+        let settings = Settings {
+            cluster: config.cluster.clone(),
+            timing: settings::timing(&config),
+            key: node.founding.key.clone(),
+            addr: advertised.addr,
+            epoch: node.epoch,
+            former,
+            metadata,
+            cached: state.peers(),
+            encryption: key_reload::load_at_startup(&config, addr, &mut system_rng())?,
+            read_record: gossip::Record::read,
+            seed: rng.next_u64(),
+        };
+        let driver = settings::driver(&config, &settings);
+        let bootstrap =
+            settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
+        let gossip = Gossip::new(settings, started.instant)?;
+        let me = *gossip.me();
+        let bootstrap_rng = StdRng::from_rng(&mut rng);
+        let mut machine = Machine::new(gossip, bootstrap, node, bootstrap_rng, started.instant);
+        machine.note_unheard_providers(!config.retry_join.is_empty());
+        if config.seed_gate == SeedGate::Strict && addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+            machine.await_both_families();
+        }
+        if let Some(error) = fault {
+            log_unusable_state(&error);
+            machine.handle_fault(error.reason(), started.instant);
+        }
+        let sources = provider_tasks::create_pollers(&config, &mut rng)?;
+        let about = log_startup(&config, &me, addr, &advertised, started);
+        let (commands, asked) = mpsc::channel(CHANNEL_CAPACITY);
+        let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
+        let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
+        let reports = sources.iter().map(ProviderPoller::report).collect();
+        let inputs =
+            EventLoopInputs { datagrams, commands: asked, requests: requested, provider_updates: updated };
+        let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
+        let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
+        let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
+        let (event_loop, snapshots) =
+            EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
+        let handle = connect_handle(&event_loop, snapshots, commands);
+        Ok(Self {
+            configuration,
+            event_loop: Box::new(event_loop),
+            pollers: (sources, rng),
+            driver,
+            change_requests,
+            listeners,
+            streams: tcp,
+            requests,
+            updates,
+            changed_keys,
+            handle,
+        })
+    }
+
+    /// Returns a handle through which other code in this process can query and control the agent.
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully.
+    ///
+    /// # Errors
+    /// Fails if a task exits unexpectedly or panics.
+    pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<AgentExit, AgentError> {
+        let (api_ends, api_stops) = watch::channel(false);
+        let mut tasks = JoinSet::new();
+        let keyring = self.event_loop.keyring().cloned();
+        let config = self.configuration.now().config.clone();
+        let followed = config.encrypt_key_file.clone().zip(keyring);
+        let mut core = self.event_loop;
+        let quotas = core.quotas();
+        tasks.spawn(async move {
+            let how = Box::pin(core.run(stop)).await;
+            FinishedTask::EventLoop(core, how)
+        });
+        let (configuration, handle, requests) =
+            (self.configuration.clone(), self.handle.clone(), self.change_requests);
+        let policy = settings::policy(&config);
+        let reporter = self
+            .driver
+            .map(|driver| Reconciler::new(driver, config.cluster.clone(), policy, handle.clone(), requests));
+        tasks.spawn(async move {
+            let mut api_stops = api_stops;
+            let stop = async move {
+                // An error means that the agent is gone, which ends the API as well.
+                api_stops.wait_for(|ended| *ended).await.ok();
+            };
+            http::serve(self.listeners, handle, configuration, stop).await;
+            FinishedTask::Other("API")
+        });
+        tasks.spawn(async move {
+            transport::accept(self.streams, self.requests, quotas).await;
+            FinishedTask::Other("stream")
+        });
+        let ((sources, rng), handle) = (self.pollers, self.handle.clone());
+        tasks.spawn(async move {
+            provider_tasks::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
+            FinishedTask::Other("retry-join")
+        });
+        let reacting = event_hooks::run_hooks(config.reactions.clone(), self.handle.clone());
+        tasks.spawn(async move {
+            reacting.await;
+            FinishedTask::Other("reactions")
+        });
+        tasks.spawn(monitor_servers(reporter, self.handle.clone()));
+        if let Some((path, keyring)) = followed {
+            let (handle, changes) = (self.handle.clone(), self.changed_keys);
+            tasks.spawn(async move {
+                key_reload::watch_key_file(path, keyring, changes, handle).await;
+                FinishedTask::Other("keys")
+            });
+        }
+        let first = tasks.join_next().await.transpose()?;
+        api_ends.send_replace(true);
+        let how = match first {
+            Some(FinishedTask::EventLoop(core, how)) => {
+                // Drop the core only now. Dropping it ends the other tasks, and one of them could appear to have exited
+                // first.
+                drop(core);
+                how
+            }
+            Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
+            None => return Err(AgentError::TaskEnded("only")),
+        };
+        // Only the API has work to finish: its in-flight responses, which take at most a second.
+        while let Some(task) = tasks.join_next().await.transpose()? {
+            if matches!(task, FinishedTask::Other("API")) {
+                break;
+            }
+        }
+        // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
+        tasks.shutdown().await;
+        Ok(how)
+    }
+}
+
+/// Runs the reporter or, on an agent without a driver, only its check for data loss.
+async fn monitor_servers(reporter: Option<Reconciler>, handle: Handle) -> FinishedTask {
+    match reporter {
+        Some(reporter) => reporter.run().await,
+        None => data_loss::watch(handle).await.unwrap_or_default(),
+    }
+    FinishedTask::Other("server")
+}
+
+/// A task that has ended.
+enum FinishedTask {
+    EventLoop(Box<EventLoop>, AgentExit),
+    Other(&'static str),
+}
+
+/// The persistent state with which the node starts.
+struct StartupState {
+    node: NodeRecord,
+    /// The epoch of the previous start, if one was recorded.
+    previous_epoch: Option<Epoch>,
+    /// The reason why the stored state is unusable, if it is. The node then does not vote in bootstrap.
+    fault: Option<StateError>,
+}
+
+/// Creates the handle of `event_loop`, which also reads the state that is not part of the snapshots.
+fn connect_handle(
+    event_loop: &EventLoop,
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    commands: mpsc::Sender<Command>,
+) -> Handle {
+    let mut handle = Handle::new(snapshots, commands);
+    handle.server_health = event_loop.server_health();
+    handle.versions = event_loop.versions();
+    handle.data_loss = event_loop.data_loss();
+    handle
+}
+
+/// Persists a new epoch for this start, before any other node can learn of it. If the stored state is unreadable, it is
+/// left untouched and the node runs under a temporary id.
+fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, StateError> {
+    let unix_ms = started.unix_ms();
+    let known = match state.node() {
+        Ok(known) => known,
+        Err(error) => {
+            let passing =
+                NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
+            return Ok(StartupState { node: passing, previous_epoch: None, fault: Some(error) });
+        }
+    };
+    let former = known.as_ref().map(|known| known.epoch);
+    let epoch = Epoch::next(former, unix_ms);
+    let place = state.locations();
+    let mut record = known.map(|known| known.founding);
+    if let Some(renewed) = record.as_ref().filter(|_| place.has_moved()).and_then(|it| it.afresh(new_key())) {
+        // Copies of one state directory, for example from a machine image, would otherwise share a node id.
+        tracing::info!("the state directory was copied; this is a new node");
+        record = Some(renewed);
+    }
+    let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
+    let node = NodeRecord { epoch, founding: record };
+    state.keep_node(&node)?;
+    state.record_location(place);
+    Ok(StartupState { node, previous_epoch: former, fault: None })
+}
+
+/// Logs the startup message and returns the facts that stay fixed for this run.
+fn log_startup(
+    config: &Config,
+    me: &Peer,
+    bound: SocketAddr,
+    advertised: &Advertised,
+    started: Clock,
+) -> AgentStartupInfo {
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"), node = %me.id, name = %config.node_name, cluster = %config.cluster, epoch = me.epoch().0,
+        %bound, advertised = %advertised.addr, because = advertised.because, "started"
+    );
+    if advertised.addr.ip().is_loopback() && bound.ip().is_unspecified() {
+        tracing::warn!(
+            advertised = %advertised.addr,
+            "this host has no address that others could reach: assign one, and the agent will use it within seconds"
+        );
+    }
+    AgentStartupInfo {
+        id: me.id,
+        epoch: me.epoch(),
+        cluster: config.cluster.clone(),
+        bound,
+        advertised: advertised.addr,
+        advertised_because: advertised.because.clone(),
+        state_dir: config.state_dir.display().to_string(),
+        profile: config.profile.word(),
+        started,
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell reads both clocks, once and together")]
+fn clock() -> Clock {
+    Clock { instant: Instant::now(), wall: SystemTime::now() }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the one place where chance comes in")]
+fn system_rng() -> rand::rngs::ThreadRng {
+    rand::rng()
+}
+
+/// Generates the signing key for a new node.
+fn new_key() -> NodeKey {
+    NodeKey::new(&Zeroizing::new(system_rng().random()))
+}
+
+fn log_unusable_state(error: &impl std::fmt::Display) {
+    tracing::error!(
+        %error,
+        "the state file is unusable, so this agent cannot vote in bootstrap: run `chronik-agent bootstrap` \
+         and follow its advice"
+    );
+}

@@ -1,0 +1,179 @@
+//! Limits event-loop time per TCP source. A source that recently exceeded its share is refused until its allowance
+//! refills, so one host cannot starve the others. Datagrams are not counted, because an attacker could spoof a member's
+//! address to get that member blocked.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    time::{Duration, Instant},
+};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::os::quota::{QuotaUsage, source_key};
+
+/// Burst allowance of CPU time per source. A join by a node that knows 10,000 members uses half of it.
+const BURST_ALLOWANCE: Duration =
+    if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
+/// Divisor for a source's sustained share of event-loop time: a quarter.
+const SHARE_DIVISOR: u32 = 4;
+/// Target maximum duration of one event loop iteration, so that probes and clients wait no longer than a network round
+/// trip.
+const TARGET_ITERATION_TIME: Duration = Duration::from_millis(20);
+/// Maximum number of tracked sources. When the table is full, the one with the least recent usage is evicted.
+const MAX_SOURCES: usize = 1_024;
+/// Minimum interval between log messages.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A leaky-bucket limiter of event-loop CPU time per source address.
+#[derive(Debug, Default)]
+pub(super) struct CpuLimiter {
+    sources: BTreeMap<IpAddr, SourceCpuUsage>,
+    refused: u64,
+    last_logged: Option<Instant>,
+    /// The longest event loop iteration since the agent started.
+    longest_iteration: Duration,
+    /// Number of event loop iterations that exceeded the target duration.
+    slow_iterations: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SourceCpuUsage {
+    used: Duration,
+    at: Instant,
+}
+
+impl SourceCpuUsage {
+    /// Returns the CPU time still counted against the source at `now`.
+    fn remaining(&self, now: Instant) -> Duration {
+        self.used.saturating_sub(now.saturating_duration_since(self.at) / SHARE_DIVISOR)
+    }
+}
+
+impl CpuLimiter {
+    /// Returns true if the source is within its allowance, so that its request should be handled.
+    pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
+        let debt = self.sources.get(&source_key(from)).map(|debt| debt.remaining(now));
+        if debt.is_none_or(|debt| debt < BURST_ALLOWANCE) {
+            return true;
+        }
+        self.refused += 1;
+        if self.last_logged.is_none_or(|told| now.saturating_duration_since(told) >= LOG_INTERVAL) {
+            self.last_logged = Some(now);
+            tracing::warn!(
+                budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
+                "a resource limit for peers and clients was reached: this source is using more than its share of the \
+                 agent's time (logged at most once a minute)"
+            );
+        }
+        false
+    }
+
+    /// Charges a source for the CPU time used since `began`.
+    pub(super) fn charge(&mut self, from: IpAddr, began: CpuStopwatch, now: Instant) {
+        let took = began.elapsed();
+        let from = source_key(from);
+        if self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&from) {
+            self.evict(now);
+        }
+        let debt = self.sources.entry(from).or_insert(SourceCpuUsage { used: Duration::ZERO, at: now });
+        *debt = SourceCpuUsage { used: debt.remaining(now) + took, at: now };
+    }
+
+    fn evict(&mut self, now: Instant) {
+        self.sources.retain(|_, debt| !debt.remaining(now).is_zero());
+        let least = self.sources.iter().min_by_key(|(_, debt)| debt.remaining(now)).map(|(from, _)| *from);
+        if self.sources.len() >= MAX_SOURCES
+            && let Some(least) = least
+        {
+            self.sources.remove(&least);
+        }
+    }
+
+    /// Records the duration of one event loop iteration.
+    pub(super) fn record_iteration(&mut self, took: Duration) {
+        self.longest_iteration = self.longest_iteration.max(took);
+        self.slow_iterations += u64::from(took > TARGET_ITERATION_TIME);
+    }
+
+    /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
+    pub(super) fn usage(&self, now: Instant) -> [QuotaUsage; 2] {
+        let max = self.sources.values().map(|debt| debt.remaining(now)).max().unwrap_or_default();
+        let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
+        [
+            QuotaUsage {
+                name: "core_milliseconds",
+                used: ms(max),
+                limit: ms(BURST_ALLOWANCE),
+                refused: self.refused,
+            },
+            QuotaUsage {
+                name: "turn_milliseconds",
+                used: ms(self.longest_iteration),
+                limit: ms(TARGET_ITERATION_TIME),
+                refused: self.slow_iterations,
+            },
+        ]
+    }
+}
+
+/// A reading of this thread's CPU clock, which does not advance while the thread is descheduled.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CpuStopwatch(Duration);
+
+impl CpuStopwatch {
+    pub(super) fn start() -> Self {
+        Self(thread_cpu_time())
+    }
+
+    pub(super) fn elapsed(self) -> Duration {
+        thread_cpu_time().saturating_sub(self.0)
+    }
+}
+
+fn thread_cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    let (secs, nanos) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
+    Duration::new(secs.unwrap_or_default(), nanos.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttles_only_the_source_that_exceeded_its_share() {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let begin = Instant::now();
+        let (greedy, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let mut tolls = CpuLimiter::default();
+        let owes = |tolls: &mut CpuLimiter, owed, at| {
+            tolls.sources.insert(greedy, SourceCpuUsage { used: owed, at })
+        };
+        assert!(tolls.allow(greedy, begin));
+        owes(&mut tolls, BURST_ALLOWANCE, begin);
+        assert!(!tolls.allow(greedy, begin) && tolls.allow(other, begin));
+        assert_eq!(tolls.usage(begin)[0].refused, 1);
+        assert!(tolls.allow(greedy, begin + Duration::from_millis(1)), "it pays as time passes");
+        owes(&mut tolls, 2 * BURST_ALLOWANCE, begin);
+        assert!(
+            !tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
+                && tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR * 2)
+        );
+    }
+
+    #[test]
+    fn source_table_is_bounded_and_keeps_heaviest_source() {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let begin = Instant::now();
+        let mut tolls = CpuLimiter::default();
+        tolls
+            .sources
+            .insert(IpAddr::from([9, 9, 9, 9]), SourceCpuUsage { used: BURST_ALLOWANCE * 9, at: begin });
+        for number in 0..10_000_u32 {
+            tolls.charge(IpAddr::from(number.to_be_bytes()), CpuStopwatch(Duration::ZERO), begin);
+        }
+        assert_eq!(tolls.sources.len(), MAX_SOURCES);
+        assert!(tolls.sources.contains_key(&IpAddr::from([9, 9, 9, 9])), "whoever owes most is remembered");
+    }
+}

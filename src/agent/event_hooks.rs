@@ -1,0 +1,48 @@
+//! Runs the event hooks configured with `--on`. Each event is written to the command's standard input as one line of
+//! JSON.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::process::Command;
+
+use crate::{
+    api::notices, config::EventHook, handle::Handle, notice::Notice, servers::run_program,
+    string_enum::StringEnum as _,
+};
+
+/// Timeout for one run of a hook command.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size limit of a hook command's output, which is discarded.
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
+
+/// Runs each hook command on its events, until the agent stops.
+pub(crate) async fn run_hooks(reactions: Vec<EventHook>, handle: Handle) {
+    if reactions.is_empty() {
+        std::future::pending::<()>().await;
+    }
+    join_all(reactions.into_iter().map(|reaction| run_hook(reaction, handle.clone()))).await;
+}
+
+/// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
+/// run are passed together, in order, to the next run.
+async fn run_hook(reaction: EventHook, handle: Handle) {
+    let mut last = 0;
+    let is_meant = |notice: &Notice| notice.event == reaction.event;
+    while let Ok(snapshot) =
+        handle.wait_for(|snapshot| snapshot.notices.after(last).any(|notice| is_meant(notice))).await
+    {
+        let news = snapshot.notices.after(last).filter(|notice| is_meant(notice));
+        let lines = news.map(|notice| {
+            let notice = notices::Notice::of(notice, &snapshot.about);
+            serde_json::to_string(&notice).expect("texts and numbers serialise infallibly") + "\n"
+        });
+        let input: String = lines.collect();
+        last = snapshot.notices.last();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &reaction.command]);
+        if let Err(failure) = run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await {
+            tracing::warn!(event = reaction.event.word(), "the command of --on {reaction} failed: {failure}");
+        }
+    }
+}

@@ -1,0 +1,512 @@
+//! Runs the event loop: the one task that owns the state machine, the sockets and the clock. Each iteration of its
+//! `select!` (a turn) has the same order: handle input, fire due timers, persist, send, publish.
+
+mod commands;
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+
+use super::{
+    cpu_limiter::{CpuLimiter, CpuStopwatch},
+    membership_rpc::MembershipRpcRouter,
+    peer_cache::PeerAddressCache,
+    pending_replies::PendingReplies,
+    persist::{CompletedWrite, StatePersister},
+    publish::Publisher,
+    timerfd::DeadlineTimer,
+};
+use crate::{
+    bootstrap::{NodeRecord, Reason},
+    config::LEAVE_WITHIN,
+    gossip::Event,
+    handle::{Command, JoinOutcome},
+    machine::Machine,
+    net::{
+        sockets::Datagrams,
+        transport::{self, CompletedDial, Frame, Request, TransportQuotas},
+    },
+    os::{
+        systemd::{ServiceManager, Stage},
+        watchdog::WatchdogHeartbeat,
+    },
+    reconciler::QueuedChangeRequest,
+    retry_join::Update,
+    signing::NodeKey,
+    snapshot::{AgentStartupInfo, ProviderReport, Snapshot},
+    storage::state_dir::StateDir,
+    wire::{KeyChange, Keyring, MAX_DATAGRAM},
+};
+
+/// Maximum datagrams handled before timers must run; more than the socket buffer can hold after a pause.
+const MAX_DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
+/// Time after which a loop iteration takes no more commands or TCP frames, so that a flood cannot delay waiting
+/// clients. The largest frame may start just before this limit and take another 10 ms.
+const INPUT_TIME_PER_ITERATION: Duration = Duration::from_millis(2);
+/// Minimum and maximum time for datagrams per loop iteration. Within these, datagrams get as long as other input took
+/// in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
+const DATAGRAM_TIME_PER_ITERATION: (Duration, Duration) =
+    (Duration::from_millis(2), Duration::from_millis(10));
+/// Time per loop iteration for starting TCP requests. After a large frame, only one starts and the rest wait.
+const DIAL_TIME_PER_ITERATION: Duration = Duration::from_millis(3);
+/// Time allowed for announcing the leave. The rest of the shutdown time is for the API's last responses.
+const LEAVE_ANNOUNCE_TIMEOUT: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
+
+/// The reason why a run of the agent ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AgentExit {
+    /// The agent left the cluster gracefully.
+    Left,
+    /// The node's state was reset. Bind again to start as a new node.
+    StartOver,
+    /// The host's address changed. Bind again to continue as the same node at the new address.
+    Moved,
+}
+
+/// The event loop's inputs: the UDP socket and the channels from other tasks.
+#[derive(Debug)]
+pub(super) struct EventLoopInputs {
+    pub(super) datagrams: Datagrams,
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) provider_updates: mpsc::Receiver<Update>,
+}
+
+/// The channels from the event loop to other tasks.
+#[derive(Debug)]
+pub(super) struct EventLoopOutputs {
+    pub(super) key_changes: mpsc::Sender<KeyChange>,
+    /// Operators' membership change requests, sent to the task that manages the local server.
+    pub(super) change_requests: mpsc::Sender<QueuedChangeRequest>,
+}
+
+/// The progress of a graceful leave.
+#[derive(Debug, Default)]
+struct LeaveProgress {
+    /// Deadline for announcing the leave; set once the agent starts leaving.
+    deadline: Option<Instant>,
+    /// True once the leave has been announced or its deadline has passed.
+    is_done: bool,
+    /// True if the node will restart at another address.
+    is_moving: bool,
+}
+
+/// The state of the event loop.
+pub(super) struct EventLoop {
+    machine: Machine,
+    about: Arc<AgentStartupInfo>,
+    inputs: EventLoopInputs,
+    dials: OutgoingDials,
+    quotas: TransportQuotas,
+    cpu_limiter: CpuLimiter,
+    publisher: Publisher,
+    persister: StatePersister,
+    peer_cache: PeerAddressCache,
+    replies: PendingReplies,
+    rpc_router: MembershipRpcRouter,
+    /// Keyring changes, sent to the task that maintains the key file.
+    key_changes: mpsc::Sender<KeyChange>,
+    leaving: LeaveProgress,
+    new_key: fn() -> NodeKey,
+    timer: DeadlineTimer,
+    liveness: LivenessSignals,
+}
+
+/// The agent's outgoing TCP requests.
+#[derive(Default)]
+struct OutgoingDials {
+    in_flight: JoinSet<CompletedDial>,
+    /// True if the last loop iteration ran out of time to start requests. Each may encode thousands of members.
+    has_backlog: bool,
+}
+
+/// The liveness signals that the event loop sends.
+#[derive(Default)]
+struct LivenessSignals {
+    /// Inactive if the agent is embedded in another program.
+    service_manager: ServiceManager,
+    /// The heartbeat that the watchdog thread monitors.
+    heartbeat: WatchdogHeartbeat,
+}
+
+impl std::fmt::Debug for EventLoop {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.machine.fmt(f)
+    }
+}
+
+/// The reason why the event loop woke up.
+enum WakeReason {
+    Stop,
+    Command(Command),
+    Request(Request),
+    Update(Update),
+    DialCompleted(CompletedDial),
+    WriteCompleted(Box<CompletedWrite>),
+    Datagrams,
+    Timer,
+}
+
+impl EventLoop {
+    /// Creates the event loop around the state machine, and returns it with the receiver of its snapshots.
+    pub(super) fn new(
+        machine: Machine,
+        state: StateDir,
+        inputs: EventLoopInputs,
+        about: Arc<AgentStartupInfo>,
+        reports: Vec<ProviderReport>,
+        EventLoopOutputs { key_changes, change_requests: reporter }: EventLoopOutputs,
+        new_key: fn() -> NodeKey,
+    ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
+        let state = Arc::new(state);
+        let (publisher, seen) = Publisher::new(&machine, about.clone(), reports);
+        let budgets = TransportQuotas::new(machine.gossip().gate());
+        let core = Self {
+            machine,
+            inputs,
+            dials: OutgoingDials::default(),
+            quotas: budgets,
+            cpu_limiter: CpuLimiter::default(),
+            publisher,
+            persister: StatePersister::new(state.clone()),
+            peer_cache: PeerAddressCache::new(state, about.started.instant),
+            replies: PendingReplies::default(),
+            rpc_router: MembershipRpcRouter::new(reporter),
+            about,
+            key_changes,
+            leaving: LeaveProgress::default(),
+            new_key,
+            timer: DeadlineTimer::new(),
+            liveness: LivenessSignals::default(),
+        };
+        (core, seen)
+    }
+
+    /// Sets the service manager (such as systemd) to which the agent reports its status.
+    pub(super) fn set_service_manager(&mut self, service_manager: ServiceManager) {
+        self.liveness.service_manager = service_manager;
+    }
+
+    /// Returns the quotas that limit peers' TCP connections and memory use.
+    pub(super) fn quotas(&self) -> TransportQuotas {
+        self.quotas.clone()
+    }
+
+    /// Returns the event loop's heartbeat, for the watchdog.
+    pub(super) fn heartbeat(&self) -> &WatchdogHeartbeat {
+        &self.liveness.heartbeat
+    }
+
+    /// Returns the gossip encryption keys in use, if any.
+    pub(super) fn keyring(&self) -> Option<&Keyring> {
+        self.machine.gossip().keyring()
+    }
+
+    /// Runs the event loop until the agent has left the cluster. The other tasks run until `self` is dropped.
+    pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> AgentExit {
+        tokio::pin!(stop);
+        let mut buffer = vec![0; MAX_DATAGRAM + 1];
+        let mut stopped = false;
+        let (mut unjudged, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
+        while !self.leaving.is_done {
+            let due = self.next_deadline();
+            let wake = tokio::select! {
+                biased;
+                () = &mut stop, if !stopped => WakeReason::Stop,
+                Some(written) = self.persister.wait_for_write() => WakeReason::WriteCompleted(Box::new(written)),
+                () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
+                Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
+                Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
+                Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
+                Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
+                () = self.timer.wait(due, now()) => WakeReason::Timer,
+            };
+            // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
+            if self.persister.is_idle() {
+                self.liveness.heartbeat.beat();
+            }
+            let now = now();
+            stopped |= matches!(wake, WakeReason::Stop);
+            let began = CpuStopwatch::start();
+            self.handle_wake(wake, now);
+            self.handle_local_input(now);
+            let before = now.elapsed();
+            let more = self.handle_datagrams(&mut buffer, share, now);
+            let datagrams = now.elapsed().saturating_sub(before);
+            self.handle_frames(now);
+            let others = now.elapsed().saturating_sub(datagrams);
+            share = others.clamp(DATAGRAM_TIME_PER_ITERATION.0, DATAGRAM_TIME_PER_ITERATION.1);
+            unjudged += more.unwrap_or_default();
+            // Run timers only after the queued datagrams, which may prove that a member is alive.
+            if more.is_none() || unjudged >= MAX_DATAGRAMS_BEFORE_TIMERS {
+                unjudged = 0;
+                self.machine.handle_timeout(now);
+            }
+            self.machine.finish_input(now);
+            let took = began.elapsed();
+            self.persist(now).await;
+            let began = CpuStopwatch::start();
+            self.flush_output(
+                if took > INPUT_TIME_PER_ITERATION * 2 { Duration::ZERO } else { DIAL_TIME_PER_ITERATION },
+                now,
+            );
+            self.cpu_limiter.record_iteration(took + began.elapsed());
+        }
+        self.finish_saving(now()).await;
+        self.peer_cache.finish().await;
+        self.replies.leave_announced();
+        match (self.persister.is_reset(), self.leaving.is_moving) {
+            (true, _) => AgentExit::StartOver,
+            (false, true) => AgentExit::Moved,
+            (false, false) => AgentExit::Left,
+        }
+    }
+
+    fn next_deadline(&self) -> Instant {
+        let dues = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
+        let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
+        dues.into_iter().chain([at_once]).flatten().fold(self.publisher.next_deadline(), Instant::min)
+    }
+
+    fn handle_wake(&mut self, wake: WakeReason, now: Instant) {
+        match wake {
+            WakeReason::Stop => {
+                self.leaving.is_moving = false;
+                self.leave(now);
+            }
+            WakeReason::Command(command) => self.handle_command(command, now),
+            WakeReason::Request(Request { from, mut frame, reply, reservation: held }) => {
+                if !self.cpu_limiter.allow(from.ip(), now) {
+                    return;
+                }
+                let began = CpuStopwatch::start();
+                let answer = self.machine.handle_request(from, frame.bytes(), now);
+                self.cpu_limiter.charge(from.ip(), began, now);
+                drop(held);
+                // Like a datagram, the response may depend on state that must be persisted first.
+                if let Some(response) =
+                    answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame))
+                {
+                    self.replies.reply_after_iteration(reply, response);
+                }
+            }
+            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation: held }) => {
+                let answer = answer.as_mut().map(Frame::bytes).map_err(|error| error.clone());
+                self.machine.handle_reply(exchange, answer, now);
+                drop(held);
+            }
+            WakeReason::Update(update) => {
+                self.publisher.update_provider(update);
+                self.apply_provider_results(now);
+            }
+            WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
+            WakeReason::Datagrams | WakeReason::Timer => {}
+        }
+    }
+
+    /// Passes the providers' current seeds and zone to the state machine.
+    fn apply_provider_results(&mut self, now: Instant) {
+        if let Some(zone) = self.publisher.zone_of(self.machine.me().addr()) {
+            self.machine.note_zone(&zone, now);
+        }
+        self.machine.note_unheard_providers(self.publisher.has_pending_provider());
+        self.machine.set_seeds(self.publisher.seeds(), now);
+        self.publisher.refresh(now);
+    }
+
+    /// Handles queued datagrams until this iteration has lasted `share`. Returns their count if time ran out.
+    fn handle_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
+        let mut count = 0;
+        while now.elapsed() < share {
+            match self.inputs.datagrams.try_receive(buffer) {
+                Ok((length, from)) => self.machine.handle_datagram(canonical(from), &buffer[..length], now),
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
+                // An ICMP error for an earlier send. More datagrams may follow it.
+                Err(error) => tracing::trace!(%error, "datagram error"),
+            }
+            count += 1;
+        }
+        Some(count)
+    }
+
+    /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
+    fn handle_local_input(&mut self, now: Instant) {
+        while let Ok(update) = self.inputs.provider_updates.try_recv() {
+            self.handle_wake(WakeReason::Update(update), now);
+        }
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Ok(command) = self.inputs.commands.try_recv()
+        {
+            self.handle_wake(WakeReason::Command(command), now);
+        }
+    }
+
+    /// Handles queued TCP frames. Responses come first, because their number is bounded by this agent's own requests.
+    fn handle_frames(&mut self, now: Instant) {
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Some(dialled) = self.dials.in_flight.try_join_next()
+        {
+            if let Ok(dialled) = dialled {
+                self.handle_wake(WakeReason::DialCompleted(dialled), now);
+            }
+        }
+        while now.elapsed() < INPUT_TIME_PER_ITERATION
+            && let Ok(request) = self.inputs.requests.try_recv()
+        {
+            self.handle_wake(WakeReason::Request(request), now);
+        }
+    }
+
+    /// Handles the result of a disk write.
+    fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
+        // The disk may be slow, but it is not hung.
+        self.liveness.heartbeat.beat();
+        self.persister.handle_result(written, &mut self.machine, &mut self.replies, now);
+        if self.persister.is_reset() {
+            self.leave(now);
+        }
+    }
+
+    fn leave(&mut self, now: Instant) {
+        if self.leaving.deadline.is_none() {
+            tracing::info!("leaving the cluster");
+            self.leaving.deadline = Some(now + LEAVE_ANNOUNCE_TIMEOUT);
+            self.publisher.refresh(now);
+            self.machine.leave(now);
+        }
+    }
+
+    /// Starts persisting changed state. Waits only for a new epoch, which must be on disk before anything is sent.
+    /// Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does not block gossip.
+    async fn persist(&mut self, now: Instant) {
+        while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
+            if let Some(written) = self.persister.wait_for_write().await {
+                self.handle_write_result(written, now);
+            }
+        }
+    }
+
+    /// Waits for the current and queued writes, which are short. A failed write is not retried.
+    async fn finish_saving(&mut self, now: Instant) {
+        while self.persister.start_next_write(&mut self.machine, now) {
+            if let Some(written) = self.persister.wait_for_write().await {
+                self.handle_write_result(written, now);
+            }
+        }
+        self.flush_replies();
+    }
+
+    fn flush_replies(&mut self) {
+        self.replies.flush(self.persister.outcome(&self.machine).as_ref());
+    }
+
+    fn publish(&mut self, now: Instant) {
+        if !self.publisher.is_due(&self.machine, now) {
+            return;
+        }
+        let leaving = self.leaving.deadline.is_some();
+        // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
+        let ends = leaving && !self.persister.is_reset() && !self.leaving.is_moving;
+        self.liveness.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
+        self.machine.refresh_contact();
+        let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();
+        self.publisher.publish(&self.machine, (quotas, self.persister.writes), self.leaving.deadline, now);
+        if !leaving {
+            self.peer_cache.save_if_changed(self.machine.membership(), self.about.id, now);
+        }
+    }
+
+    /// Sends and publishes the state machine's output once the state it depends on is on disk, and replies to clients
+    /// last. Spends up to `dialling` on starting TCP requests, but always starts at least one.
+    fn flush_output(&mut self, dialling: Duration, now: Instant) {
+        while let Some(event) = self.machine.poll_event() {
+            self.handle_event(event, now);
+        }
+        while let Some(event) = self.machine.council().poll_event() {
+            self.rpc_router.handle_event(event, &mut self.machine, now);
+        }
+        while let Some(transmit) = self.machine.poll_transmit() {
+            let to = self.map_to_socket_family(transmit.to);
+            // If the send buffer is full, the datagram is dropped. The protocol tolerates packet loss.
+            if let Err(error) = self.inputs.datagrams.send(&transmit.payload, to) {
+                tracing::trace!(%to, %error, "datagram not sent");
+                self.quotas.log_send_error(to, &error);
+            }
+        }
+        let began = self::now();
+        self.dials.has_backlog = loop {
+            let Some(dial) = self.machine.poll_dial() else { break false };
+            self.dials.in_flight.spawn(transport::dial(dial, self.about.bound.ip(), self.quotas.clone()));
+            if began.elapsed() > dialling {
+                break true;
+            }
+        };
+        self.publish(now);
+        self.flush_replies();
+        self.leaving.is_done |= self.leaving.deadline.is_some_and(|by| by <= now);
+    }
+
+    fn handle_event(&mut self, event: Event, now: Instant) {
+        match event {
+            Event::JoinEnded(join, outcomes) => {
+                let outcomes =
+                    outcomes.into_iter().map(|(addr, error)| JoinOutcome { addr, error }).collect();
+                self.replies.join_ended(join, outcomes);
+            }
+            Event::KeysAnswered(asked, answers) => self.replies.keys_answered(asked, answers),
+            Event::ChangeKeys(change) => {
+                if self.key_changes.try_send(change).is_err() {
+                    self.machine.set_keyring(Err("too many key changes at once: try again".to_owned()));
+                }
+            }
+            Event::Left => self.leaving.is_done = true,
+            Event::ForeignLife(_) => self.renew_key(),
+            Event::DuplicateId { addr, stopped } => {
+                tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
+                self.renew_key();
+                self.publisher.refresh(now);
+            }
+            Event::DuplicateGone => {
+                tracing::info!("the other agent with this node's id is gone");
+                self.publisher.refresh(now);
+            }
+            Event::SaveEpoch(_) | Event::Founding(..) => {}
+        }
+    }
+
+    /// Restarts as a new node if the state is a copy or outdated, provided that nothing depends on the current id.
+    fn renew_key(&mut self) {
+        if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
+            tracing::warn!(
+                node = %founding.node_id(),
+                "another agent has this node's key; continuing under a new node id"
+            );
+            let record = NodeRecord { epoch: self.about.epoch, founding };
+            self.persister.queue_reset(record, None);
+        }
+    }
+
+    /// Converts an IPv4 destination to its IPv4-mapped form if the socket is bound to an IPv6 address.
+    fn map_to_socket_family(&self, to: SocketAddr) -> SocketAddr {
+        match (self.about.bound, to.ip()) {
+            (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
+            _ => to,
+        }
+    }
+}
+
+fn canonical(from: SocketAddr) -> SocketAddr {
+    SocketAddr::new(from.ip().to_canonical(), from.port())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the one place where the running agent reads the clock")]
+fn now() -> Instant {
+    Instant::now()
+}

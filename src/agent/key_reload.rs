@@ -1,0 +1,114 @@
+//! Loads the gossip keyring at startup, and reloads it on SIGHUP or when the key file changes. If the file cannot be
+//! loaded, the current keys stay in use.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rand::CryptoRng;
+use tokio::{sync::mpsc, time::MissedTickBehavior};
+
+use crate::{
+    config::Config,
+    handle::Handle,
+    os::signals::SighupListener,
+    storage::key_file::{self, KeyFileError},
+    wire::{Encryption, KeyChange, Keyring},
+};
+
+/// Maximum number of keyring changes waiting to be written. Further changes are rejected.
+pub(super) const MAX_QUEUED_CHANGES: usize = 16;
+/// Interval between checks of the key file for changes. A key rotation takes longer than this.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Loads the gossip encryption settings at startup. Without a key file, returns `None` and logs a warning unless gossip
+/// is bound to loopback. `rng` must be cryptographically secure.
+pub(super) fn load_at_startup(
+    config: &Config,
+    bound: SocketAddr,
+    rng: &mut impl CryptoRng,
+) -> Result<Option<Encryption>, KeyFileError> {
+    let Some(path) = &config.encrypt_key_file else {
+        if !bound.ip().is_loopback() {
+            tracing::warn!(
+                %bound,
+                "gossip is not encrypted: anyone who can reach this port can join and remove members; create a gossip \
+                 key with `chronik-agent keygen` and give every agent --encrypt-key-file"
+            );
+        }
+        return Ok(None);
+    };
+    let keyring = key_file::read(path)?;
+    let mut boot = [0; 16];
+    rng.fill_bytes(&mut boot);
+    let (sends, keys) = (keyring.sending().id(), keyring.ids().count());
+    tracing::info!(%sends, keys, "gossip is encrypted");
+    Ok(Some(Encryption { keyring, boot }))
+}
+
+/// Watches the key file until the agent stops, and writes to it the keyring changes that authenticated members request.
+/// `used` is the keyring loaded at startup.
+pub(super) async fn watch_key_file(
+    path: PathBuf,
+    mut used: Keyring,
+    mut changes: mpsc::Receiver<KeyChange>,
+    handle: Handle,
+) {
+    let mut hangups = SighupListener::catch("a new --encrypt-key-file is still noticed");
+    let mut looks = tokio::time::interval(POLL_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The file may have changed since it was read at the start.
+    let mut seen = None;
+    loop {
+        let change = tokio::select! {
+            () = hangups.next() => None,
+            Some(change) = changes.recv() => Some(change),
+            _ = looks.tick() => {
+                let version = key_file::version(&path);
+                if version == seen || version.is_none() {
+                    continue;
+                }
+                None
+            }
+        };
+        // Disk I/O may be slow, so it runs on a blocking thread.
+        let file = path.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            let keyring = reload_keyring(&file, change.as_ref());
+            (key_file::version(&file), keyring)
+        });
+        let Ok((version, keyring)) = done.await else { continue };
+        seen = version;
+        let unchanged = keyring.as_ref().ok() == Some(&used);
+        // After an earlier load error, send even an unchanged keyring, to clear the error from snapshots.
+        if unchanged && handle.snapshot().encryption.trouble.is_none() {
+            continue;
+        }
+        match &keyring {
+            Ok(keyring) => {
+                let (sends, keys) = (keyring.sending().id(), keyring.ids().count());
+                tracing::info!(%sends, keys, "loaded the gossip keys");
+                used = keyring.clone();
+            }
+            Err(error) => tracing::error!(%error, "cannot update the gossip keys; keeping the current ones"),
+        }
+        if handle.set_keyring(keyring).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reads the key file. If a change is given, applies it and writes the file back.
+fn reload_keyring(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, String> {
+    let mut keyring = key_file::read(path).map_err(|error| error.to_string())?;
+    if let Some(change) = change {
+        let before = keyring.clone();
+        change.apply(&mut keyring).map_err(|error| error.to_string())?;
+        if keyring != before {
+            key_file::write(path, &keyring).map_err(|error| error.to_string())?;
+        }
+    }
+    Ok(keyring)
+}

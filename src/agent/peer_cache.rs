@@ -1,0 +1,62 @@
+//! Caches the members' addresses in the state directory, for use as seeds after a restart.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::JoinSet;
+
+use crate::{membership::Membership, node::NodeId, storage::state_dir::StateDir};
+
+/// Shortest interval between two writes of the members' addresses.
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The most recently cached addresses, and any write in progress.
+pub(super) struct PeerAddressCache {
+    state: Arc<StateDir>,
+    peers: Vec<SocketAddr>,
+    next_write_at: Instant,
+    writes: JoinSet<()>,
+}
+
+impl PeerAddressCache {
+    pub(super) fn new(state: Arc<StateDir>, now: Instant) -> Self {
+        Self { state, peers: Vec::new(), next_write_at: now, writes: JoinSet::new() }
+    }
+
+    /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
+    /// because the disk may be slow. A node that is alone keeps its previously cached addresses.
+    pub(super) fn save_if_changed(&mut self, membership: &Membership, me: NodeId, now: Instant) {
+        self.reap();
+        if now < self.next_write_at || !self.writes.is_empty() {
+            return;
+        }
+        let others = membership.active().filter(|member| member.id != me);
+        let peers: Vec<_> = others.map(|member| member.addr).collect();
+        if peers.is_empty() || peers == self.peers {
+            return;
+        }
+        self.peers.clone_from(&peers);
+        self.next_write_at = now + MIN_WRITE_INTERVAL;
+        let state = self.state.clone();
+        self.writes.spawn_blocking(move || {
+            if let Err(error) = state.keep_peers(&peers) {
+                tracing::warn!(
+                    %error,
+                    "cannot save the members' addresses for the next start: make the state directory writable"
+                );
+            }
+        });
+    }
+
+    /// Waits for any write in progress, which is short.
+    pub(super) async fn finish(&mut self) {
+        while self.writes.join_next().await.is_some() {}
+    }
+
+    fn reap(&mut self) {
+        while self.writes.try_join_next().is_some() {}
+    }
+}

@@ -1,0 +1,220 @@
+//! Writes the node's persistent state to disk, one write at a time on a blocking thread, and retries failed writes.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::JoinSet;
+
+use super::pending_replies::PendingReplies;
+use crate::{
+    bootstrap::{NodeRecord, ResetRefused},
+    handle::{HandleError, Reply, Unwritten},
+    machine::{Machine, Save},
+    node::NodeId,
+    snapshot::StateWriteStats,
+    storage::state_dir::StateDir,
+};
+
+/// Delay before a failed write is retried: short for an operator who has just freed space, but no load on the disk.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A finished write and its result.
+pub(super) struct CompletedWrite {
+    write: StateWrite,
+    result: Result<(), String>,
+    took: Duration,
+}
+
+/// One write of the node's persistent state.
+enum StateWrite {
+    /// An update that the state machine needs to make durable.
+    Save(Box<Save>),
+    /// The initial state of a new node that replaces this one after a reset.
+    PendingReset(Box<PendingReset>),
+}
+
+/// A pending reset: the new node's state, and the reply channel if an operator requested the reset.
+struct PendingReset {
+    record: NodeRecord,
+    reply: Option<Reply<NodeId, ResetRefused>>,
+}
+
+/// A failed write that is waiting to be retried.
+struct FailedWrite {
+    save: Box<Save>,
+    retry_at: Instant,
+}
+
+/// The writes that are in progress or queued.
+pub(super) struct StatePersister {
+    state: Arc<StateDir>,
+    /// The write in progress; at most one.
+    in_flight: JoinSet<CompletedWrite>,
+    failed: Option<FailedWrite>,
+    resets: Vec<PendingReset>,
+    /// True once a reset has put the new node's state on disk. This node's state must not overwrite it.
+    is_reset: bool,
+    /// Write statistics since the agent started.
+    pub(super) writes: StateWriteStats,
+}
+
+impl StatePersister {
+    pub(super) fn new(state: Arc<StateDir>) -> Self {
+        Self {
+            state,
+            in_flight: JoinSet::new(),
+            failed: None,
+            resets: Vec::new(),
+            is_reset: false,
+            writes: StateWriteStats::default(),
+        }
+    }
+
+    /// Returns the time at which a failed write should be retried.
+    pub(super) fn retry_deadline(&self) -> Option<Instant> {
+        let refused = self.failed.as_ref().filter(|_| self.is_idle() && !self.is_reset);
+        refused.map(|refused| refused.retry_at)
+    }
+
+    /// Returns true if no write is in progress.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Returns true if a reset has been persisted, so that the agent will restart as a new node.
+    pub(super) fn is_reset(&self) -> bool {
+        self.is_reset
+    }
+
+    /// Queues a reset. It takes effect once `record`, the new node's state, is on disk.
+    pub(super) fn queue_reset(&mut self, record: NodeRecord, reply: Option<Reply<NodeId, ResetRefused>>) {
+        self.resets.push(PendingReset { record, reply });
+    }
+
+    /// Starts the next write unless one is in progress. Returns true if a write is now in progress.
+    pub(super) fn start_next_write(&mut self, machine: &mut Machine, now: Instant) -> bool {
+        if self.is_idle() {
+            let Some(write) = self.next_write(machine, now) else { return false };
+            self.spawn_write(write);
+        }
+        true
+    }
+
+    /// Waits for the write in progress, or returns `None` if there is none. Cancel-safe.
+    pub(super) async fn wait_for_write(&mut self) -> Option<CompletedWrite> {
+        self.in_flight.join_next().await?.ok()
+    }
+
+    /// Handles the result of a finished write.
+    pub(super) fn handle_result(
+        &mut self,
+        written: CompletedWrite,
+        machine: &mut Machine,
+        replies: &mut PendingReplies,
+        now: Instant,
+    ) {
+        self.writes.ended += 1;
+        self.writes.failed += u64::from(written.result.is_err());
+        self.writes.took += written.took;
+        match written.write {
+            StateWrite::Save(save) => self.handle_save_result(save, written.result, machine, now),
+            StateWrite::PendingReset(next) => self.handle_reset_result(*next, written.result, replies),
+        }
+    }
+
+    /// Returns whether all changes so far were persisted, or `None` while a write is in progress.
+    pub(super) fn outcome(&self, machine: &Machine) -> Option<Result<(), Unwritten>> {
+        if !self.is_idle() {
+            return None;
+        }
+        let unwritten = match machine.fault() {
+            _ if machine.is_durable() => None,
+            _ if self.is_reset => Some("this node is being reset".to_owned()),
+            fault => fault.map(ToString::to_string),
+        };
+        Some(unwritten.map_or(Ok(()), |why| Err(Unwritten(why))))
+    }
+
+    /// Returns the next write. A reset has priority, and nothing more is written once it has succeeded.
+    fn next_write(&mut self, machine: &mut Machine, now: Instant) -> Option<StateWrite> {
+        if self.is_reset {
+            return None;
+        }
+        if let Some(next) = self.resets.pop() {
+            return Some(StateWrite::PendingReset(Box::new(next)));
+        }
+        let again = self.failed.take_if(|refused| refused.retry_at <= now).map(|refused| refused.save);
+        again.or_else(|| machine.poll_save().map(Box::new)).map(StateWrite::Save)
+    }
+
+    fn spawn_write(&mut self, write: StateWrite) {
+        let state = self.state.clone();
+        self.in_flight.spawn(async move {
+            let record = match &write {
+                StateWrite::Save(save) => save.record(),
+                StateWrite::PendingReset(next) => next.record.clone(),
+            };
+            let began = now();
+            let written = tokio::task::spawn_blocking(move || state.keep_node(&record)).await;
+            let result = match written {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(error) => Err(error.to_string()),
+            };
+            CompletedWrite { write, result, took: began.elapsed() }
+        });
+    }
+
+    fn handle_save_result(
+        &mut self,
+        save: Box<Save>,
+        result: Result<(), String>,
+        machine: &mut Machine,
+        now: Instant,
+    ) {
+        let before = machine.fault().cloned();
+        match result {
+            Ok(()) => {
+                machine.saved(*save, now);
+                if before.is_some() && machine.fault().is_none() {
+                    tracing::info!("the state file was written: this agent can vote in bootstrap again");
+                }
+            }
+            Err(why) => {
+                machine.save_failed(why, now);
+                self.failed = Some(FailedWrite { save, retry_at: now + RETRY_DELAY });
+                // Logged once, not at every attempt.
+                if let Some(fault) = machine.fault().filter(|fault| before.as_ref() != Some(fault)) {
+                    tracing::error!("{fault}");
+                }
+            }
+        }
+    }
+
+    /// Handles the result of writing a reset. If the write failed, the node keeps its identity and the operator can
+    /// retry.
+    fn handle_reset_result(
+        &mut self,
+        next: PendingReset,
+        result: Result<(), String>,
+        replies: &mut PendingReplies,
+    ) {
+        let PendingReset { record, reply } = next;
+        self.is_reset = result.is_ok();
+        let answer = match result {
+            Ok(()) => Ok(record.founding.node_id()),
+            Err(why) => Err(HandleError::Unwritten(Unwritten(format!("the node was not reset: {why}")))),
+        };
+        match (reply, answer) {
+            (Some(reply), answer) => replies.reply_after_iteration(reply, answer),
+            (None, Ok(_)) => {}
+            (None, Err(why)) => tracing::error!("cannot write the new node's state file: {why}"),
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "how long the disk takes is no matter of the core")]
+fn now() -> Instant {
+    Instant::now()
+}

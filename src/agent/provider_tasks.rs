@@ -1,0 +1,59 @@
+//! Runs the tasks that poll the seed providers. A configuration reload restarts them, which triggers an immediate poll.
+
+use chronik_providers::{Reach, SpecError};
+use rand::{Rng as _, rngs::StdRng};
+use tokio::{sync::mpsc, task::JoinSet};
+
+use crate::{
+    config::{Config, DEFAULT_GOSSIP_PORT},
+    handle::{Handle, live_config::LiveConfig},
+    retry_join::{ProviderPoller, Update},
+};
+
+/// Creates a poller for each configured seed provider.
+pub(super) fn create_pollers(config: &Config, rng: &mut StdRng) -> Result<Vec<ProviderPoller>, SpecError> {
+    let source = |(position, spec): (usize, &chronik_providers::Spec)| {
+        let provider = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT)?;
+        Ok(ProviderPoller::new(position, spec.provider(), spec.to_string(), provider, rng.next_u64()))
+    };
+    config.retry_join.iter().enumerate().map(source).collect()
+}
+
+/// Polls all seed providers until the agent stops.
+pub(super) async fn poll_providers(
+    mut asked: Vec<ProviderPoller>,
+    mut rng: StdRng,
+    mut configuration: LiveConfig,
+    handle: Handle,
+    updates: mpsc::Sender<Update>,
+) {
+    let mut readings = configuration.now().readings;
+    loop {
+        let mut tasks = JoinSet::new();
+        for source in asked.drain(..) {
+            tasks.spawn(source.run(handle.clone(), updates.clone()));
+        }
+        let mut next = loop {
+            tokio::select! {
+                Some(_) = tasks.join_next() => return,
+                () = configuration.wait_for_reload(readings) => {}
+            }
+            let now = configuration.now();
+            readings = now.readings;
+            match create_pollers(&now.config, &mut rng) {
+                Ok(next) => break next,
+                // Unlikely: the reload validated these specs a moment ago.
+                Err(error) => {
+                    tracing::error!("cannot reload the seed providers; keeping the current ones: {error}")
+                }
+            }
+        };
+        tasks.shutdown().await;
+        let known = handle.snapshot().discovery.clone();
+        next.iter_mut().for_each(|source| source.restore_report(&known.providers));
+        if handle.set_providers(next.iter().map(ProviderPoller::report).collect()).await.is_err() {
+            return;
+        }
+        asked = next;
+    }
+}

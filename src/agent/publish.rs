@@ -1,0 +1,248 @@
+//! Publishes the event loop's state as snapshots, and logs the changes between them.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::watch;
+
+use super::{snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
+use crate::{
+    api::diagnosis::observations::Observations,
+    gossip::DialStats,
+    machine::{Machine, Seed},
+    membership::Membership,
+    os::quota::QuotaUsage,
+    retry_join::Update,
+    servers::{PolledServerStatus, ServerHealth},
+    snapshot::{
+        AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
+    },
+};
+
+/// Interval at which a snapshot is published even if nothing has changed, to keep `last_heard` current.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time by which a refresh may be delayed, so that it can share a wake-up with other work such as a probe.
+const REFRESH_SLACK: Duration = Duration::from_millis(400);
+/// Log target of the per-member messages, for use in `--log-level`.
+const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
+
+/// The snapshot publisher. The latest snapshot is stored only in the watch channel.
+pub(super) struct Publisher {
+    about: Arc<AgentStartupInfo>,
+    discovery: Arc<Discovery>,
+    /// The observed state of the local server, if a driver polls it.
+    server: Option<Arc<PolledServerStatus>>,
+    /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
+    pub(super) server_health: watch::Sender<ServerHealth>,
+    pub(super) versions: watch::Sender<Arc<MemberVersions>>,
+    pub(super) data_loss: watch::Sender<LostVoters>,
+    snapshots: watch::Sender<Arc<Snapshot>>,
+    differ: SnapshotDiffer,
+    reason_log: ReasonLog,
+    refresh_at: Instant,
+}
+
+impl Publisher {
+    /// Creates a publisher, and returns it with the receiver of its snapshots.
+    pub(super) fn new(
+        machine: &Machine,
+        about: Arc<AgentStartupInfo>,
+        reports: Vec<ProviderReport>,
+    ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
+        let refresh_at = about.started.instant;
+        let discovery = Arc::new(Discovery { index: 1, providers: reports });
+        let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
+        let noticing = SnapshotDiffer::new(&first);
+        let (snapshots, seen) = watch::channel(first);
+        let lasting = ReasonLog::default();
+        let server_health = watch::Sender::default();
+        let versions = watch::Sender::new(versions(machine));
+        (
+            Self {
+                about,
+                discovery,
+                server: None,
+                server_health,
+                versions,
+                data_loss: watch::Sender::default(),
+                snapshots,
+                differ: noticing,
+                reason_log: lasting,
+                refresh_at,
+            },
+            seen,
+        )
+    }
+
+    /// Returns the time at which the event loop must wake up to refresh the snapshot.
+    pub(super) fn next_deadline(&self) -> Instant {
+        self.refresh_at + REFRESH_SLACK
+    }
+
+    /// Forces a snapshot to be published in this loop iteration.
+    pub(super) fn refresh(&mut self, now: Instant) {
+        self.refresh_at = now;
+    }
+
+    /// Stores a provider's latest report.
+    pub(super) fn update_provider(&mut self, Update { position, report }: Update) {
+        let discovery = Arc::make_mut(&mut self.discovery);
+        // Ignore a late report from a provider that a reload has just replaced.
+        let known = discovery.providers.get_mut(position).filter(|known| known.spec == report.spec);
+        if let Some(known) = known {
+            *known = report;
+            discovery.index += 1;
+        }
+    }
+
+    /// Replaces the list of provider reports.
+    pub(super) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
+        self.discovery = Arc::new(Discovery { index: self.discovery.index + 1, providers: reports });
+    }
+
+    /// Returns the seeds from all providers, each labelled with its provider.
+    pub(super) fn seeds(&self) -> Vec<Seed> {
+        let seeds = (1..).zip(&self.discovery.providers).flat_map(|(number, report)| {
+            let by: Arc<str> =
+                format!("provider {}, number {number} of `chronik-agent discovery`", report.provider).into();
+            report.addrs.iter().map(move |addr| Seed { addr: *addr, by: by.clone() })
+        });
+        seeds.collect()
+    }
+
+    /// Returns the zone that a provider reports for the instance at `addr`.
+    pub(super) fn zone_of(&self, addr: SocketAddr) -> Option<String> {
+        self.discovery.providers.iter().find_map(|report| report.instances.get(&addr)?.zone.clone())
+    }
+
+    /// Stores the latest observation of the local server.
+    pub(super) fn update_server(&mut self, seen: PolledServerStatus, now: Instant) {
+        if self.server.as_ref().is_none_or(|last| last.index != seen.index) {
+            self.refresh(now);
+        }
+        self.server = Some(Arc::new(seen));
+    }
+
+    /// Returns true if any provider has not yet had a successful poll.
+    pub(super) fn has_pending_provider(&self) -> bool {
+        self.discovery.providers.iter().any(|report| report.answered.is_none())
+    }
+
+    /// Returns true if the state has changed since the last snapshot, or a periodic refresh is due.
+    pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
+        let last = self.snapshots.borrow();
+        last.membership.index != machine.membership().index
+            || last.founding.index != machine.founding().index
+            || last.quorum.index != machine.quorum().index
+            || now >= self.refresh_at
+    }
+
+    /// Publishes a snapshot and logs the changes since the previous one. `leave_by` is the leave deadline, if the agent
+    /// is leaving.
+    pub(super) fn publish(
+        &mut self,
+        machine: &Machine,
+        (quotas, writes): (Vec<QuotaUsage>, StateWriteStats),
+        leave_by: Option<Instant>,
+        now: Instant,
+    ) {
+        self.refresh_at = now + REFRESH_INTERVAL;
+        let quotas = [quotas, dial_usage(machine.gossip().dial_use())].concat();
+        let last = self.snapshots.borrow().clone();
+        let mut next = Snapshot {
+            budgets: quotas,
+            writes,
+            notices: last.notices.clone(),
+            ..snapshot(machine, &self.about, &self.discovery, self.server.clone(), leave_by, now)
+        };
+        let data_lost = &self.data_loss.borrow().voters(&next);
+        let server_health = &self.server_health.borrow().clone();
+        let mut notices = self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost });
+        notices.extend(self.differ.diff(&last, &next));
+        for notice in notices {
+            notice.log(
+                &humantime::format_rfc3339_seconds(self.about.started.wall_at(notice.since)).to_string(),
+            );
+            Arc::make_mut(&mut next.notices).add(notice);
+        }
+        let next = Arc::new(next);
+        if last.membership.index != next.membership.index {
+            self.versions.send_replace(versions(machine));
+            log_changes(&last.membership, &next.membership);
+        }
+        self.reason_log.update(&next.founding, &self.about, now);
+        let has_news = last.membership.index != next.membership.index
+            || last.quorum.index != next.quorum.index
+            || last.founding.index != next.founding.index
+            || last.discovery.index != next.discovery.index
+            || last.notices.last() != next.notices.last()
+            || server_index(&last) != server_index(&next)
+            || last.joined != next.joined
+            || last.leaving != next.leaving;
+        // A reader that waits for a change is not woken for a refresh.
+        self.snapshots.send_if_modified(|current| {
+            *current = next;
+            has_news
+        });
+    }
+}
+
+fn versions(machine: &Machine) -> Arc<MemberVersions> {
+    let ids = machine.membership().members.keys();
+    Arc::new(ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone()))).collect())
+}
+
+fn server_index(snapshot: &Snapshot) -> Option<u64> {
+    snapshot.server.as_ref().map(|server| server.index)
+}
+
+/// Builds a snapshot of the current state.
+fn snapshot(
+    machine: &Machine,
+    about: &Arc<AgentStartupInfo>,
+    discovery: &Arc<Discovery>,
+    server: Option<Arc<PolledServerStatus>>,
+    leave_by: Option<Instant>,
+    now: Instant,
+) -> Snapshot {
+    Snapshot {
+        about: about.clone(),
+        membership: Arc::new(machine.membership().clone()),
+        quorum: Arc::new(machine.quorum().clone()),
+        founding: Arc::new(machine.founding().clone()),
+        discovery: discovery.clone(),
+        server,
+        counters: machine.counters(),
+        budgets: Vec::new(),
+        writes: StateWriteStats::default(),
+        notices: Arc::default(),
+        encryption: machine.secrecy(),
+        joined: machine.gossip().joined(),
+        leaving: leave_by.is_some(),
+        taken: now,
+    }
+}
+
+fn dial_usage(DialStats { in_flight, waiting, given_up }: DialStats) -> Vec<QuotaUsage> {
+    let (max, waits) = (DialStats::MAX_IN_FLIGHT, DialStats::MAX_WAITING);
+    let under_way = QuotaUsage { name: "dials", used: in_flight, limit: max, refused: 0 };
+    vec![under_way, QuotaUsage { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
+}
+
+/// Logs at debug level each member that is new or whose status or epoch changed. Notices summarise the same changes.
+fn log_changes(before: &Membership, after: &Membership) {
+    for (id, member) in &after.members {
+        let before = before.members.get(id);
+        let (name, addr, status) = (&member.name, member.addr, member.status);
+        match before {
+            Some(before) if before.status == status && before.epoch == member.epoch => {}
+            Some(before) => {
+                tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, was = %before.status, "member")
+            }
+            None => tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member"),
+        }
+    }
+}

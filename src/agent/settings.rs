@@ -1,0 +1,94 @@
+//! Derives the core's settings from the agent's configuration.
+
+use std::{net::SocketAddr, num::NonZeroU16};
+
+use crate::{
+    bootstrap::{self, BallotTiming, DirectiveScope, ServerJoinMethod},
+    config::{Config, Profile},
+    gossip::{Settings, Timing},
+    machine::zone_of,
+    membership::{BootstrapSummary, Metadata},
+    node::Endpoints,
+    reconciler::MembershipPolicy,
+    servers::Driver,
+};
+
+pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
+    let endpoints = config.endpoints.iter().map(|endpoint| {
+        let addr = match &endpoint.host {
+            Some(host) => format!("{host}:{}", endpoint.port),
+            None => SocketAddr::new(advertised.ip(), endpoint.port).to_string(),
+        };
+        (endpoint.name.clone(), addr)
+    });
+    Metadata {
+        name: config.node_name.clone(),
+        role: config.role,
+        expect: config
+            .terms()
+            .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?)),
+        endpoints: endpoints.collect(),
+        tags: config.tags.clone(),
+        founding: BootstrapSummary::default(),
+    }
+}
+
+pub(super) fn bootstrap_config(
+    config: &Config,
+    settings: &Settings,
+    driver: Option<&dyn Driver>,
+) -> bootstrap::Config {
+    bootstrap::Config {
+        cluster_name: config.cluster.clone(),
+        role: config.role,
+        name: config.node_name.clone(),
+        addr: settings.addr,
+        endpoints: settings.metadata.endpoints.clone(),
+        zone: zone_of(&config.tags),
+        terms: config.terms(),
+        admission: config.admission,
+        entry: match driver {
+            Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
+            Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
+            Some(_) | None => ServerJoinMethod::Free,
+        },
+        seed_gate: config.seed_gate,
+        words: if settings.encryption.is_some() { DirectiveScope::Everywhere } else { DirectiveScope::Here },
+        timing: ballot_timing(config.profile),
+    }
+}
+
+/// Returns the local server's driver and the endpoints that the agent announces for it, if `--server` is set.
+pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Driver>, Endpoints)> {
+    let own = &settings.metadata.endpoints;
+    config
+        .server
+        .as_ref()
+        .map(|server| (server.driver(own, &config.server_tls, Some(&settings.key)), own.clone()))
+}
+
+/// Returns the policy for adding and removing members of the server's cluster.
+pub(super) fn policy(config: &Config) -> MembershipPolicy {
+    MembershipPolicy {
+        voters: config.voters,
+        replace_failed: config.replace_failed.0,
+        has_gossip_key: config.encrypt_key_file.is_some(),
+    }
+}
+
+pub(super) fn timing(config: &Config) -> Timing {
+    let timing = match config.profile {
+        Profile::Local => Timing::LOCAL,
+        Profile::Lan => Timing::LAN,
+        Profile::Wan => Timing::WAN,
+    };
+    Timing { reap_failed: config.reap_failed.0, reap_left: config.reap_left.0, ..timing }
+}
+
+pub(super) fn ballot_timing(profile: Profile) -> BallotTiming {
+    match profile {
+        Profile::Local => BallotTiming::LOCAL,
+        Profile::Lan => BallotTiming::LAN,
+        Profile::Wan => BallotTiming::WAN,
+    }
+}

@@ -1,0 +1,104 @@
+//! Wakes the event loop at a deadline, using a kernel timerfd. Tokio's timers cause one extra wake-up for each deadline
+//! more than 64 ms away, and another for each deadline that is moved earlier. Those would be half of an idle agent's
+//! wake-ups; a timerfd fires only once.
+
+use std::{
+    future::pending,
+    io,
+    os::fd::OwnedFd,
+    time::{Duration, Instant},
+};
+
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
+use tokio::io::unix::AsyncFd;
+
+use crate::os::fd_limit::register_readable;
+
+/// A resettable timer: a timerfd, or a Tokio timer if no file descriptor is available.
+#[derive(Debug)]
+pub(super) struct DeadlineTimer {
+    timer: Option<AsyncFd<OwnedFd>>,
+    /// The deadline that the timerfd is currently set to.
+    set: Option<Instant>,
+}
+
+impl DeadlineTimer {
+    pub(super) fn new() -> Self {
+        let timer =
+            kernel_timer().inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
+        Self { timer: timer.ok(), set: None }
+    }
+
+    /// Waits until `at`; may return early. Cancel-safe: after the future is dropped, it may be called with any other
+    /// deadline.
+    pub(super) async fn wait(&mut self, at: Instant, now: Instant) {
+        let wait = at.saturating_duration_since(now);
+        let Some(timer) = &self.timer else { return tokio::time::sleep(wait).await };
+        if wait.is_zero() {
+            return;
+        }
+        if self.set != Some(at) && set(timer, wait).is_err() {
+            return tokio::time::sleep(wait).await;
+        }
+        self.set = Some(at);
+        match timer.readable().await {
+            // The timer is set again before the next wait, so its expiry count does not need to be read.
+            Ok(mut rung) => rung.clear_ready(),
+            // The runtime is being shut down.
+            Err(_) => pending().await,
+        }
+        self.set = None;
+    }
+}
+
+fn kernel_timer() -> io::Result<AsyncFd<OwnedFd>> {
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+    register_readable(timer)
+}
+
+fn set(timer: &AsyncFd<OwnedFd>, wait: Duration) -> io::Result<()> {
+    let once = Itimerspec { it_interval: Timespec::default(), it_value: timespec(wait)? };
+    timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
+    Ok(())
+}
+
+fn timespec(wait: Duration) -> io::Result<Timespec> {
+    Timespec::try_from(wait).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[expect(clippy::disallowed_methods, reason = "the kernel's timer knows no other time")]
+    fn now() -> Instant {
+        Instant::now()
+    }
+
+    /// Sets the alarm to `start + after`, and returns the time from `start` until it fires.
+    async fn time_until_wake(alarm: &mut DeadlineTimer, start: Instant, after: Duration) -> Duration {
+        alarm.wait(start + after, now()).await;
+        start.elapsed()
+    }
+
+    #[tokio::test]
+    async fn wakes_at_most_recently_set_deadline() {
+        const MS: Duration = Duration::from_millis(1);
+        for mut alarm in [DeadlineTimer::new(), DeadlineTimer { timer: None, set: None }] {
+            let start = now();
+            assert!(time_until_wake(&mut alarm, start, 20 * MS).await >= 20 * MS);
+            let start = now();
+            let given_up =
+                tokio::time::timeout(20 * MS, time_until_wake(&mut alarm, start, 10_000 * MS)).await;
+            given_up.expect_err("it wakes early");
+            let sooner = time_until_wake(&mut alarm, start, 40 * MS).await;
+            assert!(sooner >= 40 * MS && sooner < 9_000 * MS, "{sooner:?}");
+            assert!(
+                time_until_wake(&mut alarm, start, 10 * MS).await < 9_000 * MS,
+                "a moment that has passed"
+            );
+        }
+    }
+}

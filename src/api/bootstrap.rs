@@ -1,0 +1,372 @@
+//! Defines the request and response bodies of `/v1/bootstrap`, its sub-routes, and `/v1/server`.
+
+use std::{collections::BTreeMap, fmt, net::SocketAddr};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::directives::{MissingFounder, OperatorDirectives};
+use crate::{
+    bootstrap::{Certificate, ClusterId},
+    node::{Endpoints, NodeId, NodeName},
+};
+
+pub use crate::compat::api_bootstrap::*;
+
+/// The bootstrap decision for the local server. Returned by `GET /v1/bootstrap`, `PUT /v1/server` and
+/// `PUT /v1/bootstrap/established`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Bootstrap {
+    /// The change index for long polling. It increases whenever the bootstrap state changes.
+    pub index: u64,
+    /// The decision: what the local server should do.
+    pub decision: DecisionName,
+    /// The id of the cluster known to this agent; null if it knows none yet.
+    pub cluster_id: Option<ClusterId>,
+    /// True once a server has reported that the cluster has formed.
+    pub established: bool,
+    /// The version of the latest known voter list; 0 until a server reports one.
+    pub config_index: u64,
+    /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub me: Option<LocalClusterRole>,
+    /// The founders (initial members), sorted by ordinal. Absent if the decision is `wait` or `conflict`, so that no
+    /// server uses them by mistake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founders: Option<Vec<Founder>>,
+    /// The current voters; absent if the decision is `wait` or `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<Vec<Voter>>,
+    /// True if an operator has directed the server to recover as the cluster's only member; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recover: bool,
+    /// The leader's full member list, including this server and any learners. Present only if the decision is `join`
+    /// and this server has been admitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<Voter>>,
+    /// False if this server was admitted as a learner. Present only if the decision is `join` and this server has been
+    /// admitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voting: Option<bool>,
+    /// The signed proof that the agents agreed on the founders, for `chronik-agent bootstrap verify`; absent if the
+    /// cluster was not formed by such an agreement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
+    pub certificate: Option<Certificate>,
+    /// The ids of the clusters that claim the same name, this server's first. Present only if the decision is
+    /// `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clusters: Option<Vec<ClusterId>>,
+    /// The operator directives known to this agent.
+    #[serde(flatten)]
+    pub words: OperatorDirectives,
+    /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
+    pub reasons: Vec<Reason>,
+}
+
+impl Bootstrap {
+    /// Returns the messages of all reasons, joined by semicolons.
+    pub fn why(&self) -> String {
+        let messages: Vec<&str> = self.reasons.iter().map(|reason| reason.message.as_str()).collect();
+        messages.join("; ")
+    }
+}
+
+/// The bootstrap decision: what the local server should do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DecisionName {
+    /// Do not start the server yet.
+    Wait,
+    /// Initialise a new cluster with exactly the listed founders.
+    Bootstrap,
+    /// Start the server with its existing data, and do not initialise a cluster.
+    Resume,
+    /// Join the existing cluster by asking its voters to add this server.
+    Join,
+    /// Do not start the server: an operator must choose which cluster to keep.
+    Conflict,
+}
+
+impl DecisionName {
+    /// All decisions.
+    pub const ALL: [Self; 5] = [Self::Wait, Self::Bootstrap, Self::Resume, Self::Join, Self::Conflict];
+
+    /// Returns the name used in responses and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Wait => "wait",
+            Self::Bootstrap => "bootstrap",
+            Self::Resume => "resume",
+            Self::Join => "join",
+            Self::Conflict => "conflict",
+        }
+    }
+}
+
+impl fmt::Display for DecisionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// A reason for a decision, with a machine-readable code and a message that says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Reason {
+    /// A stable, machine-readable identifier of the reason.
+    pub code: String,
+    /// A human-readable explanation.
+    pub message: String,
+}
+
+/// The local server's role in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Me")]
+pub struct LocalClusterRole {
+    /// True if the server is one of the cluster's initial members.
+    pub founder: bool,
+    /// True if the server is a voter.
+    pub voter: bool,
+    /// The server's number, which is the same on every node and never reused. Founders are numbered from 1. Other
+    /// servers get a number on admission if the server software uses numbers; otherwise this is null.
+    pub ordinal: Option<u16>,
+}
+
+/// A founder: one of the cluster's initial members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Founder {
+    /// The founder's number, starting at 1. It is the same on every node.
+    pub ordinal: u16,
+    /// The node id of the founder's agent.
+    pub id: NodeId,
+    /// The founder's human-readable name.
+    pub name: NodeName,
+    /// The gossip address of the founder's agent at bootstrap time.
+    pub addr: SocketAddr,
+    /// The addresses of the founder's server at bootstrap time.
+    pub endpoints: Endpoints,
+}
+
+/// A voter, with the details that this agent knows about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Voter {
+    /// The voter's number, as described for `me.ordinal`.
+    pub ordinal: Option<u16>,
+    /// The node id of the voter's agent; null if the voter was reported by an endpoint that no known agent advertises.
+    pub id: Option<NodeId>,
+    /// The voter's name, if known.
+    pub name: Option<NodeName>,
+    /// The addresses of the voter's server.
+    pub endpoints: Endpoints,
+}
+
+/// The local server's last report, as shown in `GET /v1/self`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Server {
+    /// The server's id.
+    pub server_id: String,
+    /// True if the server has cluster data.
+    pub has_state: bool,
+    /// The id of the cluster that the server's data belongs to, if the server reported one.
+    pub cluster_id: Option<ClusterId>,
+    /// True if the last heartbeat is at most 30 s old, false if repeated heartbeats have stopped, and otherwise null.
+    pub up: Option<bool>,
+}
+
+/// The liveness of a member's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ServerState {
+    /// The server sends heartbeats or responds to polls.
+    Up,
+    /// The server has stopped sending heartbeats, or does not respond to polls.
+    Silent,
+}
+
+impl ServerState {
+    /// Returns `Up` if `up` is true, and `Silent` otherwise.
+    pub fn of(up: bool) -> Self {
+        if up { Self::Up } else { Self::Silent }
+    }
+}
+
+/// The local server's state when its driver last polled it, as shown in `GET /v1/self`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Driver {
+    /// The value of `--server`.
+    pub server: String,
+    /// The user as which the agent logs in, which the server's configuration must define; absent if none is needed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// True if the last poll of the server succeeded.
+    pub answers: bool,
+    /// The server's version; null until it first responds.
+    pub version: Option<String>,
+    /// The server's own identifier for the cluster it belongs to.
+    pub group: Option<String>,
+    /// The current leader according to this server; null if there is none.
+    pub leader: Option<Leader>,
+    /// The number of voters in the server's own member list.
+    pub voters: usize,
+    /// The last log index that the server has applied.
+    pub applied_index: Option<u64>,
+    /// Problems with the server, each with its fix.
+    pub troubles: Vec<String>,
+}
+
+/// The leader of the server cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Leader {
+    /// The server's own identifier for the leader.
+    pub member: String,
+    /// The node id of the leader's agent, if known.
+    pub id: Option<NodeId>,
+    /// The name of the leader's agent, if known.
+    pub name: Option<NodeName>,
+}
+
+/// The request body of `PUT /v1/server`, with which the local server reports its identity and state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServerRequest {
+    /// The server's id, which it stores with its data.
+    pub server_id: String,
+    /// True if the server has cluster data.
+    pub has_state: bool,
+    /// The id of the cluster that the data belongs to, if the server knows it.
+    #[serde(default)]
+    pub cluster_id: Option<String>,
+    /// The server's own identifier for the cluster that the data belongs to. The agent's `--server` driver interprets
+    /// it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// True if this is a one-off report, so that missing heartbeats do not mark the server as down.
+    #[serde(default)]
+    pub once: bool,
+    /// True if the server is about to start with the returned decision. The agent records the start before it responds.
+    #[serde(default)]
+    pub begun: bool,
+    /// The start counter stored with the server's data, which increases with every start. A lower value than the agent
+    /// has recorded means that the data was restored from a backup. Null disables this check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starts: Option<u64>,
+    /// True if the last start failed without writing to the data directory, so an empty directory does not indicate
+    /// data loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unwritten: bool,
+}
+
+/// The request body of `PUT /v1/bootstrap/established`, which reports that the cluster has formed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EstablishedRequest {
+    /// The id of the cluster that has formed.
+    pub cluster_id: String,
+    /// The server's version number for the voter list; the highest wins. If omitted, the list supersedes all earlier
+    /// lists that had no version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_index: Option<u64>,
+    /// The voters, without duplicates. An empty list keeps the known voters.
+    #[serde(default)]
+    pub voters: Vec<VoterRequest>,
+    /// True to adopt the cluster even though no server with data has reported to this agent.
+    #[serde(default)]
+    pub adopt: bool,
+}
+
+/// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. Combined with `id` or `endpoint`, `ordinal`
+/// gives that voter's number instead.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VoterRequest {
+    /// The node id of the voter's agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The voter's number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ordinal: Option<u16>,
+    /// One of the voter's endpoints, as a single name and address pair.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<BTreeMap<String, String>>,
+}
+
+/// The request body of `POST /v1/bootstrap/override`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OverrideRequest {
+    /// The node ids of the new cluster's founders.
+    pub founders: Vec<String>,
+    /// True to bootstrap even if a cluster is already established or a server has already been started.
+    #[serde(default)]
+    pub i_will_lose_data: bool,
+}
+
+/// The response to `POST /v1/bootstrap/override`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverrideAnswer")]
+pub struct OverrideResponse {
+    /// The id of the new cluster.
+    pub cluster_id: ClusterId,
+    /// True if every founder has accepted the override, so that it is in effect.
+    pub complete: bool,
+    /// The founders that have not yet accepted the override.
+    pub missing: Vec<MissingFounder>,
+}
+
+/// The request body of `POST /v1/bootstrap/reset`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResetRequest {
+    /// True to reset the agent even if its cluster is established.
+    #[serde(default)]
+    pub i_will_lose_data: bool,
+    /// The cluster to retire. If omitted, this agent discards its bootstrap state and becomes a new node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+}
+
+/// The response to `POST /v1/bootstrap/reset`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ResetAnswer {
+    /// The agent's new node id; null if it keeps its current id.
+    pub new_id: Option<NodeId>,
+}
+
+/// The whole response to `POST /v1/bootstrap/reset`. A separate type, because callers may build a [`ResetAnswer`] by literal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ResetAnswer", description = "The answer to `POST /v1/bootstrap/reset`.")]
+pub(crate) struct ResetResponse {
+    /// The extent of the reset. Some earlier agents omit it.
+    #[serde(default)]
+    pub(crate) forgotten: Option<ResetScope>,
+    /// The agent's new identity.
+    #[serde(flatten)]
+    pub(crate) answer: ResetAnswer,
+}
+
+/// The scope of a reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "Forgotten")]
+pub enum ResetScope {
+    /// One cluster was retired. The agent keeps its id and any other cluster.
+    Rival,
+    /// All bootstrap state was discarded. The agent continues as a new node.
+    Everything,
+}
+
+/// The request body of `POST /v1/bootstrap/resolve`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResolveRequest {
+    /// The id of the cluster to keep. All other clusters with the same name are retired.
+    pub keep: String,
+}
+
+/// The request body of `POST /v1/bootstrap/vouch`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VouchRequest {
+    /// The id or address of an agent that is permanently gone.
+    pub gone: String,
+}

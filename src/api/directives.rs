@@ -1,0 +1,100 @@
+//! Defines how operator directives appear in `GET /v1/bootstrap`, each with who issued it, on which agent and when.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::time::Time;
+use crate::{
+    bootstrap::ClusterId,
+    node::{NodeId, NodeName, PersonName},
+};
+
+pub use crate::compat::api_directives::*;
+
+/// The operator directives known to an agent. Empty lists are omitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Words")]
+pub struct OperatorDirectives {
+    /// The bootstrap overrides that operators have issued, complete or not; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<OverrideDirective>,
+    /// The agents that operators have declared permanently gone and that have not responded since; absent if there are
+    /// none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vouched: Vec<GoneAgentDirective>,
+    /// The directives that keep or retire clusters with this name; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resolved: Vec<ResolveDirective>,
+}
+
+/// A bootstrap override issued by an operator. It takes effect once all of its founders have accepted it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Offer")]
+pub struct OverrideDirective {
+    /// The id of the cluster that the override creates.
+    pub cluster_id: ClusterId,
+    /// The operator, node and time of the directive.
+    #[serde(flatten)]
+    pub said: DirectiveOrigin,
+    /// The node ids of the new cluster's founders.
+    pub founders: Vec<NodeId>,
+    /// The clusters that the override retires.
+    pub ends: Vec<ClusterId>,
+    /// True if every founder has accepted the override, so that it is in effect.
+    pub complete: bool,
+    /// The founders that have not accepted the override.
+    pub missing: Vec<MissingFounder>,
+}
+
+/// A founder that has not accepted a bootstrap override.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MissingFounder {
+    /// The founder's node id.
+    pub id: NodeId,
+    /// The founder's name.
+    pub name: NodeName,
+    /// The founder's reason for not accepting, phrased to follow its name; null if it has not responded.
+    pub why: Option<String>,
+    /// True if an operator must repeat the override on this founder's own agent. Without a gossip encryption key, a
+    /// directive from another node cannot be trusted.
+    pub unsaid: bool,
+    /// The clusters known to this founder that the override does not retire.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub knows: Vec<ClusterId>,
+}
+
+/// An agent that an operator has declared permanently gone. Bootstrap ignores it unless it responds again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Vouched")]
+pub struct GoneAgentDirective {
+    /// The agent's id or address.
+    pub gone: String,
+    /// The operator, node and time of the directive.
+    #[serde(flatten)]
+    pub said: DirectiveOrigin,
+}
+
+/// An operator directive that keeps or retires clusters with this name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Resolved")]
+pub struct ResolveDirective {
+    /// The cluster to keep; null if the directive only retires a cluster.
+    pub keep: Option<ClusterId>,
+    /// The retired clusters.
+    pub given_up: Vec<ClusterId>,
+    /// The operator, node and time of the directive.
+    #[serde(flatten)]
+    pub said: DirectiveOrigin,
+}
+
+/// The origin of an operator directive: who issued it, on which node and when.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Said")]
+pub struct DirectiveOrigin {
+    /// The node on which the directive was issued.
+    pub said_at: NodeId,
+    /// The operator's name, from the request's `From` header; null if there was none.
+    pub by: Option<PersonName>,
+    /// The time at which the directive was issued, by the issuing node's clock.
+    pub at: Time,
+}

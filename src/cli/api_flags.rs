@@ -1,0 +1,63 @@
+//! Defines the flags that tell a command how to connect to the agent's API.
+
+use std::ffi::OsString;
+
+use chronik_providers::{expand_path, text::unquoted};
+use clap::{Args, ValueHint};
+
+use super::client::Client;
+use crate::{
+    config::{HttpAddr, parse_value, variable},
+    storage::api_token::{Token, TokenError},
+};
+
+/// The default API address, which matches the default of the agent's `--http`.
+const DEFAULT_HTTP: &str = "127.0.0.1:7947";
+
+/// The address of an agent's API and the file containing its token.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ApiFlags {
+    /// Address of the agent's API, as ADDR:PORT or unix:PATH
+    #[arg(long, value_name = "ADDR:PORT|unix:PATH", env = variable("http"), hide_env_values = true, default_value = DEFAULT_HTTP,
+          value_parser = parse_first_http_addr)]
+    http: HttpAddr,
+    /// File containing the API token, if the agent requires one
+    #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true, value_hint = ValueHint::FilePath)]
+    http_token_file: Option<OsString>,
+}
+
+impl ApiFlags {
+    /// Creates a client for the agent, reading the token file if one is set.
+    pub(super) fn client(&self) -> Result<Client, TokenError> {
+        // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
+        let file = self.http_token_file.as_deref().filter(|file| !file.is_empty());
+        let token = file.map(|file| {
+            let path = expand_path(file).map_err(|problem| TokenError { path: file.into(), problem })?;
+            Token::read_shared(&path)
+        });
+        Ok(Client::new(self.http.clone(), token.transpose()?))
+    }
+}
+
+/// Parses the first address of a comma-separated list, because the environment variable is shared with the agent, which
+/// may listen on several. An empty value counts as unset, as for all variables.
+fn parse_first_http_addr(text: &str) -> Result<HttpAddr, String> {
+    let first = unquoted(text.trim()).split(',').map(str::trim).find(|addr| !addr.is_empty());
+    parse_value::http(first.unwrap_or(DEFAULT_HTTP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::FLAGS;
+
+    #[test]
+    fn client_flags_use_same_env_variables_as_agent() {
+        let command = ApiFlags::augment_args(clap::Command::new("client"));
+        for arg in command.get_arguments() {
+            let name = arg.get_long().unwrap();
+            let flag = FLAGS.iter().find(|flag| flag.name == name).unwrap();
+            assert_eq!(arg.get_env().unwrap(), flag.variable().as_str());
+        }
+    }
+}

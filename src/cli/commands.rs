@@ -1,0 +1,268 @@
+//! Defines the command line and runs its subcommands, each of which has a module here.
+
+pub mod bootstrap;
+pub mod check;
+pub mod completions_and_man;
+pub mod config_and_tags;
+pub mod debug;
+pub mod demo;
+pub mod discover;
+pub mod exec;
+pub mod forget;
+pub mod join_leave;
+pub(crate) mod keygen;
+pub mod keys;
+pub mod members;
+pub mod monitor;
+pub mod reachability;
+pub mod rtt;
+pub mod show_endpoint;
+pub(crate) mod status;
+pub mod voters;
+pub mod wait;
+
+use std::ffi::OsString;
+
+use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use self::status::StatusArgs;
+use super::{
+    error::CliError,
+    flag_compat, help,
+    output::{Completion, Outcome, Output, wait_progress},
+};
+use crate::config::Options;
+
+/// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
+#[derive(Debug, Parser)]
+#[command(
+    name = "chronik-agent",
+    version = env!("VERSION_WITH_COMMIT"),
+    args_conflicts_with_subcommands = true,
+    after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in capitals, with _ for -) and a \
+                  key of the same name in the --config file. Flags override the environment, which overrides the \
+                  file.\n\n\
+                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 5 degraded, \
+                  64 invalid usage or configuration."
+)]
+pub struct Cli {
+    /// The subcommand to run instead of the agent.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// The agent's own flags.
+    #[command(flatten)]
+    pub options: Options,
+}
+
+/// A subcommand, which runs instead of the agent.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the members of the gossip cluster
+    ///
+    /// Exits with code 2 if no member matches.
+    Members(members::MembersArgs),
+    /// Show the round-trip time between two members
+    ///
+    /// The time is measured or estimated from network coordinates. Exits with code 2 if it is not known.
+    Rtt(rtt::RttArgs),
+    /// Stream the agent's events
+    ///
+    /// Runs until Ctrl-C. If the output is not a terminal, prints each event as one line of JSON.
+    Monitor(monitor::MonitorArgs),
+    /// Show UDP and TCP connectivity between agents
+    ///
+    /// Each agent reports its own view. Exits with code 1 if any agent has trouble reaching another.
+    Reachability(reachability::ReachabilityArgs),
+    /// Show whether a majority of the voters is alive
+    ///
+    /// The result is this agent's view. Exits with code 2 if there is no quorum.
+    Quorum(show_endpoint::ShowArgs),
+    /// Show or change the bootstrap decision
+    ///
+    /// The decision tells the local server to wait, bootstrap a new cluster, resume or join. The subcommands let an
+    /// operator change it.
+    Bootstrap(bootstrap::BootstrapArgs),
+    /// Show each seed provider's last result and next poll
+    Discovery(show_endpoint::ShowArgs),
+    /// Show the identity and state of this agent
+    #[command(name = "self")]
+    Myself(show_endpoint::ShowArgs),
+    /// Show the agent's version, configuration, limits and counters
+    Info(show_endpoint::ShowArgs),
+    /// Wait until a condition is met
+    ///
+    /// Prints a summary on a terminal, and otherwise the response that met the condition. Exits with code 3 on timeout.
+    Wait(wait::WaitArgs),
+    /// Wait for the bootstrap decision, then start the server
+    ///
+    /// Renders the server's arguments, environment and configuration files from the decision, then replaces this
+    /// process with the server.
+    Exec(exec::ExecArgs),
+    /// Tell the agent to join other agents now
+    ///
+    /// Exits with code 1 if none of the addresses can be joined.
+    Join(join_leave::JoinArgs),
+    /// List, add, remove or replace members of the server cluster
+    ///
+    /// Requires an agent that was started with --server.
+    Voters(voters::VotersArgs),
+    /// Leave the gossip cluster gracefully and stop the agent
+    ///
+    /// With --for-good, the local server is first removed from the server cluster.
+    Leave(join_leave::LeaveArgs),
+    /// Remove a failed or left member from the member list
+    ///
+    /// The member reappears if it turns out to be alive.
+    Forget(forget::ForgetArgs),
+    /// Query a seed provider once, without an agent
+    ///
+    /// Exits with code 2 if no address is found, and with code 4 if the provider fails.
+    Discover(discover::DiscoverArgs),
+    /// Check that the agent is responding
+    ///
+    /// Intended for container health checks. Exits with code 0 if healthy, and with code 1 otherwise.
+    Health(join_leave::HealthArgs),
+    /// Run a demo cluster on this host
+    ///
+    /// Starts a few agents and shows how they discover each other. Runs until Ctrl-C.
+    Demo(demo::DemoArgs),
+    /// Show, reload or change the agent's configuration
+    Config(config_and_tags::ConfigArgs),
+    /// Set or remove tags on the running agent
+    Tags(config_and_tags::TagsArgs),
+    /// Generate a gossip encryption key for --encrypt-key-file
+    Keygen,
+    /// Manage gossip encryption keys across the cluster
+    ///
+    /// Exits with code 1 if any member does not respond or fails to apply the change.
+    Keys(keys::KeysArgs),
+    /// Collect diagnostics for troubleshooting
+    Debug(debug::DebugArgs),
+    /// Print a shell completion script
+    Completions(completions_and_man::CompletionsArgs),
+    /// Print the manual page
+    Man(completions_and_man::ManArgs),
+}
+
+/// A parsed command line. Unlike [`Cli`], it covers every subcommand.
+#[derive(Debug)]
+pub enum Invocation {
+    /// Run the agent with these flags.
+    Agent(Box<Options>),
+    /// Run a subcommand.
+    Command(AnyCommand),
+}
+
+/// Any subcommand. [`Command`] is public and exhaustive, so new subcommands are added here.
+#[derive(Debug)]
+pub struct AnyCommand(CommandKind);
+
+#[derive(Debug)]
+enum CommandKind {
+    Status(StatusArgs),
+    Other(Box<Command>),
+}
+
+/// Returns the definition of the whole command line.
+pub(super) fn program() -> clap::Command {
+    Cli::command().subcommand(StatusArgs::augment_args(clap::Command::new("status")))
+}
+
+fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program));
+    program.try_get_matches_from(words).map_err(flag_compat::with_equivalent)
+}
+
+impl Cli {
+    /// Parses this process's command line, accepting only the subcommands in [`Command`]. See [`Invocation::read`].
+    ///
+    /// # Errors
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
+    pub fn read() -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&parse(Self::command(), flag_compat::with_double_dashes(std::env::args_os()))?)
+    }
+}
+
+impl Invocation {
+    /// Parses this process's command line.
+    ///
+    /// # Errors
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
+    pub fn read() -> Result<Self, clap::Error> {
+        let words = flag_compat::with_double_dashes(std::env::args_os());
+        // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
+        let is_agent = words.get(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
+        if is_agent
+            && let Ok(matches) =
+                Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
+        {
+            return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
+        }
+        let matches = parse(program(), words)?;
+        let command = match matches.subcommand() {
+            None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
+            Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
+            Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
+        };
+        Ok(Self::Command(AnyCommand(command)))
+    }
+}
+
+impl AnyCommand {
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
+    ///
+    /// # Errors
+    /// Fails if the agent cannot be queried or the output cannot be written.
+    pub async fn run(
+        self,
+        output: &mut Output<'_>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Completion, CliError> {
+        match self.0 {
+            CommandKind::Status(args) => status::run(&args, output).await,
+            CommandKind::Other(command) => {
+                Ok(Completion { outcome: command.run(output, interrupt).await?, degraded: false })
+            }
+        }
+    }
+}
+
+impl Command {
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
+    ///
+    /// # Errors
+    /// Fails if the agent cannot be queried or the output cannot be written.
+    pub async fn run(
+        self,
+        output: &mut Output<'_>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Outcome, CliError> {
+        match self {
+            Self::Members(args) => members::run(args, output).await,
+            Self::Monitor(args) => monitor::run(&args, output).await,
+            Self::Reachability(args) => reachability::run(&args, output).await,
+            Self::Rtt(args) => rtt::run(args, output).await,
+            Self::Quorum(args) => show_endpoint::quorum(&args, output).await,
+            Self::Bootstrap(args) => bootstrap::run(args, output).await,
+            Self::Discovery(args) => show_endpoint::run(&args, "/v1/discovery", output).await,
+            Self::Myself(args) => show_endpoint::run(&args, "/v1/self", output).await,
+            Self::Info(args) => show_endpoint::run(&args, "/v1/info", output).await,
+            Self::Wait(args) => wait_progress::run_interruptible(wait::run(&args, output), interrupt).await,
+            Self::Exec(args) => wait_progress::run_interruptible(exec::run(args, output), interrupt).await,
+            Self::Join(args) => join_leave::join(args, output).await,
+            Self::Voters(args) => voters::run(args, output).await,
+            Self::Leave(args) => join_leave::leave(args, output).await,
+            Self::Forget(args) => forget::run(args, output).await,
+            Self::Discover(args) => discover::run(&args, output).await,
+            Self::Health(args) => join_leave::health(args, output).await,
+            Self::Demo(args) => demo::run(&args, output, interrupt).await,
+            Self::Config(args) => config_and_tags::config(args, output).await,
+            Self::Tags(args) => config_and_tags::tags(args, output).await,
+            Self::Keygen => keygen::run(output),
+            Self::Keys(args) => keys::run(args, output).await,
+            Self::Debug(args) => debug::run(args, output).await,
+            Self::Completions(args) => completions_and_man::completions(&args, program(), output),
+            Self::Man(args) => completions_and_man::man(args, program(), output),
+        }
+    }
+}

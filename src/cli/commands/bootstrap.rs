@@ -1,0 +1,316 @@
+//! Implements `bootstrap`, which shows the decision and its reasons, and the subcommands with which an operator changes
+//! it.
+
+pub(crate) mod adopt;
+pub(crate) mod directive_scope;
+pub(crate) mod override_founders;
+pub(crate) mod verify;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::{
+    api::bootstrap::{
+        Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest, VoterRequest,
+        VouchRequest,
+    },
+    bootstrap::ClusterId,
+    cli::{
+        api_flags::ApiFlags,
+        client::{BOOTSTRAP_PEEK_PATH, Client, RawApiResponse},
+        confirm::ask_confirmation,
+        error::CliError,
+        output::{Format, Outcome, Output, summary, table, watch::WatchFlags},
+    },
+    node::NodeId,
+};
+use adopt::AdoptArgs;
+use directive_scope::describe_directive_scope;
+use override_founders::OverrideArgs;
+use verify::VerifyArgs;
+
+/// The flags of `bootstrap`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct BootstrapArgs {
+    /// The subcommand to run instead of showing the decision
+    #[command(subcommand)]
+    act: Option<BootstrapSubcommand>,
+    #[command(flatten)]
+    view: WatchFlags,
+    /// Output format; the table starts with a summary of what to do
+    #[arg(long, value_enum, default_value = "table")]
+    format: Format,
+}
+
+/// The subcommands of `bootstrap`.
+#[derive(Debug, Subcommand)]
+enum BootstrapSubcommand {
+    /// Report that the cluster has formed
+    ///
+    /// Use this for a server that does not send the report itself.
+    Complete(CompleteArgs),
+    /// Adopt an existing cluster that the agents did not bootstrap
+    ///
+    /// Use this when the servers already have data.
+    Adopt(AdoptArgs),
+    /// Force a bootstrap with exactly the given founders
+    ///
+    /// Overrides the agents' current bootstrap state. Requires --i-will-lose-data if a cluster is already established
+    /// or a server has already been started.
+    Override(OverrideArgs),
+    /// Withdraw the local server's report that the cluster has formed
+    Retract(RetractArgs),
+    /// Resolve a split brain by choosing which cluster to keep
+    ///
+    /// All other clusters with the same name are retired.
+    Resolve(ResolveArgs),
+    /// Reset this agent to a new node, or retire a cluster
+    Reset(ResetArgs),
+    /// Declare that an agent is permanently gone
+    ///
+    /// Bootstrap no longer counts that agent, unless it responds again.
+    Vouch(VouchArgs),
+    /// Verify a bootstrap certificate from a file, without an agent
+    Verify(VerifyArgs),
+}
+
+/// The flags of `bootstrap retract`.
+#[derive(Debug, Args)]
+struct RetractArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+}
+
+/// The flags of `bootstrap resolve`.
+#[derive(Debug, Args)]
+struct ResolveArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Id of the cluster to keep
+    #[arg(long, value_name = "ID")]
+    keep: ClusterId,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The flags of `bootstrap vouch`.
+#[derive(Debug, Args)]
+struct VouchArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Node id or address of the agent that is permanently gone
+    #[arg(long, value_name = "ADDR|ID")]
+    gone: String,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The flags of `bootstrap complete`.
+#[derive(Debug, Args)]
+struct CompleteArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Version of the voter list, such as the log index of the server's configuration; the highest wins [default: newer
+    /// than all lists reported without a version]
+    #[arg(long, value_name = "N")]
+    config_index: Option<u64>,
+    /// A voter, by node id, ordinal or endpoint (such as `raft=10.0.0.9:5001`); use `4=ID` to give a new voter's
+    /// number; repeatable [default: the known voters]
+    #[arg(long, value_name = "[N=]ID|ORDINAL|NAME=ADDR", value_parser = parse_voter)]
+    voter: Vec<VoterRequest>,
+    /// Adopt the cluster given by --cluster-id, which this agent did not bootstrap
+    #[arg(long, requires = "cluster_id")]
+    adopt: bool,
+    /// Id of the cluster [default: the cluster known to this agent]
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<ClusterId>,
+}
+
+/// The flags of `bootstrap reset`.
+#[derive(Debug, Args)]
+struct ResetArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Retire this cluster instead of resetting the agent
+    #[arg(long, value_name = "ID", conflicts_with = "i_will_lose_data")]
+    cluster: Option<ClusterId>,
+    /// Reset the agent even if its cluster is established
+    #[arg(long)]
+    i_will_lose_data: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+fn parse_voter(text: &str) -> Result<VoterRequest, String> {
+    if let Some((name, address)) = text.split_once('=') {
+        if let Ok(number) = name.parse() {
+            let named = parse_voter(address)?;
+            let is_numbered = named.ordinal.is_some();
+            let voter = VoterRequest { ordinal: Some(number), ..named };
+            return if is_numbered { Err(format!("has two numbers: write {number}=ID")) } else { Ok(voter) };
+        }
+        let endpoint = [(name.to_owned(), address.to_owned())].into();
+        return Ok(VoterRequest { endpoint: Some(endpoint), ..VoterRequest::default() });
+    }
+    if let Ok(ordinal) = text.parse() {
+        return Ok(VoterRequest { ordinal: Some(ordinal), ..VoterRequest::default() });
+    }
+    let id: NodeId = text.parse().map_err(|_| {
+        "write a node id, an ordinal such as 2, or an endpoint such as raft=10.0.0.9:5001".to_owned()
+    })?;
+    Ok(VoterRequest { id: Some(id.to_string()), ..VoterRequest::default() })
+}
+
+pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    match args.act {
+        None => {
+            let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+                writeln!(
+                    output.out,
+                    "{}\n",
+                    summary::bootstrap(&client.parse(BOOTSTRAP_PEEK_PATH, response)?)
+                )?;
+                table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
+                Ok(Outcome::Done)
+            };
+            args.view.run(BOOTSTRAP_PEEK_PATH, args.format, output, show).await
+        }
+        Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,
+        Some(BootstrapSubcommand::Adopt(args)) => adopt::run(args, output).await,
+        Some(BootstrapSubcommand::Override(args)) => override_founders::run(args, output).await,
+        Some(BootstrapSubcommand::Retract(args)) => retract(args, output).await,
+        Some(BootstrapSubcommand::Resolve(args)) => resolve(args, output).await,
+        Some(BootstrapSubcommand::Reset(args)) => reset(args, output).await,
+        Some(BootstrapSubcommand::Vouch(args)) => vouch(args, output).await,
+        Some(BootstrapSubcommand::Verify(args)) => verify::run(&args, output),
+    }
+}
+
+async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let known = client.peek_bootstrap().await?.cluster_id;
+    let Some(cluster_id) = args.cluster_id.or(known) else {
+        writeln!(output.err, "no cluster is known here: bootstrap one first, see `chronik-agent bootstrap`")?;
+        return Ok(Outcome::Failed);
+    };
+    let request = EstablishedRequest {
+        cluster_id: cluster_id.to_string(),
+        config_index: args.config_index,
+        voters: args.voter,
+        adopt: args.adopt,
+    };
+    let answer: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    writeln!(output.out, "cluster {cluster_id} is established; the decision is {}", answer.decision)?;
+    for voter in answer.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
+        let endpoint = || voter.endpoints.iter().next().map(|(name, address)| format!("{name}={address}"));
+        let known = voter.name.as_ref().map(ToString::to_string).or(voter.id.map(|id| id.to_string()));
+        writeln!(
+            output.err,
+            "voter {} has no number: servers that use numeric ids, such as Chronik and ZooKeeper, do not start \
+             without one; set it with --voter N=ID, and list all other voters too",
+            known.or_else(endpoint).unwrap_or_default()
+        )?;
+    }
+    Ok(Outcome::Done)
+}
+
+async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let known = client.peek_bootstrap().await?;
+    let request = ResetRequest {
+        i_will_lose_data: args.i_will_lose_data,
+        cluster_id: args.cluster.map(|id| id.to_string()),
+    };
+    if let Some(id) = args.cluster {
+        writeln!(
+            output.err,
+            "This retires cluster {id}: no server will be directed to it any more, and its servers will wait until \
+             their data directories are emptied."
+        )?;
+    } else {
+        let cluster =
+            known.cluster_id.map_or_else(|| "no cluster yet".to_owned(), |id| format!("cluster {id}"));
+        writeln!(
+            output.err,
+            "This agent knows {cluster}. It will discard that state and all its bootstrap votes, and start over as a \
+             new node with a new id. The server's data is not changed; a server that still has it reports \
+             its cluster again."
+        )?;
+    }
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
+    match (answer.new_id, args.cluster) {
+        (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
+        (None, Some(id)) => {
+            writeln!(output.out, "cluster {id} is retired{}", describe_directive_scope(&client).await?)?
+        }
+        (None, None) if forgotten == Some(ResetScope::Rival) => {
+            writeln!(output.out, "the other cluster is forgotten")?
+        }
+        (None, None) => writeln!(output.out, "the agent starts over as a new node")?,
+    }
+    Ok(Outcome::Done)
+}
+
+async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let answer: Bootstrap = client.delete("/v1/bootstrap/established").await?;
+    writeln!(output.out, "the report is retracted; the decision is {}", answer.decision)?;
+    Ok(Outcome::Done)
+}
+
+async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    writeln!(
+        output.err,
+        "Cluster {} is kept, and all other clusters with the same name are retired: their servers will wait until \
+         their data directories are emptied, and then join it.",
+        args.keep
+    )?;
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    let request = ResolveRequest { keep: args.keep.to_string() };
+    let done = format!("cluster {} is kept", args.keep);
+    send_directive(&client, "/v1/bootstrap/resolve", &request, &done, output).await
+}
+
+async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    writeln!(
+        output.err,
+        "Bootstrap will no longer count {} unless it responds again. If it is only unreachable and has already voted, \
+         this can cause a split brain: continue only if the agent is permanently gone.",
+        args.gone
+    )?;
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    let done = format!("{} is no longer counted", args.gone);
+    send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
+}
+
+/// Sends an operator directive, then prints the `done` message, the nodes on which it applies, and the resulting
+/// decision.
+async fn send_directive(
+    client: &Client,
+    path: &str,
+    request: &impl Serialize,
+    done: &str,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let answer: Bootstrap = client.post(path, request).await?;
+    writeln!(
+        output.out,
+        "{done}{}; the decision is {}",
+        describe_directive_scope(client).await?,
+        answer.decision
+    )?;
+    Ok(Outcome::Done)
+}

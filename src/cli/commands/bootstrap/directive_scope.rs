@@ -1,0 +1,30 @@
+//! Describes whether an operator directive applies to every node or only to the node on which it was issued.
+
+use crate::{
+    api,
+    cli::{client::Client, error::CliError},
+    membership::MemberStatus,
+};
+
+/// Returns a phrase that says on which nodes an operator directive applies. Without a gossip encryption key, an
+/// attacker could forge directives, so each must be repeated on every other node; the phrase then lists those nodes.
+pub(crate) async fn describe_directive_scope(client: &Client) -> Result<String, CliError> {
+    let info: api::Info = client.get_json("/v1/info").await?;
+    if info.encryption.enabled {
+        return Ok(" on every node".to_owned());
+    }
+    let members: api::Members = client.get_json("/v1/members").await?;
+    let others = members.members.iter().filter(|member| {
+        !member.myself && matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect)
+    });
+    let others: Vec<String> =
+        others.map(|member| format!("{} at {}", member.name, member.addr.ip())).collect();
+    Ok(if others.is_empty() {
+        " on this node, and no other one is alive".to_owned()
+    } else {
+        format!(
+            " on this node; without --encrypt-key-file run the same command on every other node too: {}",
+            others.join(", ")
+        )
+    })
+}

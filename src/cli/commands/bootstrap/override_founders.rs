@@ -1,0 +1,130 @@
+//! Implements `bootstrap override`, with which an operator chooses a new cluster's founders. Every founder must accept
+//! the override.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+
+use crate::{
+    api::{
+        self,
+        bootstrap::{Bootstrap, OverrideRequest, OverrideResponse},
+    },
+    bootstrap::ClusterId,
+    cli::{
+        api_flags::ApiFlags,
+        client::Client,
+        confirm::ask_confirmation,
+        error::CliError,
+        output::{Outcome, Output},
+    },
+    node::NodeId,
+};
+
+/// The flags of `bootstrap override`.
+#[derive(Debug, Args)]
+pub(crate) struct OverrideArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Node ids of the founders, as listed by `members`
+    #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
+    founders: Vec<NodeId>,
+    /// Bootstrap even if a cluster is already established or a server has already been started
+    #[arg(long)]
+    i_will_lose_data: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let members: api::Members = client.get_json("/v1/members").await?;
+    let name = |id: &NodeId| {
+        let member =
+            members.members.iter().find(|member| member.id == api::former_id::resolve(&members, *id));
+        member.map_or_else(|| format!("{id} (unknown)"), |member| format!("{} ({id})", member.name))
+    };
+    let founders: Vec<String> = args.founders.iter().map(name).collect();
+    let ends = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
+    writeln!(
+        output.err,
+        "This bootstraps a new cluster{ends}: its founders are {}. It takes effect once each of them has accepted \
+         it; a server that was started in another cluster stays in that cluster until its data directory \
+         is emptied.",
+        founders.join(", ")
+    )?;
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    let response = send_override(&client, &args).await?;
+    let news: Vec<ClusterId> = response.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
+    if news.is_empty() {
+        return report_override_result(&response, output);
+    }
+    print_missing_founders(&response, output)?;
+    writeln!(
+        output.err,
+        "Repeating the override also retires the clusters that these founders know: it bootstraps a new cluster{}.",
+        describe_replaced_clusters(&client.peek_bootstrap().await?, &news)
+    )?;
+    if args.yes {
+        writeln!(output.err, "to confirm, run the same command again")?;
+        return Ok(Outcome::Failed);
+    }
+    if !ask_confirmation(false, output)? {
+        return Ok(Outcome::Failed);
+    }
+    report_override_result(&send_override(&client, &args).await?, output)
+}
+
+/// Returns a phrase that lists the clusters an override replaces: those known to this agent, and those that founders
+/// reported in `news`.
+fn describe_replaced_clusters(known: &Bootstrap, news: &[ClusterId]) -> String {
+    let overrides = known.words.overrides.iter().map(|offer| offer.cluster_id);
+    let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());
+    let all: BTreeSet<ClusterId> = clusters.chain(overrides).chain(news.iter().copied()).collect();
+    if all.is_empty() {
+        return String::new();
+    }
+    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
+    format!(" in place of cluster {}", all.join(" and of "))
+}
+
+async fn send_override(client: &Client, args: &OverrideArgs) -> Result<OverrideResponse, CliError> {
+    let founders = args.founders.iter().map(ToString::to_string).collect();
+    let request = OverrideRequest { founders, i_will_lose_data: args.i_will_lose_data };
+    Ok(client.post("/v1/bootstrap/override", &request).await?)
+}
+
+fn print_missing_founders(response: &OverrideResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    for missing in &response.missing {
+        let why = missing.why.as_deref().unwrap_or("has not answered");
+        writeln!(output.err, "{} {why}", missing.name)?;
+    }
+    Ok(())
+}
+
+fn report_override_result(response: &OverrideResponse, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    if response.complete {
+        writeln!(output.out, "cluster {} will be bootstrapped", response.cluster_id)?;
+        return Ok(Outcome::Done);
+    }
+    print_missing_founders(response, output)?;
+    let id = response.cluster_id;
+    if response.missing.iter().all(|missing| missing.unsaid) {
+        writeln!(
+            output.out,
+            "cluster {id} will be bootstrapped once the same command has been run on those nodes \
+            too"
+        )?;
+        return Ok(Outcome::Done);
+    }
+    writeln!(
+        output.err,
+        "cluster {id} will be bootstrapped once these founders accept it too; until then, the others wait: check \
+         these founders, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
+    )?;
+    let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
+    Ok(if is_refused { Outcome::Failed } else { Outcome::TimedOut })
+}

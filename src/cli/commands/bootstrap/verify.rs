@@ -1,0 +1,151 @@
+//! Implements `bootstrap verify`, which checks a bootstrap certificate without an agent.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use chronik_providers::text;
+use clap::Args;
+use serde::Deserialize;
+
+use crate::{
+    bootstrap::{Certificate, FounderExpectation},
+    cli::{
+        error::{CliError, VerifyInputError},
+        output::{Outcome, Output},
+    },
+    node::NodeId,
+};
+
+/// Size limit of each input. The response for 64 founders with long endpoints takes under 1 MiB.
+const MAX_INPUT_BYTES: usize = 2 << 20;
+
+/// The flags of `bootstrap verify`.
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `parse_certificate`; `-`
+    /// for standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// File of trusted node ids, one per line; every founder and signer must be listed
+    #[arg(long, value_name = "FILE")]
+    ids: Option<PathBuf>,
+}
+
+/// The part of a `GET /v1/bootstrap` response that contains the certificate.
+#[derive(Deserialize)]
+struct CertificateEnvelope {
+    certificate: serde_json::Value,
+}
+
+pub(crate) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let failed = |file: &Path| {
+        let file = file.to_owned();
+        |error| CliError::Proof { file, error }
+    };
+    let text = read(&args.file).map_err(failed(&args.file))?;
+    let certificate = parse_certificate(&text).map_err(failed(&args.file))?;
+    let ids =
+        args.ids.as_ref().map(|file| read(file).and_then(|text| parse_ids(&text)).map_err(failed(file)));
+    let ids = ids.transpose()?;
+    let strangers = print_verification(&certificate, ids.as_ref(), output)?;
+    Ok(if strangers == 0 { Outcome::Done } else { Outcome::Failed })
+}
+
+fn read(file: &Path) -> Result<String, VerifyInputError> {
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        text::read_into(io::stdin().lock(), MAX_INPUT_BYTES, &mut bytes).map(|()| bytes)
+    } else {
+        text::read_bytes(file, MAX_INPUT_BYTES)
+    };
+    bytes.and_then(|bytes| text::decode_commented(&bytes)).map_err(VerifyInputError::File)
+}
+
+fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
+    let value: serde_json::Value = serde_json::from_str(text).map_err(VerifyInputError::Json)?;
+    let inner = if value.get("acceptances").is_some() {
+        value
+    } else {
+        let answer: CertificateEnvelope =
+            serde_json::from_value(value).map_err(|_| VerifyInputError::Missing)?;
+        answer.certificate
+    };
+    serde_json::from_value(inner).map_err(VerifyInputError::NotProven)
+}
+
+fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
+    let is_separator = |char: char| char.is_whitespace() || ",\"'[]".contains(char);
+    let ids = text.lines().zip(1..).flat_map(|(text, line)| {
+        let words = text.split('#').next().unwrap_or_default().split(is_separator);
+        words.filter(|word| !word.is_empty()).map(move |id| (line, id))
+    });
+    ids.map(|(line, id)| id.parse().map_err(|error| VerifyInputError::Id { line, error })).collect()
+}
+
+/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `parse_ids`.
+fn print_verification(
+    certificate: &Certificate,
+    ids: Option<&BTreeSet<NodeId>>,
+    output: &mut Output<'_>,
+) -> Result<usize, CliError> {
+    let signers: BTreeSet<NodeId> = certificate.acceptances().iter().map(|signed| signed.signer()).collect();
+    let (ballot, expectation) = certificate.terms();
+    let terms = match expectation {
+        FounderExpectation::Count(count) => format!("any {count} servers"),
+        FounderExpectation::Named(named) => {
+            format!("exactly the {} servers that were named", named.ids().len())
+        }
+    };
+    let (id, name) = (certificate.id(), certificate.cluster());
+    writeln!(
+        output.out,
+        "Proven: in ballot {}, {} nodes accepted the bootstrap of",
+        ballot.round,
+        signers.len()
+    )?;
+    writeln!(output.out, "cluster {id} called {name}, expecting {terms}.")?;
+    let yours = |id: &NodeId| match ids {
+        Some(ids) if ids.contains(id) => ", yours",
+        Some(_) => ", NOT AMONG YOURS",
+        None => "",
+    };
+    for founder in certificate.founders() {
+        let signed = if signers.contains(&founder.id) { "signed" } else { "did not sign" };
+        let (name, addr) = (&founder.name, founder.addr);
+        writeln!(output.out, "  founder {} {name} at {addr}: {signed}{}", founder.id, yours(&founder.id))?;
+    }
+    let others: Vec<&NodeId> = signers.iter().filter(|id| certificate.founder(**id).is_none()).collect();
+    for other in others {
+        writeln!(output.out, "  {other}: signed, not a founder{}", yours(other))?;
+    }
+    writeln!(
+        output.out,
+        "This does not prove that it is the only cluster with this name, that no operator overrode it,\nor that its \
+         voters are still the same."
+    )?;
+    let all = signers.iter().copied().chain(certificate.ids()).collect::<BTreeSet<_>>();
+    let strangers = ids.map_or(0, |ids| all.difference(ids).count());
+    if strangers > 0 {
+        writeln!(output.err, "{strangers} of these nodes are not among the ids that you gave")?;
+    }
+    Ok(strangers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_may_be_quoted_separated_by_commas_and_commented() {
+        let [a, b] = [1, 2].map(|n| format!("0191b3a0-0000-7000-8000-00000000000{n}"));
+        let both = BTreeSet::from([&a, &b].map(|id| id.parse().unwrap()));
+        for text in [format!("# ours\n{a} # db1\n\n {b}"), format!("{a},{b}"), format!("[\"{a}\", \"{b}\"]")]
+        {
+            assert_eq!(parse_ids(&text).unwrap(), both, "{text}");
+        }
+        assert!(matches!(parse_ids(&format!("{a}\ndb2")), Err(VerifyInputError::Id { line: 2, .. })));
+    }
+}

@@ -1,0 +1,93 @@
+//! Implements `debug bundle`, which collects the agent's diagnostics in one file for troubleshooting.
+
+use std::{
+    fs::OpenOptions, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf, time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value};
+
+use crate::cli::{
+    api_flags::ApiFlags,
+    client::{BOOTSTRAP_PEEK_PATH, ClientError},
+    error::CliError,
+    output::{Outcome, Output},
+};
+
+/// The API paths whose responses go into a bundle. Secrets are masked or absent in all of them.
+const BUNDLE_PATHS: [&str; 13] = [
+    "/v1/status",
+    "/v1/self",
+    "/v1/info",
+    "/v1/config",
+    "/v1/members",
+    "/v1/quorum",
+    BOOTSTRAP_PEEK_PATH,
+    "/v1/voters",
+    "/v1/reachability",
+    "/v1/discovery",
+    "/v1/notices",
+    "/v1/keys",
+    "/metrics",
+];
+
+/// The flags of `debug`.
+#[derive(Debug, Args)]
+pub struct DebugArgs {
+    #[command(subcommand)]
+    act: DebugSubcommand,
+}
+
+/// The subcommands of `debug`.
+#[derive(Debug, Subcommand)]
+enum DebugSubcommand {
+    /// Write the agent's diagnostics to a JSON file
+    ///
+    /// The file contains the agent's state, configuration, metrics and recent events, but no secrets.
+    Bundle {
+        #[command(flatten)]
+        at: ApiFlags,
+        /// Output file, or - for standard output
+        #[arg(long, value_name = "FILE", default_value = "chronik-agent-debug.json")]
+        output: PathBuf,
+    },
+}
+
+pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let DebugSubcommand::Bundle { at, output: file } = args.act;
+    let client = at.client()?;
+    let mut bundle = Map::new();
+    for path in BUNDLE_PATHS {
+        let part = match client.get(path, Duration::ZERO).await {
+            Ok(response) => serde_json::from_slice(&response.body)
+                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&response.body).into_owned())),
+            // Record a refusal in the bundle. For example, an agent without keys refuses `/v1/keys`.
+            Err(ClientError::Refused { detail, .. }) => serde_json::json!({ "refused": detail }),
+            Err(error) => return Err(error.into()),
+        };
+        bundle.insert(path.to_owned(), part);
+    }
+    let mut text = serde_json::to_vec_pretty(&bundle).expect("texts and answers serialise");
+    text.push(b'\n');
+    if file.as_os_str() == "-" {
+        output.out.write_all(&text)?;
+        return Ok(Outcome::Done);
+    }
+    // Make the file private, because member names and addresses are sensitive too.
+    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&file);
+    if let Err(error) = opened.and_then(|mut opened| opened.write_all(&text)) {
+        writeln!(
+            output.err,
+            "--output {}: cannot be written: {error}; name another file, or -",
+            file.display()
+        )?;
+        return Ok(Outcome::Failed);
+    }
+    let size = text.len().div_ceil(1024);
+    writeln!(
+        output.out,
+        "{}: {size} KB, without secrets; it contains member names and addresses",
+        file.display()
+    )?;
+    Ok(Outcome::Done)
+}

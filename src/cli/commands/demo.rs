@@ -1,0 +1,205 @@
+//! Implements `demo`, which runs a few local agents to show them forming a cluster and detecting a failure.
+
+pub(crate) mod keyboard;
+pub(crate) mod node;
+pub(crate) mod screen;
+
+use std::{
+    fs,
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use clap::Args;
+
+use crate::{
+    api::{self, bootstrap::DecisionName},
+    cli::{
+        client::Client,
+        error::CliError,
+        output::{Outcome, Output},
+    },
+    config::{HttpAddr, LEAVE_WITHIN},
+    membership::MemberStatus,
+};
+use keyboard::KeyPressReader;
+use node::{DemoHost, DemoServerKind};
+use screen::{DemoOutputKind, Row, Screen};
+
+pub use crate::cli::error::DemoError;
+
+/// The interval between polls of the agents, short enough to show the brief suspect state.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout for polling one agent, after which the table shows it as unresponsive.
+const POLL_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The flags of `demo`.
+#[derive(Debug, Args)]
+pub struct DemoArgs {
+    /// Number of agents to run
+    #[arg(long, default_value = "3", value_parser = clap::value_parser!(u16).range(1..=99))]
+    nodes: u16,
+    /// Also run a real server of this kind with each agent
+    #[arg(long, value_enum)]
+    server: Option<DemoServerKind>,
+    /// Keep the state and logs on exit, and print their location
+    #[arg(long)]
+    keep: bool,
+}
+
+pub(crate) async fn run(
+    args: &DemoArgs,
+    output: &mut Output<'_>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Outcome, CliError> {
+    let mut interrupt = pin!(interrupt);
+    // Poll once before starting anything. This installs the signal handler, so the agents are always stopped on exit.
+    tokio::select! {
+        biased;
+        () = interrupt.as_mut() => return Ok(Outcome::Done),
+        () = std::future::ready(()) => {}
+    }
+    let dir = std::env::temp_dir().join(format!("chronik-agent-demo-{}", std::process::id()));
+    let mut nodes = DemoHost::start_all(args.nodes, args.server, &dir)?;
+    let shown = watch(&mut nodes, output, interrupt.as_mut()).await;
+    stop(&mut nodes).await;
+    if args.keep {
+        writeln!(output.out, "state and logs are kept in {}", dir.display())?;
+    } else if let Err(error) = fs::remove_dir_all(&dir) {
+        writeln!(output.err, "cannot remove {}: {error}", dir.display())?;
+    }
+    shown.map(|()| Outcome::Done)
+}
+
+async fn watch(
+    nodes: &mut [DemoHost],
+    output: &mut Output<'_>,
+    mut interrupt: Pin<&mut impl Future<Output = ()>>,
+) -> Result<(), CliError> {
+    let mut keys = if output.terminal { KeyPressReader::listen() } else { None };
+    let page = nodes.first().map(|node| format!("in a browser: http://{}/ui", node.http()));
+    let last = nodes.len().min(9);
+    let hint = if keys.is_some() {
+        format!("press {last} to kill node-{last}, and again to bring it back; q quits")
+    } else {
+        let victim = nodes.last().map_or(0, DemoHost::pid);
+        format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
+    };
+    let medium = if output.terminal { DemoOutputKind::Terminal } else { DemoOutputKind::Pipe };
+    let mut screen = Screen::new(medium, page.into_iter().chain([hint]).collect());
+    loop {
+        if keys.is_none() && nodes.iter_mut().all(|node| node.exit_status().is_some()) {
+            let last = nodes.first().map_or_else(String::new, DemoHost::last_log_line);
+            return Err(DemoError::AllEnded(last).into());
+        }
+        // Race against the interrupt, so that Ctrl-C does not wait for a paused agent.
+        let rows = tokio::select! {
+            rows = collect_rows(nodes) => rows,
+            () = interrupt.as_mut() => return Ok(()),
+        };
+        screen.draw(output.out, &rows)?;
+        let pressed = async {
+            match &mut keys {
+                Some(keys) => keys.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            () = interrupt.as_mut() => return Ok(()),
+            key = pressed => match key.to_digit(10) {
+                Some(number) => {
+                    let place = (number as usize).wrapping_sub(1);
+                    nodes.get_mut(place).map_or(Ok(()), DemoHost::toggle)?;
+                }
+                None if key == 'q' => return Ok(()),
+                None => {}
+            },
+        }
+    }
+}
+
+/// The API responses fetched from one demo agent.
+struct DemoAgentStatus {
+    members: api::Members,
+    quorum: api::Quorum,
+    bootstrap: api::founding::Bootstrap,
+    myself: api::LocalAgentInfo,
+}
+
+async fn fetch_status(node: &DemoHost) -> Option<DemoAgentStatus> {
+    let client = Client::new(HttpAddr::Tcp(node.http()), None);
+    let ask = async {
+        Some(DemoAgentStatus {
+            members: client.get_json("/v1/members").await.ok()?,
+            quorum: client.get_json("/v1/quorum").await.ok()?,
+            bootstrap: client.peek_bootstrap().await.ok()?,
+            myself: client.get_json("/v1/self").await.ok()?,
+        })
+    };
+    tokio::time::timeout(POLL_TIMEOUT, ask).await.ok()?
+}
+
+async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
+    let mut rows = Vec::with_capacity(nodes.len());
+    for node in nodes {
+        let ended = node.exit_status();
+        let view = if ended.is_none() { fetch_status(node).await } else { None };
+        let unknown = || "-".to_owned();
+        rows.push(Row {
+            name: node.name.clone(),
+            process: match (ended, &view) {
+                (Some(ended), _) => format!("exited, {ended}"),
+                (None, Some(_)) => "running".to_owned(),
+                (None, None) => "unresponsive".to_owned(),
+            },
+            sees: view.as_ref().map_or_else(unknown, |view| describe_members(&view.members)),
+            quorum: view.as_ref().map_or_else(unknown, |view| describe_quorum(&view.quorum)),
+            server: view.as_ref().map_or_else(unknown, describe_server),
+        });
+    }
+    rows
+}
+
+fn describe_members(members: &api::Members) -> String {
+    use MemberStatus::{Alive, Failed, Left, Suspect};
+    let counts = [Alive, Suspect, Failed, Left].map(|status| {
+        let count = members.members.iter().filter(|member| member.status == status).count();
+        (count > 0).then(|| format!("{count} {status}"))
+    });
+    counts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn describe_quorum(quorum: &api::Quorum) -> String {
+    let word = if quorum.has_quorum { "yes" } else { "no" };
+    format!("{word}, {} of {}", quorum.voters_alive, quorum.voters)
+}
+
+/// Describes the state of an agent's local server, or its bootstrap decision if no server responds.
+fn describe_server(view: &DemoAgentStatus) -> String {
+    match &view.myself.driver {
+        Some(driver) if driver.answers => {
+            let leads = driver.leader.as_ref().is_some_and(|leader| leader.id == Some(view.myself.id));
+            if leads { "up (leader)" } else { "up" }.to_owned()
+        }
+        _ => match view.bootstrap.decision {
+            DecisionName::Wait => "waiting".to_owned(),
+            DecisionName::Bootstrap => "ready to bootstrap".to_owned(),
+            DecisionName::Resume => "ready to resume".to_owned(),
+            DecisionName::Join => "ready to join".to_owned(),
+            DecisionName::Conflict => "conflict".to_owned(),
+        },
+    }
+}
+
+/// Asks all demo processes to stop, and waits up to the graceful leave timeout. Any that remain are killed on drop.
+async fn stop(nodes: &mut [DemoHost]) {
+    nodes.iter_mut().for_each(DemoHost::terminate);
+    let all = async {
+        for node in nodes.iter_mut() {
+            node.wait_for_exit().await;
+        }
+    };
+    // A process that has not ended by then is killed when it is dropped.
+    tokio::time::timeout(LEAVE_WITHIN + Duration::from_secs(1), all).await.ok();
+}

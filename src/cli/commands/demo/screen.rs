@@ -1,0 +1,126 @@
+//! Draws the demo's status table. On a terminal it is redrawn in place; otherwise each change is printed as a line.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+};
+
+use crate::cli::output::table;
+
+/// One row of the demo's table, describing one agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Row {
+    pub(crate) name: String,
+    /// The state of the agent's process: running, unresponsive or exited.
+    pub(crate) process: String,
+    /// The number of members that the agent sees, by status.
+    pub(crate) sees: String,
+    /// The agent's view of the quorum.
+    pub(crate) quorum: String,
+    /// The state of the agent's local server, or its bootstrap decision.
+    pub(crate) server: String,
+}
+
+/// The demo's display, which remembers the rows it last drew.
+#[derive(Debug)]
+pub(crate) struct Screen {
+    output_kind: DemoOutputKind,
+    /// The usage hints shown below the table.
+    hints: Vec<String>,
+    drawn: BTreeMap<String, Row>,
+}
+
+/// The kind of output that the demo writes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DemoOutputKind {
+    /// A terminal, on which rows can be redrawn in place.
+    Terminal,
+    /// A pipe or a file.
+    Pipe,
+}
+
+impl Screen {
+    /// Creates a screen that redraws in place on a terminal, and appends lines otherwise.
+    pub(crate) fn new(on: DemoOutputKind, hints: Vec<String>) -> Self {
+        Self { output_kind: on, hints, drawn: BTreeMap::new() }
+    }
+
+    /// Draws `rows` if they have changed since the last call.
+    pub(crate) fn draw(&mut self, out: &mut dyn Write, rows: &[Row]) -> io::Result<()> {
+        let changed: Vec<&Row> = rows.iter().filter(|row| self.drawn.get(&row.name) != Some(row)).collect();
+        if changed.is_empty() {
+            return Ok(());
+        }
+        if self.output_kind == DemoOutputKind::Terminal {
+            if !self.drawn.is_empty() {
+                // Move the cursor up to the previous heading and clear everything below it.
+                write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
+            }
+            let heading = ["NODE", "AGENT", "MEMBERS", "QUORUM", "SERVER"].map(str::to_owned);
+            let rows = rows.iter().map(cells);
+            let rows: Vec<Vec<String>> = std::iter::once(heading.to_vec()).chain(rows).collect();
+            // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
+            write!(out, "\x1b[?7l")?;
+            table::write(out, &rows)?;
+            self.hints.iter().try_for_each(|hint| writeln!(out, "{hint}"))?;
+            write!(out, "\x1b[?7h")?;
+        } else {
+            if self.drawn.is_empty() {
+                self.hints.iter().try_for_each(|hint| writeln!(out, "{hint}"))?;
+            }
+            for Row { name, process, sees, quorum, server } in changed {
+                writeln!(out, "{name} {process}; sees {sees}; quorum {quorum}; server {server}")?;
+            }
+        }
+        self.drawn = rows.iter().map(|row| (row.name.clone(), row.clone())).collect();
+        out.flush()
+    }
+}
+
+fn cells(row: &Row) -> Vec<String> {
+    let Row { name, process, sees, quorum, server } = row.clone();
+    vec![name, process, sees, quorum, server]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(name: &str, sees: &str) -> Row {
+        Row {
+            name: name.to_owned(),
+            process: "running".to_owned(),
+            sees: sees.to_owned(),
+            quorum: "no, 1 of 3".to_owned(),
+            server: "waiting".to_owned(),
+        }
+    }
+
+    fn screen(on: DemoOutputKind) -> Screen {
+        Screen::new(on, vec!["q ends all".to_owned()])
+    }
+
+    #[test]
+    fn prints_one_line_per_change_to_pipe() {
+        let (mut screen, mut out) = (screen(DemoOutputKind::Pipe), Vec::new());
+        screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
+        screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
+        screen.draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")]).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        let (rest, end) = ("running; sees", "; quorum no, 1 of 3; server waiting\n");
+        assert_eq!(
+            text,
+            format!("q ends all\na {rest} 1 alive{end}b {rest} 1 alive{end}a {rest} 2 alive{end}")
+        );
+    }
+
+    #[test]
+    fn redraws_terminal_in_place() {
+        let (mut screen, mut out) = (screen(DemoOutputKind::Terminal), Vec::new());
+        screen.draw(&mut out, &[row("a", "1 alive")]).unwrap();
+        screen.draw(&mut out, &[row("a", "2 alive")]).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        assert_eq!(text.matches("\x1b[3A\x1b[J").count(), 1, "{text}");
+        assert_eq!(text.matches('\n').count(), 6);
+    }
+}

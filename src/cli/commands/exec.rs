@@ -1,0 +1,368 @@
+//! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
+//! process with that command.
+
+pub(crate) mod server_config;
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use clap::Args;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::{
+    api::{self, bootstrap::ServerRequest},
+    cli::{
+        api_flags::ApiFlags,
+        client::{BOOTSTRAP_PEEK_PATH, Client},
+        error::CliError,
+        output::{Outcome, Output, wait_progress::WaitProgress},
+        wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
+    },
+    node::Endpoints,
+    servers::{
+        ServerDataDirs, ServerFlag, TlsFiles,
+        launch::{
+            config_file::RenderedConfigFile,
+            data_dir::{self, DataDir, DataDirInspection},
+            template::TemplateRenderer,
+        },
+    },
+};
+use server_config::ServerConfigArgs;
+
+pub use crate::servers::launch::error::ExecError;
+
+/// The interval at which a waiting server's state is reported to the agent. Each report that the server has no data
+/// stays fresh for three seconds.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time allowed for a newly started agent to learn what the others decided in its absence. This takes two seconds
+/// on a busy host.
+const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The error for starting a supported server without a known data directory, which would skip the check of its data.
+const NO_DATA_DIR: ExecError = ExecError::Usage(
+    "exec does not start this server without knowing its data directory: name it with --attest DIR",
+);
+
+/// The flags of `exec`.
+#[derive(Debug, Args)]
+pub struct ExecArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Condition to wait for; see `wait --help`
+    #[arg(
+        long = "for",
+        default_value = "bootstrap",
+        value_name = "joined|members=N|quorum|bootstrap|established"
+    )]
+    what: Condition,
+    /// How long to wait [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    configuration: ServerConfigArgs,
+    /// The server's data directory [default: the command's --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its
+    /// --config-file]
+    ///
+    /// Before starting the server, exec reports to the agent the server's id and whether this directory has data. The
+    /// id is read from the server's own data if the agent's --server driver supports that; otherwise it is stored in
+    /// `.chronik-server-id` in this directory.
+    #[arg(long, value_name = "DIR")]
+    attest: Option<PathBuf>,
+    /// Command to run; `{{ }}` templates in its arguments and environment are rendered from the decision
+    #[arg(last = true, required = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+pub(crate) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    args.configuration.check()?;
+    let decides = matches!(args.what, Condition::Bootstrap | Condition::Established);
+    let named = match &args.attest {
+        Some(dir) => Some(dir.clone()),
+        None => args.configuration.data_dir(&args.command)?,
+    };
+    let dir = if decides { args.configuration.choose_data_dir(named, output)? } else { named };
+    if decides && dir.is_none() && args.configuration.has_built_in_template() {
+        return Err(NO_DATA_DIR.into());
+    }
+    let client = args.at.client()?;
+    let mut waiting = WaitProgress::new(args.timeout, output);
+    let started = match &dir {
+        Some(dir) => start_with_data_dir(&client, dir, &mut args, &mut waiting).await,
+        None if decides => start_without_data_dir(&client, &args, &mut waiting).await,
+        None => start_without_decision(&client, &args, &mut waiting).await,
+    };
+    let mut command = match started {
+        Ok(Ok(command)) => command,
+        Ok(Err(unmet)) => return Ok(unmet),
+        Err(CliError::Client(error)) if error.is_transient() => return Ok(waiting.report_timeout()?),
+        Err(error) => return Err(error),
+    };
+    output.out.flush()?;
+    let error = command.exec();
+    Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
+}
+
+/// The server command to execute, or the outcome with which `exec` exits instead.
+type CommandOrOutcome = Result<Command, Outcome>;
+
+/// Waits for a condition that does not depend on the local server's data, then prepares the command.
+async fn start_without_decision(
+    client: &Client,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<CommandOrOutcome, CliError> {
+    let limit = waiting.remaining();
+    let waited = args.what.wait(client, &DecisionRequester::Launcher(None), limit, waiting).await?;
+    if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
+        return Ok(Err(unmet));
+    }
+    let decision = waiting.retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await).await?;
+    Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
+}
+
+/// Waits for the decision on behalf of a command without a known data directory, exactly as `wait` does.
+async fn start_without_data_dir(
+    client: &Client,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<CommandOrOutcome, CliError> {
+    let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
+    if info.config.server.is_some() {
+        return Err(NO_DATA_DIR.into());
+    }
+    writeln!(
+        waiting.output.err,
+        "warning: no data directory is known, so a server that has lost its data may be initialised again; name it with --attest DIR"
+    )?;
+    let mut decision = Value::Null;
+    // An established cluster may still tell this server to wait.
+    let established = Some(args.what).filter(|what| *what == Condition::Established);
+    for condition in established.into_iter().chain([Condition::Bootstrap]) {
+        match condition.wait(client, &DecisionRequester::Server, waiting.remaining(), waiting).await? {
+            ConditionWaitResult::Met(response) => decision = client.parse(condition.path(), &response)?,
+            ConditionWaitResult::TimedOut => return Ok(Err(waiting.report_timeout()?)),
+            ConditionWaitResult::Conflict(why) => return Ok(Err(report_conflict(&why, waiting)?)),
+        }
+    }
+    Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
+}
+
+/// Waits for the decision while repeatedly reporting the state of the data directory `dir`. Reports the server's start
+/// to the agent immediately before it happens, and keeps waiting if the decision no longer allows a start.
+async fn start_with_data_dir(
+    client: &Client,
+    dir: &Path,
+    args: &mut ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<CommandOrOutcome, CliError> {
+    let beside = configure_from_agent(client, dir, args, waiting).await?;
+    let mut found = beside.inspect()?;
+    report_server_state(client, &found, false, waiting).await?;
+    loop {
+        // Wake up regularly to repeat the report, so that other agents can see that the server has no data and is
+        // waiting.
+        let limit = waiting.remaining().unwrap_or(REPORT_INTERVAL).min(REPORT_INTERVAL);
+        let waited = args
+            .what
+            .wait(client, &DecisionRequester::Launcher(Some(found.server_id)), Some(limit), waiting)
+            .await?;
+        if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
+            return Ok(Err(unmet));
+        }
+        found = beside.inspect()?;
+        let decision = report_server_state(client, &found, false, waiting).await?;
+        if decision["decision"] == "resume"
+            && must_wait_for_sync(client, &beside, &decision, args, waiting).await?
+        {
+            waiting
+                .set_reason("the agent has just started and must first learn from the other members whether this server is \
+                    still a member");
+            waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
+            continue;
+        }
+        if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
+            let lack = if found.has_state {
+                None
+            } else {
+                beside.unmet_precondition(&predecessor_endpoints(&decision)).await
+            };
+            if let Some(lack) = lack {
+                waiting.set_reason(&lack);
+                waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
+                continue;
+            }
+            let data = |found: &DataDirInspection| found.has_state.then_some(&beside);
+            let command = prepare_command(client, &decision, data(&found), args, waiting).await?;
+            let begins = beside.record_start()?;
+            let last = report_server_state(client, &begins, true, waiting).await?;
+            if is_same_decision(&decision, &last) {
+                return Ok(Ok(command));
+            }
+            // The decision changed, but the agent has already recorded the start, so start with the latest decision.
+            if allows_start(&last) {
+                return Ok(Ok(prepare_command(client, &last, data(&begins), args, waiting).await?));
+            }
+        }
+    }
+}
+
+/// Returns true if the start should be delayed because the agent has only just started. It may not know yet that this
+/// server was removed or that peer addresses have changed. The delay is bounded even if the wall clock jumps.
+async fn must_wait_for_sync(
+    client: &Client,
+    beside: &DataDir,
+    decision: &Value,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<bool, CliError> {
+    let node: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
+    let age = data_dir::unix_ms().saturating_sub(node["epoch"].as_u64().unwrap_or_default());
+    if Duration::from_millis(age) >= STARTUP_SYNC_WINDOW || waiting.elapsed() >= STARTUP_SYNC_WINDOW {
+        return Ok(false);
+    }
+    let has_moved =
+        || beside.updated_peer_configs(args.configuration.outputs(), &endpoints_by_ordinal(decision, &node));
+    Ok(beside.rejoins_on_start() || !has_moved()?.is_empty())
+}
+
+/// Returns the endpoints of all voters and of the local server, keyed by ordinal.
+fn endpoints_by_ordinal(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoints> {
+    let voters = decision["voters"].as_array().into_iter().flatten();
+    let voters = voters.map(|voter| (&voter["ordinal"], &voter["endpoints"]));
+    let all = voters.chain([(&decision["me"]["ordinal"], &node["endpoints"])]);
+    let read =
+        |(number, endpoints)| Some((u16::deserialize(number).ok()?, Endpoints::deserialize(endpoints).ok()?));
+    all.filter_map(read).collect()
+}
+
+/// Returns true if the decision allows the server to start.
+fn allows_start(decision: &Value) -> bool {
+    matches!(decision["decision"].as_str(), Some("bootstrap" | "resume" | "join"))
+}
+
+/// Returns the endpoints of the servers that precede this one: founders with a lower ordinal during bootstrap, and
+/// otherwise the existing members.
+fn predecessor_endpoints(decision: &Value) -> Vec<Endpoints> {
+    let is_founded = decision["decision"] != "bootstrap";
+    let group = ["members", "voters"].iter().find_map(|field| decision[*field].as_array());
+    let group = if is_founded { group } else { decision["founders"].as_array() };
+    let me = &decision["me"]["ordinal"];
+    let is_earlier = |server: &&Value| is_founded || server["ordinal"].as_u64() < me.as_u64();
+    let endpoints = group.into_iter().flatten().filter(is_earlier).map(|server| &server["endpoints"]);
+    endpoints.filter_map(|endpoints| Endpoints::deserialize(endpoints).ok()).collect()
+}
+
+/// Returns true if two responses have the same decision, cluster and membership.
+fn is_same_decision(one: &Value, other: &Value) -> bool {
+    ["decision", "cluster_id", "me", "founders", "voters", "members"]
+        .iter()
+        .all(|field| one.get(field) == other.get(field))
+}
+
+/// Reports the local server's state to the agent and returns its decision.
+async fn report_server_state(
+    client: &Client,
+    found: &DataDirInspection,
+    begun: bool,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Value, CliError> {
+    let request = ServerRequest {
+        server_id: found.server_id.clone(),
+        has_state: found.has_state,
+        cluster_id: None,
+        group: found.group.clone(),
+        once: true,
+        begun,
+        starts: found.starts,
+        unwritten: found.unwritten,
+    };
+    Ok(waiting.retry(async || client.put("/v1/server?launcher=true", &request).await).await?)
+}
+
+/// Renders the server's command and configuration files from the decision. `data` is set if the server has data, in
+/// which case the files that it maintains are kept and only their peer addresses are updated.
+async fn prepare_command(
+    client: &Client,
+    decision: &Value,
+    data: Option<&DataDir>,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Command, CliError> {
+    let node: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
+    let voters = endpoints_by_ordinal(decision, &node);
+    let filler = TemplateRenderer::new(decision.clone(), node, args.configuration.set());
+    let command = args.configuration.apply(&filler, &args.command, data.is_some(), waiting.output)?;
+    if let Some(data) = data {
+        for (path, text) in data.updated_peer_configs(args.configuration.outputs(), &voters)? {
+            RenderedConfigFile { path, text, is_private: false }.write()?;
+        }
+    }
+    waiting.notify_starting(decision["decision"].as_str().unwrap_or_default());
+    Ok(command)
+}
+
+/// Selects the driver and default templates from the agent's `--server` setting, and returns the data directory to
+/// inspect. Templates given on the command line take precedence.
+async fn configure_from_agent(
+    client: &Client,
+    dir: &Path,
+    args: &mut ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<DataDir, CliError> {
+    let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
+    // Treat a server kind that only a newer agent knows as having no driver.
+    let server = info.config.server.and_then(|server| server.parse::<ServerFlag>().ok());
+    let tls = TlsFiles {
+        ca: info.config.server_ca_file.map(PathBuf::from),
+        cert: info.config.server_cert_file.map(PathBuf::from),
+        key: info.config.server_key_file.map(PathBuf::from),
+        secret: info.config.server_secret_file.map(PathBuf::from),
+    };
+    let driver = server.map(|server| server.driver(&Endpoints::new(), &tls, None));
+    if matches!(args.what, Condition::Bootstrap | Condition::Established) {
+        let kind = driver.as_ref().map(|driver| driver.kind());
+        let values =
+            driver.as_ref().map_or(Ok(Vec::new()), |driver| driver.values()).map_err(ExecError::from)?;
+        args.configuration.apply_defaults(kind, dir, values);
+    }
+    let words = driver.as_ref().and_then(|driver| driver.kind().facts().data);
+    args.configuration.set_reported_data_dir(&args.command, dir, words.is_some())?;
+    match (driver, words) {
+        (Some(driver), Some(words)) => {
+            let log_dir = args.configuration.log_dir(&args.command, words)?;
+            Ok(DataDir::driver_inspected(driver, ServerDataDirs { dir: dir.to_owned(), log_dir }, info.id))
+        }
+        // No driver can read this server's identity from its data, so `exec` stores it in its own file.
+        (driver, _) => {
+            let name = info.config.node_name.to_string();
+            Ok(DataDir::generic(driver, dir, &args.configuration.generated_files(dir), &name)?)
+        }
+    }
+}
+
+/// Prints the reason and returns the exit outcome if the wait ended in a conflict or the overall timeout expired.
+fn outcome_if_unmet(
+    waited: &ConditionWaitResult,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Option<Outcome>, CliError> {
+    match waited {
+        ConditionWaitResult::Conflict(why) => Ok(Some(report_conflict(why, waiting)?)),
+        ConditionWaitResult::TimedOut if waiting.is_expired() => Ok(Some(waiting.report_timeout()?)),
+        ConditionWaitResult::Met(_) | ConditionWaitResult::TimedOut => Ok(None),
+    }
+}
+
+fn report_conflict(why: &str, waiting: &mut WaitProgress<'_, '_>) -> Result<Outcome, CliError> {
+    writeln!(waiting.output.err, "conflict: {why}")?;
+    Ok(Outcome::Failed)
+}

@@ -1,0 +1,375 @@
+//! Builds a server's arguments, environment and configuration files from the bootstrap decision, for `exec`.
+
+mod catalog;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ffi::{OsStr, OsString},
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use clap::Args;
+
+use self::catalog::Template;
+use crate::{
+    cli::{error::CliError, output::Output},
+    servers::{
+        Kind, LogDirSettings,
+        launch::{
+            built_in_template::Directories,
+            command_line::ServerCommandLine,
+            config_file,
+            config_merge::{ConfigMergeContext, ReportedDataDir},
+            data_dir,
+            error::ExecError,
+            template::{TemplateError, TemplateRenderer},
+        },
+    },
+};
+
+/// The flags of `exec` that control the server's generated configuration.
+#[derive(Debug, Args)]
+pub(crate) struct ServerConfigArgs {
+    #[arg(long = "template", value_name = catalog::value_name(), help = catalog::HELP, long_help = catalog::long_help())]
+    templates: Vec<Template>,
+    /// File to write the rendered template to
+    ///
+    /// Once the server has data, a file that it may maintain is not overwritten, because servers record membership
+    /// changes there.
+    #[arg(long = "output", value_name = "FILE")]
+    outputs: Vec<PathBuf>,
+    /// Overwrite each --output on every start; use this if the server never modifies the file
+    #[arg(long)]
+    rewrite: bool,
+    /// Extra variable for `{{ }}` templates, such as `scheme=https` or `node_id=4`; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    set: Vec<(String, String)>,
+    /// Environment variable for the command; `{{ }}` in the value is rendered; repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_key_value)]
+    env: Vec<(String, String)>,
+    #[arg(skip)]
+    attested: Option<ReportedDataDir>,
+}
+
+/// The command, files and messages for one server start, computed before anything is written.
+#[derive(Debug)]
+struct ServerLaunchPlan {
+    launch: ServerCommandLine,
+    files: Vec<config_file::RenderedConfigFile>,
+    notes: Vec<String>,
+}
+
+fn parse_key_value(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text
+        .split_once('=')
+        .filter(|(key, _)| !key.is_empty())
+        .ok_or_else(|| "is not KEY=VALUE, such as scheme=https".to_owned())?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl ServerConfigArgs {
+    /// Checks that there is exactly one `--output` for each template that produces a file.
+    pub(crate) fn check(&self) -> Result<(), ExecError> {
+        let files = self.templates.iter().filter(|template| template.generates_file()).count();
+        let places = self.outputs.len();
+        match files.cmp(&places) {
+            std::cmp::Ordering::Equal => Ok(()),
+            std::cmp::Ordering::Greater => Err(ExecError::Usage(
+                "--template generates a file: give its path with --output, once for each template",
+            )),
+            std::cmp::Ordering::Less => Err(ExecError::Usage(
+                // The public variant holds a static string, and the process exits after printing it.
+                format!(
+                    "--output needs --template {} or a template file, one for each output",
+                    catalog::file_template_names()
+                )
+                .leak(),
+            )),
+        }
+    }
+
+    /// Returns the template variables given with `--set`.
+    pub(crate) fn set(&self) -> &[(String, String)] {
+        &self.set
+    }
+
+    /// Returns the paths of the generated files, which do not count as server data.
+    pub(crate) fn outputs(&self) -> &[PathBuf] {
+        &self.outputs
+    }
+
+    /// Returns true if any built-in template is used.
+    pub(crate) fn has_built_in_template(&self) -> bool {
+        self.templates.iter().any(|template| !matches!(template, Template::File(_)))
+    }
+
+    /// Returns the data directory to use, given the one `named` on the command line. It differs only if a template has
+    /// its own default and there is no `--set data_dir`.
+    pub(crate) fn choose_data_dir(
+        &self,
+        named: Option<PathBuf>,
+        output: &mut Output<'_>,
+    ) -> io::Result<Option<PathBuf>> {
+        let mut files = self.templates.iter().filter(|template| template.generates_file()).zip(&self.outputs);
+        let chooser = files.find_map(|(template, file)| Some((template.rules().choose_data_dir?, file)));
+        let is_set = self.set.iter().any(|(key, _)| key == "data_dir");
+        let Some((choose, file)) = chooser.filter(|_| !is_set) else { return Ok(named) };
+        let (dir, note) = choose(named, file, &self.outputs);
+        if let Some(note) = note {
+            writeln!(output.err, "{note}")?;
+        }
+        Ok(Some(dir))
+    }
+
+    /// Returns every file that `exec` may write into the data directory `dir`: the outputs and the merged
+    /// configuration files.
+    pub(crate) fn generated_files(&self, dir: &Path) -> Vec<PathBuf> {
+        let merged = Kind::all_templates().flat_map(|template| template.merged_files);
+        self.outputs.iter().cloned().chain(merged.map(|name| dir.join(name))).collect()
+    }
+
+    /// Returns the data directory specified by the server's command line or configuration.
+    pub(crate) fn data_dir(&self, words: &[OsString]) -> Result<Option<PathBuf>, ExecError> {
+        let effective = self.directories(words)?.and_then(|(_, directories)| directories.data?.into_path());
+        let set = data_dir::find_dir_setting(&[], &self.set, "data_dir");
+        Ok(set.or(effective).or_else(|| data_dir::find_dir_setting(words, &[], "data_dir")))
+    }
+
+    /// Returns the server's write-ahead log directory, if it has a separate one.
+    pub(crate) fn log_dir(
+        &self,
+        words: &[OsString],
+        names: LogDirSettings,
+    ) -> Result<Option<PathBuf>, ExecError> {
+        let variable =
+            || std::env::var_os(names.log_dir_variable).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        Ok(match self.directories(words)? {
+            Some((_, directories)) => data_dir::find_dir_setting(&[], &self.set, names.log_dir)
+                .or_else(|| directories.log?.into_path()),
+            None => data_dir::find_dir_setting(words, &self.set, names.log_dir).or_else(variable),
+        })
+    }
+
+    /// Records `dir` as the data directory reported to the agent, and checks that the server's configuration names no
+    /// other. `is_exact` is true if a driver reads the data at fixed paths in `dir`.
+    pub(crate) fn set_reported_data_dir(
+        &mut self,
+        words: &[OsString],
+        dir: &Path,
+        is_exact: bool,
+    ) -> Result<(), ExecError> {
+        let visible = self.directories(words)?.filter(|(launch, _)| !launch.is_in_container());
+        let used = visible.and_then(|(_, directories)| directories.data);
+        let attested = self.attested.insert(ReportedDataDir { dir: dir.to_owned(), is_exact });
+        used.map_or(Ok(()), |used| attested.check(&used))
+    }
+
+    /// Selects the templates of `kind` unless the user has named others, and gives them the data directory and the driver's values.
+    pub(crate) fn apply_defaults(
+        &mut self,
+        kind: Option<Kind>,
+        dir: &Path,
+        values: Vec<(&'static str, String)>,
+    ) {
+        let own = kind.map(|kind| kind.properties().templates).unwrap_or_default();
+        for (key, value) in values.into_iter().chain([("data_dir", dir.display().to_string())]) {
+            if self.set.iter().all(|(known, _)| known != key) {
+                self.set.push((key.to_owned(), value));
+            }
+        }
+        if self.templates.is_empty() {
+            self.outputs.extend(own.iter().filter_map(|template| Some(dir.join(template.output?))));
+            self.templates = own.iter().map(Template::BuiltIn).collect();
+        }
+    }
+
+    /// Renders and validates the whole configuration, then writes the files. Returns the command to run.
+    pub(crate) fn apply(
+        &self,
+        filler: &TemplateRenderer,
+        words: &[OsString],
+        has_data: bool,
+        output: &mut Output<'_>,
+    ) -> Result<Command, CliError> {
+        let plan = self.plan(filler, words, has_data)?;
+        plan.notes.iter().try_for_each(|note| writeln!(output.err, "{note}"))?;
+        plan.files.iter().try_for_each(config_file::RenderedConfigFile::write)?;
+        Ok(plan.launch.into_command())
+    }
+
+    fn plan(
+        &self,
+        filler: &TemplateRenderer,
+        words: &[OsString],
+        has_data: bool,
+    ) -> Result<ServerLaunchPlan, ExecError> {
+        let mut plan = ServerLaunchPlan {
+            launch: self.render_command(filler, words)?,
+            files: Vec::new(),
+            notes: Vec::new(),
+        };
+        let mut outputs = self.outputs.iter();
+        let paired =
+            self.templates.iter().map(|it| (it, if it.generates_file() { outputs.next() } else { None }));
+        let mut paired: Vec<_> = paired.collect();
+        // The user's templates first: the server's configuration may be one of their outputs.
+        paired.sort_by_key(|(template, _)| !matches!(template, Template::File(_)));
+        for (template, path) in paired {
+            plan.launch.programs = template.rules().programs;
+            let mut filler = filler.clone();
+            (template.rules().set_defaults)(&plan.launch, &plan.files, &mut filler)?;
+            self.add_template(
+                &mut plan,
+                template,
+                path.map_or(Path::new(""), PathBuf::as_path),
+                &filler,
+                has_data,
+            )?;
+        }
+        Ok(plan)
+    }
+
+    /// Adds one template to the plan.
+    fn add_template(
+        &self,
+        plan: &mut ServerLaunchPlan,
+        template: &Template,
+        path: &Path,
+        filler: &TemplateRenderer,
+        has_data: bool,
+    ) -> Result<(), ExecError> {
+        let ServerLaunchPlan { launch, files, notes } = plan;
+        let rules = template.rules();
+        let (name, text) = template.read()?;
+        let filled = filler.render(&name, &text);
+        // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
+        // Quorum recovery discards that list.
+        let is_stale = self.rewrite
+            || rules.is_always_rewritten
+            || filler.is_recovering() && rules.is_rewritten_on_recovery;
+        let is_kept = has_data && !is_stale && path.exists();
+        let text = if is_kept {
+            let kept = config_file::read_previous(path);
+            if filled.is_ok_and(|text| text != kept) {
+                let path = path.display();
+                notes.push(format!("{path} is kept, since the server holds data: --rewrite overwrites it"));
+            }
+            kept
+        } else {
+            filled?
+        };
+        for (name, value) in rules.variables {
+            if !launch.env.contains_key(OsStr::new(name)) {
+                let value = filler.render(&format!("variable {name}"), value)?;
+                if !value.is_empty() {
+                    launch.env.insert(name.into(), value.into());
+                }
+            }
+        }
+        let attested = self.attested.as_ref();
+        let mut start = ConfigMergeContext {
+            launch,
+            renderer: filler,
+            reported_dir: attested,
+            has_data,
+            path,
+            text: text.clone(),
+            is_kept,
+            files,
+            notes,
+        };
+        (rules.configure)(&mut start)?;
+        if template.generates_file() && !is_kept {
+            // A merged file may hold the user's secrets.
+            let is_private = rules.holds_secret || start.text != text;
+            start.files.push(config_file::RenderedConfigFile {
+                path: path.to_owned(),
+                text: start.text,
+                is_private,
+            });
+        }
+        for (file_name, text) in rules.initial_files.iter().filter(|_| !has_data) {
+            let dir = data_dir::find_dir_setting(&[], &self.set, "data_dir").unwrap_or_default();
+            let text = filler.render(&name, text)?;
+            files.push(config_file::RenderedConfigFile {
+                path: dir.join(file_name),
+                text,
+                is_private: false,
+            });
+        }
+        if let Some(words) = rules.join_instructions.filter(|_| filler.needs_admission()) {
+            notes.push(filler.render(&name, words)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the unrendered command and the directories in the server's own configuration, or `None` if no template
+    /// can read them. Without any `--template`, the server is recognised by the name of its executable.
+    fn directories(&self, words: &[OsString]) -> Result<Option<(ServerCommandLine, Directories)>, ExecError> {
+        for template in Kind::all_templates() {
+            let Some(read) = template.read_directories else { continue };
+            let launch = self.unrendered_command(words, template.programs);
+            let is_selected = self.templates.iter().any(|selected| selected.rules().name == template.name);
+            if is_selected || self.templates.is_empty() && launch.names_server() {
+                // An output may be the configuration file, and is not rendered yet.
+                let pending =
+                    |path: &PathBuf| config_file::RenderedConfigFile::private(path.clone(), String::new());
+                let directories = read(&launch, &self.outputs.iter().map(pending).collect::<Vec<_>>())?;
+                return Ok(Some((launch, directories)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn unrendered_command(&self, words: &[OsString], programs: &'static [&'static str]) -> ServerCommandLine {
+        let given = self.env.iter().map(|(name, value)| (name.into(), value.into()));
+        ServerCommandLine { argv: words.to_vec(), env: std::env::vars_os().chain(given).collect(), programs }
+    }
+
+    /// Builds the command, rendering `{{ }}` templates in its arguments and environment variables.
+    fn render_command(
+        &self,
+        filler: &TemplateRenderer,
+        words: &[OsString],
+    ) -> Result<ServerCommandLine, ExecError> {
+        let mut filled = Vec::new();
+        for (at, word) in words.iter().enumerate() {
+            let place = if at == 0 { "the command".to_owned() } else { format!("argument {at}") };
+            let text = render_if_template(filler, &place, word)?;
+            // Drop an argument whose conditional renders as empty, such as
+            // `{% if decision == "join" %}--join{% endif %}`.
+            let is_left_out = text.is_empty() && word.to_string_lossy().contains("{%");
+            if !is_left_out {
+                filled.push(text);
+            }
+        }
+        let mut launch = ServerCommandLine { argv: filled, ..ServerCommandLine::default() };
+        for (name, value) in std::env::vars_os() {
+            let filled = render_if_template(filler, &format!("variable {}", name.to_string_lossy()), &value)?;
+            launch.env.insert(name, filled);
+        }
+        for (name, value) in &self.env {
+            launch.env.insert(
+                name.into(),
+                render_if_template(filler, &format!("--env {name}"), OsStr::new(value))?,
+            );
+        }
+        Ok(launch)
+    }
+}
+
+fn render_if_template(
+    filler: &TemplateRenderer,
+    place: &str,
+    text: &OsStr,
+) -> Result<OsString, TemplateError> {
+    match text.to_str() {
+        Some(text) if text.contains("{{") || text.contains("{%") => {
+            filler.render(place, text).map(OsString::from)
+        }
+        Some(_) | None => Ok(text.to_owned()),
+    }
+}

@@ -1,0 +1,95 @@
+//! Implements `forget`, which removes a failed or left member from the agents' member lists.
+
+use clap::Args;
+
+use super::bootstrap::directive_scope::describe_directive_scope;
+use crate::{
+    api,
+    cli::{
+        api_flags::ApiFlags,
+        client::Client,
+        confirm::ask_confirmation,
+        error::CliError,
+        output::{Outcome, Output},
+    },
+    node::NodeId,
+};
+
+/// The flags of `forget`.
+#[derive(Debug, Args)]
+pub struct ForgetArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Id or name of the member; if several share the name, all failed or left ones are removed
+    #[arg(value_name = "NODE")]
+    node: String,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let found = match find(&client, &args.node).await? {
+        Ok(found) => found,
+        Err(why) => {
+            writeln!(output.err, "{why}")?;
+            return Ok(Outcome::Failed);
+        }
+    };
+    for (_, name) in &found {
+        writeln!(
+            output.err,
+            "This removes {name} from every agent's member list until it is seen alive again, and discards its \
+             server's reports."
+        )?;
+    }
+    writeln!(
+        output.err,
+        "If all voters of a cluster are forgotten, the cluster is retired: a new one can be bootstrapped in its place."
+    )?;
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    for (id, name) in found {
+        let path = format!("/v1/members/{id}");
+        let response: api::ForgetResponse = client.delete(&path).await?;
+        writeln!(output.out, "{name} is forgotten{}", describe_directive_scope(&client).await?)?;
+        if response.counts {
+            writeln!(
+                output.err,
+                "It may have voted in the bootstrap, so it is still counted until you declare it permanently \
+                 gone: `chronik-agent bootstrap vouch --gone {id}`"
+            )?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Resolves an id or name to the members to forget, each with a display label. The inner error explains an unknown or
+/// ambiguous name.
+async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
+    let members: api::Members = client.get_json("/v1/members").await?;
+    let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
+    let is_meant = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
+    let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
+    // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
+    let over: Vec<&api::Member> = meant.iter().copied().filter(|member| !member.status.is_active()).collect();
+    let named = |member: &&api::Member| (member.id, format!("{} ({})", member.name, member.id));
+    Ok(match (meant.as_slice(), node.parse::<NodeId>()) {
+        ([one], _) => Ok(vec![named(one)]),
+        ([_, _, ..], _) if !over.is_empty() => Ok(over.iter().map(named).collect()),
+        // A node that is no longer a member may still be known through its server's reports.
+        ([], Ok(id)) => Ok(vec![(id, id.to_string())]),
+        ([], Err(_)) => {
+            Err(format!("no member is called {node:?}: `chronik-agent members` lists their names and ids"))
+        }
+        (several, _) => {
+            let several: Vec<String> = several.iter().map(|member| named(member).1).collect();
+            Err(format!(
+                "several members are called {node:?}: specify one of them by id: {}",
+                several.join(", ")
+            ))
+        }
+    })
+}

@@ -1,0 +1,158 @@
+//! Implements the `join`, `leave` and `health` commands.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+
+use super::voters;
+use crate::{
+    api,
+    cli::{
+        api_flags::ApiFlags,
+        client::Client,
+        error::CliError,
+        output::{Outcome, Output},
+    },
+    servers::{LocalServerState, ServerFlag},
+};
+
+/// The flags of `join`.
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Gossip addresses of other agents, as ADDR or ADDR:PORT
+    #[arg(required = true, value_name = "ADDR")]
+    addrs: Vec<String>,
+}
+
+pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let request = api::JoinRequest { addrs: args.addrs };
+    let response: api::JoinResponse = client.post("/v1/join", &request).await?;
+    for result in &response.results {
+        match &result.error {
+            None => writeln!(output.out, "{} joined", result.addr)?,
+            Some(error) => writeln!(output.out, "{} failed: {error}", result.addr)?,
+        }
+    }
+    Ok(if response.joined > 0 { Outcome::Done } else { Outcome::Failed })
+}
+
+/// The flags of `leave`.
+#[derive(Debug, Args)]
+pub struct LeaveArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Remove the local server from the server cluster before stopping
+    ///
+    /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
+    /// restart.
+    #[arg(long)]
+    for_good: bool,
+    /// How long --for-good waits for the server to be removed
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10m", requires = "for_good")]
+    timeout: Duration,
+}
+
+pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    if args.for_good && myself.driver.is_none() {
+        writeln!(
+            output.err,
+            "this agent does not manage its server's membership: start it with --server, or remove the server with \
+             its own tool and then leave without --for-good"
+        )?;
+        return Ok(Outcome::Failed);
+    }
+    if args.for_good && !voters::remove_local_server(&client, myself.id, args.timeout, output).await? {
+        let timeout = humantime::format_duration(args.timeout);
+        writeln!(
+            output.err,
+            "timed out after {timeout}: the agent keeps running, and its server is still a member"
+        )?;
+        return Ok(Outcome::TimedOut);
+    }
+    client.post_bytes("/v1/leave", Bytes::new()).await?;
+    writeln!(output.out, "the agent has left and is stopping")?;
+    Ok(Outcome::Done)
+}
+
+/// The flags of `health`.
+#[derive(Debug, Args)]
+pub struct HealthArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Also check the local server. Use this for readiness or to pace a rolling change, not as a liveness probe
+    #[arg(long = "for", value_enum)]
+    what: Option<ServerHealthCheck>,
+}
+
+/// The additional server check that `health --for` performs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ServerHealthCheck {
+    /// The local server is a voter in the expected cluster and has a leader.
+    Vote,
+    /// In addition, all replicas have caught up, so the next host may be stopped.
+    Replicated,
+}
+
+pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    if let Some(what) = args.what {
+        return check_voter_health(&client, what, output).await;
+    }
+    let response = client.get("/livez", Duration::ZERO).await?;
+    output.out.write_all(&response.body)?;
+    Ok(Outcome::Done)
+}
+
+/// Checks that the local server is a voter and, if the agent has a driver, that it is healthy.
+async fn check_voter_health(
+    client: &Client,
+    what: ServerHealthCheck,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let known = client.peek_bootstrap().await?;
+    let info: api::Info = client.get_json("/v1/info").await?;
+    let mut problems = Vec::new();
+    if !(known.established && known.me.is_some_and(|me| me.voter)) {
+        problems.push(
+            "the local server is not a voter: \
+                see `chronik-agent bootstrap` and `chronik-agent voters`"
+                .to_owned(),
+        );
+    }
+    if info.config.server.is_some() {
+        problems.extend(server_problem(client.get_json("/v1/voters").await?, what));
+    }
+    if problems.is_empty() {
+        writeln!(output.out, "the local server is a voter")?;
+        return Ok(Outcome::Done);
+    }
+    writeln!(output.err, "{}", problems.join("\n"))?;
+    Ok(Outcome::Failed)
+}
+
+/// Returns the reason why the local server is not a healthy member, if there is one.
+fn server_problem(response: api::voters::VotersResponse, what: ServerHealthCheck) -> Option<String> {
+    let voters = &response.voters;
+    if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
+        let cause = response.troubles.join("; ");
+        return Some(if cause.is_empty() {
+            "the server does not respond: see `chronik-agent self`".to_owned()
+        } else {
+            cause
+        });
+    }
+    let is_leader_optional = |server: ServerFlag| server.kind().properties().is_status_optional;
+    if voters.leader.is_none() && !voters.server.parse().is_ok_and(is_leader_optional) {
+        return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
+    }
+    response
+        .replication_pending
+        .filter(|_| what == ServerHealthCheck::Replicated)
+        .map(|detail| format!("replication is not complete: {detail}"))
+}

@@ -1,0 +1,182 @@
+//! Implements `members`, which lists the members as a table, tab-separated lines, JSON or a custom template.
+
+use std::{io, ops::Range};
+
+use clap::{
+    Args, ValueEnum,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
+
+use crate::{
+    api::{self, VersionedMember, bootstrap::ServerState},
+    cli::{
+        client::{Client, RawApiResponse, with_query},
+        error::CliError,
+        output::{Format, Outcome, Output, relative_time::age, summary, table, watch::WatchFlags},
+    },
+    escape::shown,
+    membership::{MemberStatus, Reach},
+    node::Role,
+    string_enum::StringEnum,
+};
+
+/// The flags of `members`.
+#[derive(Debug, Args)]
+pub struct MembersArgs {
+    #[command(flatten)]
+    view: WatchFlags,
+    /// Output format [default: a table on a terminal, otherwise one member per line with no header]
+    #[arg(long, value_enum)]
+    format: Option<MembersFormat>,
+    /// Template for `--format template`, rendered once per member with the API's field names as variables
+    #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
+    template: Option<String>,
+    /// Show only members with this status; repeatable
+    #[arg(long, value_parser = enum_parser::<MemberStatus>())]
+    status: Vec<MemberStatus>,
+    /// Show only members with this role; repeatable
+    #[arg(long, value_parser = enum_parser::<Role>())]
+    role: Vec<Role>,
+    /// Show only members with this tag; repeatable, and all tags must match
+    #[arg(long, value_name = "KEY=VALUE")]
+    tag: Vec<String>,
+}
+
+/// The output format of `members`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum MembersFormat {
+    /// The API's JSON response.
+    Json,
+    /// A human-readable table.
+    Table,
+    /// A table that also shows endpoints, tags and ids.
+    Wide,
+    /// One line per member from `--template`, such as '{{ name }} {{ addr }} {{ endpoints.raft }}'.
+    Template,
+}
+
+/// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
+fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
+    let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
+    PossibleValuesParser::new(words)
+        .map(|word| T::named(&word).expect("the parser passes on possible values only"))
+}
+
+pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let statuses = args.status.iter().map(|status| ("status", status.to_string()));
+    let roles = args.role.iter().map(|role| ("role", role.to_string()));
+    let tags = args.tag.into_iter().map(|tag| ("tag", tag));
+    let path = with_query("/v1/members", statuses.chain(roles).chain(tags));
+    let format = if args.format == Some(MembersFormat::Json) { Format::Json } else { Format::Table };
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let members: api::VersionedMembers = client.parse(&path, response)?;
+        let members = &members.members;
+        match args.format {
+            Some(MembersFormat::Template) => {
+                let filled = render_per_member(args.template.as_deref().unwrap_or_default(), members);
+                writeln!(output.out, "{}", filled.map_err(CliError::Template)?.join("\n"))?;
+            }
+            Some(MembersFormat::Wide) => table::show(output, &wide_rows(members))?,
+            Some(MembersFormat::Table) => print_fitted_table(members, output)?,
+            None if output.terminal => print_fitted_table(members, output)?,
+            Some(MembersFormat::Json) | None => {
+                for member in members {
+                    let cells: Vec<_> = row(member).iter().map(|cell| shown(cell).into_owned()).collect();
+                    writeln!(output.out, "{}", cells.join("\t"))?;
+                }
+            }
+        }
+        Ok(if members.is_empty() { Outcome::NothingMatched } else { Outcome::Done })
+    };
+    args.view.run(&path, format, output, show).await
+}
+
+/// Prints the member table to fit 80 columns, or with all columns if the terminal is wide enough.
+fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
+    if members.is_empty() {
+        return writeln!(output.out, "No member matches.");
+    }
+    let plain: Vec<_> = members.iter().map(|it| it.member.clone()).collect();
+    writeln!(output.out, "{}\n", summary::members(&plain))?;
+    let wide = wide_rows(members);
+    if output.terminal && table::natural_width(&wide) <= usize::from(table::width()) {
+        return table::show(output, &wide);
+    }
+    let mut rows = wide;
+    rows.iter_mut().for_each(|row| _ = row.drain(WIDE_ONLY_COLUMNS));
+    table::show(output, &rows)?;
+    writeln!(output.out, "\n* this agent. Ids, endpoints and tags: --format wide")
+}
+
+/// Renders the template once per member. An undefined field is an error, because an empty value could make a script
+/// misbehave.
+fn render_per_member(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
+    let mut environment = minijinja::Environment::new();
+    environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
+    let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
+    let parsed = environment.template_from_str(template).map_err(wrong)?;
+    members.iter().map(|member| parsed.render(minijinja::value::Serde(member)).map_err(wrong)).collect()
+}
+
+/// The columns that a narrow terminal omits: endpoints, tags and id.
+const WIDE_ONLY_COLUMNS: Range<usize> = 7..10;
+
+fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
+    let heading = ["", "NAME", "ADDR", "STATUS", "FOR", "RTT", "ROLE", "ENDPOINTS", "TAGS", "ID", "VERSION"]
+        .map(str::to_owned);
+    let row = |versioned: &VersionedMember| {
+        let [name, addr, _, role, _, endpoints, tags, id, version] = row(versioned);
+        let member = &versioned.member;
+        let mark = if member.myself { "*" } else { "" }.to_owned();
+        let rtt = member.rtt_s.map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
+        vec![
+            mark,
+            name,
+            addr,
+            format_status(member),
+            age(member.since),
+            rtt,
+            role,
+            endpoints,
+            tags,
+            id,
+            version,
+        ]
+    };
+    std::iter::once(heading.to_vec()).chain(members.iter().map(row)).collect()
+}
+
+/// Formats a member's status followed by any problems, such as `alive, degraded`.
+fn format_status(member: &api::Member) -> String {
+    let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
+    let troubles = [
+        (member.degraded, ", degraded"),
+        (is_active && member.server == Some(ServerState::Silent), ", server down"),
+        (is_active && member.reach == Some(Reach::Stream), ", TCP only"),
+        (is_active && member.reach == Some(Reach::Others), ", reachable only indirectly"),
+    ];
+    let troubles = troubles.iter().filter(|(is_so, _)| *is_so).map(|(_, words)| *words);
+    member.status.to_string() + &troubles.collect::<String>()
+}
+
+/// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
+fn row(VersionedMember { member, version }: &VersionedMember) -> [String; 9] {
+    let endpoints = member.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"));
+    let tags = member.tags.iter().map(|(key, value)| format!("{key}={value}"));
+    [
+        member.name.to_string(),
+        member.addr.to_string(),
+        member.status.to_string(),
+        member.role.to_string(),
+        format!("{:.0}", member.since.0),
+        join_or_dash(endpoints),
+        join_or_dash(tags),
+        member.id.to_string(),
+        version.clone().unwrap_or_else(|| "-".to_owned()),
+    ]
+}
+
+fn join_or_dash(items: impl Iterator<Item = String>) -> String {
+    let items: Vec<String> = items.collect();
+    if items.is_empty() { "-".to_owned() } else { items.join(",") }
+}

@@ -1,0 +1,110 @@
+//! Implements `status`, which shows the cluster's health and what to do on one screen.
+
+use std::{cell::Cell, io};
+
+use clap::Args;
+
+use crate::{
+    api::status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
+    cli::{
+        client::{Client, ClientError, RawApiResponse},
+        error::CliError,
+        output::{Completion, Format, Outcome, Output, relative_time::age, table, watch::WatchFlags},
+    },
+    escape::shown,
+};
+
+const PATH: &str = "/v1/status";
+
+/// Show the cluster's health and what to do about any problem
+///
+/// The result is this agent's view. Exits with code 0 if the cluster is healthy, 5 if it is degraded, 2 if it is
+/// unavailable or has not formed yet, and 1 if the agent cannot be reached.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    view: WatchFlags,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    format: Format,
+}
+
+pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
+    let degraded = Cell::new(false);
+    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let status: ClusterStatus = client.parse(PATH, response)?;
+        print(&status, output)?;
+        degraded.set(status.health == Health::Degraded);
+        Ok(match status.health {
+            Health::Healthy | Health::Degraded => Outcome::Done,
+            Health::Forming | Health::Unavailable => Outcome::NothingMatched,
+        })
+    };
+    match args.view.run(PATH, args.format, output, show).await {
+        Err(CliError::Client(ClientError::Refused { status: 404, at, path, .. })) => {
+            let detail =
+                "it is too old for this command: upgrade it, or use `chronik-agent quorum`".to_owned();
+            Err(ClientError::Refused { status: 404, at, path, detail }.into())
+        }
+        result => Ok(Completion { outcome: result?, degraded: degraded.get() }),
+    }
+}
+
+fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
+    let health = match status.health {
+        Health::Healthy => "HEALTHY",
+        Health::Degraded => "DEGRADED",
+        Health::Forming => "FORMING",
+        Health::Unavailable => "UNAVAILABLE",
+    };
+    writeln!(output.out, "{health}: {}\n", shown(&status.summary))?;
+    let providers: Vec<_> = status.discovery.iter().map(provider).collect();
+    let facts = [
+        ("Cluster", format!("{}, as seen by {}", status.cluster, status.node)),
+        ("Agents", format!("{} of {} alive", status.agents_alive, status.agents)),
+        ("Discovery", if providers.is_empty() { "no providers".to_owned() } else { providers.join(", ") }),
+    ];
+    table::show(output, &facts.map(|(name, value)| vec![name.to_owned(), value]))?;
+    if !status.voters.is_empty() {
+        let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"].map(str::to_owned).to_vec();
+        let rows: Vec<_> = std::iter::once(heading).chain(status.voters.iter().map(voter)).collect();
+        writeln!(output.out)?;
+        table::show(output, &rows)?;
+    }
+    // These lines are not wrapped, so that their commands can be copied.
+    for problem in &status.problems {
+        let label = if problem.degrades { "Problem:" } else { "Note:" };
+        writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
+        if let Some(fix) = &problem.fix {
+            writeln!(output.out, "Fix:     {}", shown(fix))?;
+        }
+    }
+    Ok(())
+}
+
+fn voter(voter: &VoterStatus) -> Vec<String> {
+    let server = match voter.server {
+        ServerStatus::Up if voter.leader => "up (leader)",
+        ServerStatus::Up => "up",
+        ServerStatus::Starting => "not started",
+        ServerStatus::Down => "down",
+        ServerStatus::DataLost => "data lost",
+        ServerStatus::Unknown => "unknown",
+    };
+    vec![
+        voter.name.clone(),
+        server.to_owned(),
+        voter.agent.map_or_else(|| "not seen".to_owned(), |status| status.to_string()),
+        voter.down_since.map_or_else(|| "-".to_owned(), age),
+    ]
+}
+
+fn provider(status: &ProviderStatus) -> String {
+    let state = match (status.failures, status.seeds) {
+        (1.., _) => "failing".to_owned(),
+        (0, None) => "not polled yet".to_owned(),
+        (0, Some(1)) => "1 seed".to_owned(),
+        (0, Some(seeds)) => format!("{seeds} seeds"),
+    };
+    format!("{} ({state})", status.provider)
+}

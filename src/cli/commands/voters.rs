@@ -1,0 +1,377 @@
+//! Implements `voters`, which lists the server cluster's members and lets an operator change them.
+
+mod list;
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+
+use crate::{
+    api::{
+        self,
+        voters::{RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters},
+    },
+    cli::{
+        api_flags::ApiFlags,
+        client::{Client, ClientError},
+        confirm::ask_confirmation,
+        error::CliError,
+        output::{Format, Outcome, Output},
+    },
+    node::NodeId,
+    servers::{Recovery, ServerFlag},
+};
+
+/// The interval between polls while a membership change is in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time allowed for the servers to elect a leader. Membership requests fail until there is one.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The flags of `voters`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct VotersArgs {
+    /// The subcommand to run instead of listing the members
+    #[command(subcommand)]
+    act: Option<VotersSubcommand>,
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    format: Format,
+}
+
+/// The subcommands of `voters`.
+#[derive(Debug, Subcommand)]
+enum VotersSubcommand {
+    /// Add a server to the cluster
+    ///
+    /// The server must have no data. It is promoted to voter once it has caught up.
+    Add(VoterChangeArgs),
+    /// Remove a member from the cluster
+    ///
+    /// The removal is refused if it would cause the loss of quorum.
+    Remove(VoterChangeArgs),
+    /// Replace a voter with a waiting server
+    ///
+    /// The replacement can also be the same server with an empty data directory.
+    Replace(VoterChangeArgs),
+    /// Recover from permanent quorum loss by keeping a single server
+    ///
+    /// The kept server becomes the only member. Run this command against that server's own agent.
+    Recover(RecoverArgs),
+}
+
+/// The flags of `voters recover`.
+#[derive(Debug, Args)]
+struct RecoverArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Id or name of the agent whose server is kept
+    #[arg(long, value_name = "NODE")]
+    keep: String,
+    /// Accept the loss of all writes that were not replicated to the kept server
+    #[arg(long)]
+    i_will_lose_data: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+    /// How long to wait for the kept server to become leader and sole member
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
+    timeout: Duration,
+}
+
+/// The flags of `voters add`, `voters remove` and `voters replace`.
+#[derive(Debug, Args)]
+struct VoterChangeArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Id or name of the agent or member
+    #[arg(value_name = "NODE")]
+    node: String,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+    /// How long to wait for the change to complete
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
+    timeout: Duration,
+}
+
+pub(crate) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    match args.act {
+        None => list::run(&args.at.client()?, args.format, output).await,
+        Some(VotersSubcommand::Add(args)) => execute_change("add", args, output).await,
+        Some(VotersSubcommand::Remove(args)) => execute_change("remove", args, output).await,
+        Some(VotersSubcommand::Replace(args)) => execute_change("replace", args, output).await,
+        Some(VotersSubcommand::Recover(args)) => recover(args, output).await,
+    }
+}
+
+/// Prints the plan for a membership change, asks for confirmation, and executes it step by step. Requests a new plan
+/// for each step.
+async fn execute_change(
+    verb: &str,
+    args: VoterChangeArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let (until, led_by) = (now() + args.timeout, now() + ELECTION_TIMEOUT);
+    let node = match args.node.parse() {
+        Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
+        Err(_) => args.node,
+    };
+    let mut request = VoterChangeSession { client: &client, operation: verb, node, replacement: None };
+    let mut message = String::new();
+    // Set once the user has confirmed the plan.
+    let mut has_begun = false;
+    loop {
+        let asked = request.send(None).await;
+        let response = match asked {
+            Ok(response) => response,
+            Err(error) if now() < until && should_retry_plan(&error, has_begun, led_by) => {
+                request.switch_to_add_if_removed().await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
+            Err(ClientError::Refused { status: 409, detail, .. })
+                if request.operation == "replace" && now() < led_by =>
+            {
+                print_progress(format!("waiting: {detail}"), &mut message, output)?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Err(error) => return report_refusal(error, output),
+        };
+        match (response.verdict, response.ticket) {
+            (VoterChangeStatus::Done, _) => {
+                writeln!(output.out, "done")?;
+                return Ok(Outcome::Done);
+            }
+            (VoterChangeStatus::Plan, Some(ticket)) => {
+                if !has_begun {
+                    writeln!(output.err, "{}", response.text)?;
+                    if !ask_confirmation(args.yes, output)? {
+                        return Ok(Outcome::Failed);
+                    }
+                    has_begun = true;
+                }
+                request.replacement = response.newcomer;
+                match request.send(Some(ticket)).await {
+                    Ok(made) => {
+                        print_progress(made.text.clone(), &mut message, output)?;
+                        request.switch_to_add(made.newcomer);
+                    }
+                    Err(ClientError::Refused { status: 409, detail, .. }) => {
+                        print_progress(format!("waiting: {detail}"), &mut message, output)?;
+                    }
+                    Err(error) if is_transient_error(&error) => {}
+                    Err(error) => return report_refusal(error, output),
+                }
+            }
+            (VoterChangeStatus::Plan | VoterChangeStatus::Made | VoterChangeStatus::Waits, _) => {
+                print_progress(format!("waiting: {}", response.text), &mut message, output)?;
+            }
+        }
+        if now() >= until {
+            let timeout = humantime::format_duration(args.timeout);
+            writeln!(
+                output.err,
+                "timed out after {timeout}; any change already started continues: see `chronik-agent voters`"
+            )?;
+            return Ok(Outcome::TimedOut);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints a progress line unless it repeats the previous one.
+fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+    if line != *previous {
+        writeln!(output.err, "{line}")?;
+        *previous = line;
+    }
+    Ok(())
+}
+
+/// Returns the quorum recovery method of the kind of server named in the response, if it has one.
+fn recovery_method(voters: &Voters) -> Option<Recovery> {
+    let server = voters.server.parse::<ServerFlag>().ok()?;
+    server.kind().facts().recovery
+}
+
+/// Warns about data loss, asks for confirmation, starts quorum recovery, and waits until the kept server is the leader
+/// and only member.
+async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    if !args.i_will_lose_data {
+        writeln!(
+            output.err,
+            "any writes that the server of {} has not received will be lost: keep the most up-to-date server (highest \
+             `applied_index` in `chronik-agent self`), and confirm with --i-will-lose-data",
+            args.keep
+        )?;
+        return Ok(Outcome::Failed);
+    }
+    writeln!(
+        output.err,
+        "The server of {} becomes the only member, with its current data; any writes that it has not received are \
+         lost. Every other server is marked as removed, and joins as a new member once its data directory is empty.",
+        args.keep
+    )?;
+    if !ask_confirmation(args.yes, output)? {
+        return Ok(Outcome::Failed);
+    }
+    let request = RecoverRequest { keep: args.keep.clone(), i_will_lose_data: true };
+    match client.post::<Voters>("/v1/voters/recover", &request).await {
+        Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
+        Ok(_) => writeln!(
+            output.err,
+            "start the server of {} through `chronik-agent exec` now, and stop it first if it is running",
+            args.keep
+        )?,
+        Err(error) => return report_refusal(error, output),
+    }
+    let until = now() + args.timeout;
+    while now() < until {
+        let voters: Voters = client.get_json("/v1/voters").await?;
+        if voters.leader.is_some() && voters.members.len() == 1 {
+            writeln!(output.out, "done")?;
+            return Ok(Outcome::Done);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let timeout = humantime::format_duration(args.timeout);
+    writeln!(
+        output.err,
+        "timed out after {timeout}: the server will continue as the only member as soon as it \
+        starts"
+    )?;
+    Ok(Outcome::TimedOut)
+}
+
+/// A membership change request in progress.
+struct VoterChangeSession<'a> {
+    client: &'a Client,
+    operation: &'a str,
+    node: String,
+    /// The replacement server named by the latest plan.
+    replacement: Option<String>,
+}
+
+impl VoterChangeSession<'_> {
+    async fn send(&self, ticket: Option<u64>) -> Result<VoterChangeResponse, ClientError> {
+        let request = VoterChangeRequest { node: self.node.clone(), ticket };
+        self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
+    }
+
+    /// Switches to adding the planned replacement if the voter's removal completed after its request timed out.
+    async fn switch_to_add_if_removed(&mut self) {
+        let Ok(voters) = self.client.get_json::<Voters>("/v1/voters").await else { return };
+        let is_listed = voters.members.iter().any(|it| {
+            [&it.name, &it.member].contains(&&self.node)
+                || it.id.is_some_and(|id| id.to_string() == self.node)
+        });
+        if voters.leader.is_some() && !is_listed {
+            self.switch_to_add(self.replacement.clone());
+        }
+    }
+
+    /// Switches a `replace` request to adding `joiner`, once the old voter has been removed.
+    fn switch_to_add(&mut self, joiner: Option<String>) {
+        if let Some(joiner) = joiner.filter(|_| self.operation == "replace") {
+            (self.operation, self.node) = ("add", joiner);
+        }
+    }
+}
+
+/// Returns true if the error may be temporary. The agents re-evaluate the cluster on every request.
+fn is_transient_error(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused { status, .. } => matches!(status, 409 | 503 | 504),
+        ClientError::Silent { .. } => true,
+        ClientError::Unreachable { .. } | ClientError::Broken { .. } | ClientError::NotUnderstood { .. } => {
+            false
+        }
+    }
+}
+
+/// Returns true if a failed request for a plan should be retried.
+fn should_retry_plan(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
+    match error {
+        // The leader may have just failed while the other servers still report it as leader.
+        ClientError::Refused { status: 504, .. } => true,
+        ClientError::Refused { status: 503, .. } if !has_begun => now() < led_by,
+        // A change in progress can briefly block the next step, for example after an election or while members
+        // reconnect.
+        error @ (ClientError::Refused { .. }
+        | ClientError::Silent { .. }
+        | ClientError::Unreachable { .. }
+        | ClientError::Broken { .. }
+        | ClientError::NotUnderstood { .. }) => has_begun && is_transient_error(error),
+    }
+}
+
+/// Prints a refusal from the leader's agent (HTTP 409) and returns a failed outcome. Propagates any other error.
+fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    match error {
+        ClientError::Refused { status: 409, detail, .. } => {
+            writeln!(output.err, "{detail}")?;
+            Ok(Outcome::Failed)
+        }
+        error @ (ClientError::Refused { .. }
+        | ClientError::Silent { .. }
+        | ClientError::Unreachable { .. }
+        | ClientError::Broken { .. }
+        | ClientError::NotUnderstood { .. }) => Err(error.into()),
+    }
+}
+
+/// Removes the local server from the cluster if it is a member. Returns false if it is still a member after `timeout`.
+pub(crate) async fn remove_local_server(
+    client: &Client,
+    myself: NodeId,
+    timeout: Duration,
+    output: &mut Output<'_>,
+) -> Result<bool, CliError> {
+    let until = now() + timeout;
+    let request =
+        VoterChangeSession { client, operation: "remove", node: myself.to_string(), replacement: None };
+    let mut message = String::new();
+    loop {
+        let why = match request.send(None).await {
+            Ok(VoterChangeResponse { verdict: VoterChangeStatus::Done, .. }) => return Ok(true),
+            Ok(VoterChangeResponse {
+                verdict: VoterChangeStatus::Plan, ticket: Some(ticket), text, ..
+            }) => {
+                if message != text {
+                    writeln!(output.err, "{text}")?;
+                    message = text;
+                }
+                match request.send(Some(ticket)).await {
+                    // The next request shows the result of this step.
+                    Ok(_) => String::new(),
+                    Err(error) if is_transient_error(&error) => String::new(),
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Ok(response) => response.text,
+            Err(ClientError::Refused { status: 409, detail, .. }) => detail,
+            Err(error) if is_transient_error(&error) => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        if !why.is_empty() && why != message {
+            writeln!(output.err, "waiting: {why}")?;
+            message = why;
+        }
+        if now() >= until {
+            return Ok(false);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a command at the edge: the user's own limit of time")]
+fn now() -> Instant {
+    Instant::now()
+}

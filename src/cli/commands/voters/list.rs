@@ -1,0 +1,89 @@
+//! `voters` without a subcommand: prints the server's members and any problems.
+
+use std::time::Duration;
+
+use crate::{
+    api::voters::{Member, VotersResponse},
+    cli::{
+        client::Client,
+        error::CliError,
+        output::{Format, Outcome, Output, table},
+    },
+    escape::shown,
+};
+
+/// The number of retries, totalling ten seconds, while a newly started server reports no members.
+const MAX_RETRIES: u32 = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(
+    client: &Client,
+    format: Format,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    if matches!(format, Format::Json) {
+        output.out.write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
+        return Ok(Outcome::Done);
+    }
+    let mut response: VotersResponse = client.get_json("/v1/voters").await?;
+    for _ in 0..MAX_RETRIES {
+        if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        response = client.get_json("/v1/voters").await?;
+    }
+    for problem in &response.troubles {
+        writeln!(output.err, "{problem}")?;
+    }
+    for (name, fix) in &response.data_lost {
+        writeln!(output.err, "the server of {} has lost its data: {}", shown(name), shown(fix))?;
+    }
+    let members = &response.voters.members;
+    if members.is_empty() {
+        writeln!(
+            output.err,
+            "the local server has not reported any members yet: `chronik-agent self` shows why"
+        )?;
+        return Ok(Outcome::NothingMatched);
+    }
+    let mut rows = vec![["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"].map(str::to_owned).to_vec()];
+    rows.extend(members.iter().map(|member| row(member, &response, output.terminal)));
+    table::show(output, &rows)?;
+    for wait in &response.voters.waits {
+        writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
+    }
+    for member in members {
+        if let Some(error) = response.unknown.get(&member.member) {
+            writeln!(output.err, "the state of {} is unknown: {error}", member.name)?;
+        }
+    }
+    if let Some(detail) = &response.replication_pending {
+        writeln!(output.err, "replication is not complete: {detail}")?;
+    }
+    Ok(Outcome::Done)
+}
+
+/// Returns a member's row. Scripts may match the states in piped output, so only a terminal gets the clearer ones.
+fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
+    let state = if response.data_lost.contains_key(&member.name) {
+        if terminal { "data lost" } else { "down" }
+    } else if !response.voters.answers || response.unknown.contains_key(&member.member) {
+        // The list is out of date while the local server cannot be queried.
+        "unknown"
+    } else if response.voters.leader.as_ref().is_some_and(|leader| leader.member == member.member) {
+        if terminal { "leader" } else { "leads" }
+    } else if member.up {
+        "up"
+    } else {
+        "down"
+    };
+    vec![
+        member.name.clone(),
+        if member.votes { "yes" } else { "no" }.to_owned(),
+        state.to_owned(),
+        member.address.clone().unwrap_or_else(|| "-".to_owned()),
+        member.member.clone(),
+        member.id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+    ]
+}

@@ -1,0 +1,171 @@
+//! Reports the progress of a wait. Prints the reason and start time to standard error, and sends them to systemd with a
+//! request to extend the start timeout.
+
+use std::{
+    io,
+    pin::pin,
+    time::{Duration, Instant, SystemTime},
+};
+
+use super::{Outcome, Output};
+use crate::{
+    cli::{client::ClientError, error::CliError},
+    escape::shown,
+    os::systemd,
+};
+
+/// The delay between retries while the agent is unavailable, for example because it is still starting.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The delay before the first progress message and between messages, so that short waits print nothing.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout extension repeatedly requested from systemd. It is below systemd's shortest usual timeout, and far
+/// longer than a busy host needs to renew it.
+const SYSTEMD_EXTENSION: Duration = Duration::from_secs(30);
+const SYSTEMD_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout extension requested when the wait ends. It equals systemd's default start timeout, because the server
+/// only starts then.
+const SERVER_START_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The timeout and progress reporting of a command that is waiting for the agent or for a condition.
+pub(crate) struct WaitProgress<'a, 'b> {
+    /// The output streams of the waiting command.
+    pub(crate) output: &'a mut Output<'b>,
+    timeout: Option<Duration>,
+    since: SystemTime,
+    started_at: Instant,
+    /// The current reason for waiting. `told` holds the last reason that was printed.
+    reason: String,
+    printed_reason: String,
+    printed_at: Instant,
+    extended_at: Option<Instant>,
+}
+
+impl<'a, 'b> WaitProgress<'a, 'b> {
+    /// Starts a wait with an optional timeout.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a command at the edge: people want to know since when it waits"
+    )]
+    pub(crate) fn new(timeout: Option<Duration>, output: &'a mut Output<'b>) -> Self {
+        let (since, began) = (SystemTime::now(), now());
+        let lack = "the agent has not answered yet".to_owned();
+        Self {
+            output,
+            timeout,
+            since,
+            started_at: began,
+            reason: lack,
+            printed_reason: String::new(),
+            printed_at: began,
+            extended_at: None,
+        }
+    }
+
+    /// Returns the remaining time, or `None` if there is no timeout.
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        self.timeout.map(|timeout| timeout.saturating_sub(self.started_at.elapsed()))
+    }
+
+    /// Returns the time elapsed since the wait began.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    /// Returns true once the timeout has expired.
+    pub(crate) fn is_expired(&self) -> bool {
+        self.remaining() == Some(Duration::ZERO)
+    }
+
+    /// Sets the current reason for waiting.
+    pub(crate) fn set_reason(&mut self, why: impl Into<String>) {
+        self.reason = why.into();
+    }
+
+    /// Awaits `step`, reporting the reason for waiting in the meantime.
+    pub(crate) async fn report_during<T>(&mut self, step: impl Future<Output = T>) -> T {
+        let mut step = pin!(step);
+        loop {
+            self.report_progress();
+            tokio::select! {
+                biased;
+                done = &mut step => return done,
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Retries a request until the agent responds, since it may be starting or restarting.
+    ///
+    /// # Errors
+    /// Fails if the error is not temporary or the timeout expires.
+    pub(crate) async fn retry<T>(
+        &mut self,
+        mut ask: impl AsyncFnMut() -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        loop {
+            match self.report_during(ask()).await {
+                Err(error) if error.is_transient() => {
+                    self.set_reason(error.to_string());
+                    if self.is_expired() {
+                        return Err(error);
+                    }
+                    let pause = self.remaining().map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
+                    self.report_during(tokio::time::sleep(pause)).await;
+                }
+                answered => return answered,
+            }
+        }
+    }
+
+    fn report_progress(&mut self) {
+        if self.printed_at.elapsed() < PROGRESS_INTERVAL {
+            return;
+        }
+        let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
+        let words = format!("waiting since {since}: {}", shown(&self.reason));
+        let is_new = self.reason != self.printed_reason;
+        if is_new || self.extended_at.is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL) {
+            systemd::ask_for_time(&words, SYSTEMD_EXTENSION);
+            self.extended_at = Some(now());
+        }
+        if is_new {
+            // Keep waiting even if standard error is closed.
+            writeln!(self.output.err, "{words}").ok();
+            self.printed_reason.clone_from(&self.reason);
+            self.printed_at = now();
+        }
+    }
+
+    /// Prints a timeout message with the last reason for waiting.
+    pub(crate) fn report_timeout(&mut self) -> io::Result<Outcome> {
+        let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
+        writeln!(self.output.err, "timed out after {timeout}: {}", self.reason)?;
+        Ok(Outcome::TimedOut)
+    }
+
+    /// Notifies systemd that the server is starting with this decision, and extends the start timeout.
+    pub(crate) fn notify_starting(&self, decision: &str) {
+        systemd::ask_for_time(&format!("started: {decision}"), SERVER_START_TIMEOUT);
+    }
+}
+
+/// Runs `wait`, ending it on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
+/// unhandled signals to PID 1. Any other process is terminated by the signal itself.
+pub(crate) async fn run_interruptible(
+    wait: impl Future<Output = Result<Outcome, CliError>>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Outcome, CliError> {
+    if std::process::id() != 1 {
+        return wait.await;
+    }
+    tokio::select! {
+        biased;
+        done = wait => done,
+        () = interrupt => Ok(Outcome::Stopped),
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a command at the edge: the user's own limit of time")]
+fn now() -> Instant {
+    Instant::now()
+}

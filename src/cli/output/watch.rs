@@ -1,0 +1,99 @@
+//! Prints an API response once or, with `--watch`, after every change.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::{Format, Outcome, Output};
+use crate::cli::{
+    api_flags::ApiFlags,
+    client::{Client, ClientError, RawApiResponse},
+    error::CliError,
+};
+
+/// The refresh interval on a terminal, which keeps the displayed ages current.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The long-poll duration if the output is not a terminal, so ages need no refreshing.
+const LONG_POLL_DURATION: Duration = Duration::from_secs(60);
+/// The ECMA-48 sequence that moves the cursor home and clears the terminal.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+/// The flags shared by commands that support `--watch`.
+#[derive(Debug, Args)]
+pub(crate) struct WatchFlags {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Print the output again after every change, until Ctrl-C
+    #[arg(long)]
+    watch: bool,
+}
+
+impl WatchFlags {
+    /// Fetches `path` and prints the response as raw JSON or through `show`. With `--watch`, repeats after every
+    /// change.
+    pub(crate) async fn run(
+        &self,
+        path: &str,
+        format: Format,
+        output: &mut Output<'_>,
+        show: impl Fn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
+    ) -> Result<Outcome, CliError> {
+        let client = self.at.client()?;
+        let mut response = client.get(path, Duration::ZERO).await?;
+        loop {
+            if self.watch && output.terminal {
+                write!(output.out, "{CLEAR_SCREEN}")?;
+            }
+            // For JSON, print the response unchanged, but still call `show` to get the exit code.
+            let outcome = match format {
+                Format::Json => {
+                    output.out.write_all(&response.body)?;
+                    show(
+                        &client,
+                        &response,
+                        &mut Output { out: &mut std::io::sink(), err: output.err, terminal: false },
+                    )?
+                }
+                Format::Table => show(&client, &response, output)?,
+            };
+            if !self.watch {
+                return Ok(outcome);
+            }
+            output.out.flush()?;
+            response = next_response(&client, path, &response, output).await?;
+        }
+    }
+}
+
+/// Waits for the next response to display: after a change or, on a terminal, after the refresh interval. Retries while
+/// the agent is unavailable.
+pub(crate) async fn next_response(
+    client: &Client,
+    path: &str,
+    last: &RawApiResponse,
+    output: &mut Output<'_>,
+) -> Result<RawApiResponse, ClientError> {
+    let wait = if output.terminal { REFRESH_INTERVAL } else { LONG_POLL_DURATION };
+    let with = if path.contains('?') { '&' } else { '?' };
+    let mut told = false;
+    loop {
+        let poll = match last.index.filter(|_| !told) {
+            Some(index) => format!("{path}{with}index={index}&wait={}s", wait.as_secs()),
+            None => path.to_owned(),
+        };
+        match client.get(&poll, wait).await {
+            Ok(response) if output.terminal || told || response.index != last.index => return Ok(response),
+            Ok(_) => {}
+            // The agent is probably restarting.
+            Err(error) if error.is_transient() => {
+                if !told {
+                    // Keep watching even if standard error is closed.
+                    writeln!(output.err, "{error}").ok();
+                    told = true;
+                }
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Defines the conditions that `wait` and `exec` wait for, and long-polls the API until one is met.
+
+use std::{str::FromStr, time::Duration};
+
+use super::{
+    client::{Client, ClientError, RawApiResponse, with_query},
+    output::wait_progress::WaitProgress,
+};
+use crate::{
+    api::{self, bootstrap::DecisionName},
+    membership::MemberStatus,
+};
+
+/// The maximum duration of one long poll, short enough not to hit a proxy's idle timeout.
+const LONG_POLL_DURATION: Duration = Duration::from_secs(30);
+
+/// A state of the agent to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// The agent has been in contact with another agent.
+    Joined,
+    /// At least this number of members is alive.
+    Members(usize),
+    /// A majority of the voters is alive.
+    Quorum,
+    /// The server may start: the decision is `bootstrap`, `resume` or `join`.
+    Bootstrap,
+    /// A server has reported that the cluster has formed.
+    Established,
+    /// The local server is a voter.
+    Vote,
+}
+
+impl FromStr for Condition {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.split_once('=') {
+            None if text == "joined" => Ok(Self::Joined),
+            None if text == "quorum" => Ok(Self::Quorum),
+            None if text == "bootstrap" => Ok(Self::Bootstrap),
+            None if text == "established" => Ok(Self::Established),
+            None if text == "vote" => Ok(Self::Vote),
+            Some(("members", count)) => count
+                .parse()
+                .map(Self::Members)
+                .map_err(|_| format!("invalid number of members `{count}`; write members=3")),
+            None | Some(_) => {
+                Err("write joined, members=N, quorum, bootstrap, established or vote".to_owned())
+            }
+        }
+    }
+}
+
+/// The result of checking a response against the condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ConditionStatus {
+    /// The condition is met.
+    Met,
+    /// The condition is not met yet. The text says what is missing.
+    Unmet(String),
+    /// The decision is `conflict`, which waiting will not resolve. The text gives the reasons.
+    Conflict(String),
+}
+
+/// The party on whose behalf the bootstrap decision is requested.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum DecisionRequester {
+    /// The server itself. The agent records it when it returns a `bootstrap` decision.
+    Server,
+    /// A launcher such as `exec`, which reports the server's start separately. Holds the server's id, if known.
+    Launcher(Option<String>),
+}
+
+/// The outcome of waiting for a condition.
+#[derive(Debug)]
+pub(super) enum ConditionWaitResult {
+    /// The condition was met by this response.
+    Met(RawApiResponse),
+    /// The decision is `conflict`, for the given reasons.
+    Conflict(String),
+    /// The timeout expired.
+    TimedOut,
+}
+
+impl Condition {
+    /// Returns the API path to poll for this condition.
+    pub(super) fn path(self) -> &'static str {
+        match self {
+            Self::Joined => "/v1/self",
+            Self::Members(_) => "/v1/members",
+            Self::Quorum => "/v1/quorum",
+            Self::Bootstrap | Self::Established | Self::Vote => "/v1/bootstrap",
+        }
+    }
+
+    /// Returns the query parameters that identify the requester.
+    fn requester_query(self, asker: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
+        let starter = match asker {
+            DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),
+            DecisionRequester::Launcher(_) | DecisionRequester::Server => None,
+        };
+        let look = starter.map(|_| ("look", "true".to_owned()));
+        let server_id = starter.and_then(Clone::clone).map(|id| ("server_id", id));
+        look.into_iter().chain(server_id)
+    }
+
+    fn evaluate(self, client: &Client, response: &RawApiResponse) -> Result<ConditionStatus, ClientError> {
+        let lack = match self {
+            Self::Joined => {
+                let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
+                (!myself.joined).then(|| "the agent has not been in contact with another one".to_owned())
+            }
+            Self::Members(wanted) => {
+                let members: api::Members = client.parse(self.path(), response)?;
+                let alive = members.members.iter().filter(|member| member.status == MemberStatus::Alive);
+                let alive = alive.count();
+                (alive < wanted).then(|| format!("{alive} of {wanted} members are alive"))
+            }
+            Self::Quorum => {
+                let quorum: api::Quorum = client.parse(self.path(), response)?;
+                (!quorum.has_quorum).then(|| quorum.reasons.join("; "))
+            }
+            Self::Bootstrap | Self::Established | Self::Vote => {
+                let bootstrap: api::founding::Bootstrap = client.parse(self.path(), response)?;
+                if bootstrap.decision == DecisionName::Conflict {
+                    return Ok(ConditionStatus::Conflict(bootstrap.why()));
+                }
+                let waits = bootstrap.decision == DecisionName::Wait;
+                let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
+                let (met, lack) = match self {
+                    Self::Vote => (votes, "the local server is not a voter yet: see `chronik-agent voters`"),
+                    Self::Established => {
+                        (bootstrap.established, "no server has reported yet that the cluster has formed")
+                    }
+                    Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => (!waits, ""),
+                };
+                (!met).then(|| if waits { bootstrap.why() } else { lack.to_owned() })
+            }
+        };
+        Ok(lack.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
+    }
+
+    /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
+    pub(super) async fn wait(
+        self,
+        client: &Client,
+        asker: &DecisionRequester,
+        limit: Option<Duration>,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<ConditionWaitResult, ClientError> {
+        let asked = self.poll_until_met(client, asker, waiting);
+        match limit {
+            None => asked.await,
+            Some(limit) => {
+                tokio::time::timeout(limit, asked).await.unwrap_or(Ok(ConditionWaitResult::TimedOut))
+            }
+        }
+    }
+
+    async fn poll_until_met(
+        self,
+        client: &Client,
+        asker: &DecisionRequester,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<ConditionWaitResult, ClientError> {
+        let mut index: Option<u64> = None;
+        loop {
+            let poll = index.map(|index| {
+                [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL_DURATION.as_secs()))]
+            });
+            let path = with_query(self.path(), self.requester_query(asker).chain(poll.into_iter().flatten()));
+            let response = match waiting.report_during(client.get(&path, LONG_POLL_DURATION)).await {
+                // Retry without the index, because a restarted agent numbers its changes from the beginning.
+                Err(error) if error.is_transient() => {
+                    waiting.set_reason(error.to_string());
+                    let path = with_query(self.path(), self.requester_query(asker));
+                    waiting.retry(async || client.get(&path, LONG_POLL_DURATION).await).await?
+                }
+                answered => answered?,
+            };
+            match self.evaluate(client, &response)? {
+                ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),
+                ConditionStatus::Conflict(why) => return Ok(ConditionWaitResult::Conflict(why)),
+                ConditionStatus::Unmet(missing) => {
+                    waiting.set_reason(missing);
+                    index = response.index;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_valid_conditions_and_rejects_others() {
+        assert_eq!("members=3".parse(), Ok(Condition::Members(3)));
+        assert_eq!("joined".parse(), Ok(Condition::Joined));
+        assert_eq!("quorum".parse(), Ok(Condition::Quorum));
+        assert_eq!("bootstrap".parse(), Ok(Condition::Bootstrap));
+        assert_eq!("established".parse(), Ok(Condition::Established));
+        assert_eq!("vote".parse(), Ok(Condition::Vote));
+        for wrong in ["members", "members=x", "quorum=1", ""] {
+            assert!(wrong.parse::<Condition>().is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Defines the parsed settings from which a `Config` is built.
+
+use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
+
+use chronik_providers::Spec;
+use tracing_subscriber::filter::Targets;
+
+use super::{
+    address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
+    enums::{LogFormat, Profile},
+    event_hook::EventHook,
+    parse_value,
+    timeouts::{ReapAfter, ReplaceFailed},
+};
+use crate::{
+    admission::VoterCount,
+    bootstrap::{ClusterId, NamedFounders, SeedGate},
+    node::{ClusterName, NodeName, Role, Tags},
+    servers::{ServerFlag, TlsFiles},
+};
+
+/// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
+///
+/// ```
+/// use chronik_agent::config::{Config, Draft, Host};
+///
+/// let draft = Draft { join: vec!["10.0.0.1:7946".parse()?], ..Draft::default() };
+/// let config = Config::new(draft, &Host::here())?;
+/// # Ok::<_, Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct ConfigBuilder {
+    /// `--retry-join`: the seed providers, in the order given.
+    pub retry_join: Vec<Spec>,
+    /// `--join`: static seed addresses.
+    pub join: Vec<SocketAddr>,
+    /// `--bootstrap-expect`: the number of servers that bootstrap the cluster.
+    pub bootstrap_expect: Option<NonZeroU16>,
+    /// `--founders`: the exact set of nodes that bootstrap the cluster.
+    pub founders: Option<NamedFounders>,
+    /// `--cluster-id`: join only the cluster with this id.
+    pub cluster_id: Option<ClusterId>,
+    /// `--join-only`: never bootstrap a cluster.
+    pub join_only: bool,
+    /// `--seed-gate`: whether an unresponsive seed blocks bootstrap temporarily or indefinitely.
+    pub seed_gate: SeedGate,
+    /// `--role`: server or observer.
+    pub role: Role,
+    /// `--cluster`: the cluster name.
+    pub cluster: ClusterName,
+    /// `--node-name`; `None` means the hostname.
+    pub node_name: Option<NodeName>,
+    /// `--endpoint NAME=[HOST]:PORT`: the local server's addresses. The host defaults to the advertised address.
+    pub endpoints: Vec<EndpointFlag>,
+    /// `--server`: the kind and URL of the local server, which the agent then polls.
+    pub server: Option<ServerFlag>,
+    /// `--server-ca-file`, `--server-cert-file`, `--server-key-file` and `--server-secret-file`.
+    pub server_tls: TlsFiles,
+    /// `--voters`: the maximum number of voters. `None` means all servers, or the number of founders if the server does
+    /// not support non-voting members.
+    pub voters: Option<VoterCount>,
+    /// `--replace-failed`; `None` means the default for the kind of server.
+    pub replace_failed: Option<ReplaceFailed>,
+    /// `--reap-failed`: how long a failed member stays in the member list.
+    pub reap_failed: ReapAfter,
+    /// `--reap-left`: how long a member that has left stays in the member list.
+    pub reap_left: ReapAfter,
+    /// `--tag`: free-form metadata shared with other nodes.
+    pub tags: Tags,
+    /// `--bind`: the gossip listen address.
+    pub bind: SocketAddr,
+    /// `--advertise`; `None` means that the address is chosen automatically.
+    pub advertise: Option<Advertise>,
+    /// `--http`: the listen addresses of the local API.
+    pub http: Vec<HttpAddr>,
+    /// `--http-allow-host`: additional host names that the API accepts, in lower case.
+    pub http_allow_hosts: Vec<String>,
+    /// `--http-token-file`.
+    pub http_token_file: Option<PathBuf>,
+    /// `--state-dir`; `None` means the default location on this host.
+    pub state_dir: Option<PathBuf>,
+    /// `--encrypt-key-file`.
+    pub encrypt_key_file: Option<PathBuf>,
+    /// `--require-encryption`.
+    pub require_encryption: bool,
+    /// `--profile`: the protocol timing preset.
+    pub profile: Profile,
+    /// `--log-format`.
+    pub log_format: LogFormat,
+    /// `--log-level`.
+    pub log_level: Targets,
+    /// `--on`: commands to run on events.
+    pub reactions: Vec<EventHook>,
+}
+
+impl Default for ConfigBuilder {
+    fn default() -> Self {
+        Self {
+            retry_join: Vec::new(),
+            join: Vec::new(),
+            bootstrap_expect: None,
+            founders: None,
+            cluster_id: None,
+            join_only: false,
+            seed_gate: SeedGate::Patient,
+            role: Role::Server,
+            cluster: "chronik".parse().expect("the name keeps the rule, as a test shows"),
+            node_name: None,
+            endpoints: Vec::new(),
+            server: None,
+            server_tls: TlsFiles::default(),
+            voters: None,
+            replace_failed: None,
+            reap_failed: ReapAfter::default(),
+            reap_left: ReapAfter::default(),
+            tags: Tags::new(),
+            bind: SocketAddr::from(([0, 0, 0, 0], DEFAULT_GOSSIP_PORT)),
+            advertise: None,
+            http: vec![HttpAddr::Tcp(SocketAddr::from(([127, 0, 0, 1], DEFAULT_HTTP_PORT)))],
+            http_allow_hosts: Vec::new(),
+            http_token_file: None,
+            state_dir: None,
+            encrypt_key_file: None,
+            require_encryption: false,
+            profile: Profile::Lan,
+            log_format: LogFormat::Text,
+            log_level: parse_value::default_log_level(),
+            reactions: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! Parses flag values. Each error is one line that says what is wrong and what to write instead.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    num::NonZeroU16,
+    path::PathBuf,
+    str::FromStr,
+};
+
+use chronik_providers::{Address, Host, expand_path, nearest, parse_port};
+use ipnet::IpNet;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+
+use super::address::{Advertise, DEFAULT_GOSSIP_PORT, EndpointFlag, HttpAddr};
+use crate::{
+    admission::{InvalidVoterCount, VoterCount},
+    bootstrap::{MOST_FOUNDERS, SeedGate},
+    node::{InvalidName, TagKey, check_endpoint, check_tag_value},
+    string_enum::StringEnum,
+};
+
+/// Parses `ADDR[:PORT]`. An IPv6 address with a port must be in brackets. The port may be 0.
+fn addr_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
+    match text.parse() {
+        Ok(Address { host: Host::Ip(ip), port }) => Some((ip, port.map(NonZeroU16::get))),
+        Ok(Address { host: Host::Name(_), .. }) => None,
+        // `Address` rejects port 0, which cannot be dialled, but `--bind` accepts it to mean any free port.
+        Err(_) => {
+            let addr = text.parse().ok().filter(|addr: &SocketAddr| addr.port() == 0)?;
+            Some((addr.ip(), Some(0)))
+        }
+    }
+}
+
+/// Parses a peer's IP address and port. The port defaults to the gossip port.
+pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
+    let address: Address = text.parse().ok()?;
+    match address.host {
+        Host::Ip(ip) => Some(SocketAddr::new(ip, address.port_or(DEFAULT_GOSSIP_PORT))),
+        Host::Name(_) => None,
+    }
+}
+
+pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
+    let (ip, port) = addr_and_port(text).ok_or_else(|| {
+        "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 (--advertise takes \
+         interface names)"
+            .to_owned()
+    })?;
+    Ok(SocketAddr::new(ip, port.unwrap_or(DEFAULT_GOSSIP_PORT)))
+}
+
+pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
+    if let Some((ip, port)) = addr_and_port(text) {
+        if ip.is_unspecified() {
+            return Err(
+                "is not an address that other agents can reach; leave the flag out to detect one automatically, or \
+                 give an address, an interface or a network"
+                    .to_owned(),
+            );
+        }
+        return Ok(Advertise::Addr(ip, nonzero(port)?));
+    }
+    let (name, port) = split_port(text);
+    let port = port
+        .map(|port| {
+            port.parse().map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))
+        })
+        .transpose()?;
+    let port = nonzero(port)?;
+    if name.contains('/') {
+        let network: IpNet =
+            name.parse().map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
+        return Ok(Advertise::Network(network, port));
+    }
+    let like_an_address =
+        name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') || name.contains(':');
+    // The kernel's IFNAMSIZ is 16, including the terminating NUL. Interface names contain no whitespace or slashes.
+    if like_an_address || name.is_empty() || name.len() > 15 || name.contains(char::is_whitespace) {
+        return Err("is neither an address (10.0.0.1, 10.0.0.1:7946, [fd00::1]:7946), nor an interface (eth0), nor a \
+                    network (10.0.0.0/8); host names are not looked up"
+            .to_owned());
+    }
+    Ok(Advertise::Interface(name.to_owned(), port))
+}
+
+fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
+    match port {
+        Some(0) => Err("has port 0, which is unreachable; write the port that peers connect to".to_owned()),
+        port => Ok(port),
+    }
+}
+
+/// Splits a port off `eth0:7946`, `10.0.0.0/8:7946` and `fd00::/8:7946`.
+fn split_port(text: &str) -> (&str, Option<&str>) {
+    let from = text.find('/').unwrap_or(0);
+    match text.get(from..).and_then(|rest| rest.rfind(':')) {
+        Some(colon) => (text.get(..from + colon).unwrap_or(text), text.get(from + colon + 1..)),
+        None => (text, None),
+    }
+}
+
+pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
+    if let Some(path) = text.strip_prefix("unix:") {
+        let path = expand_path(path)?;
+        // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
+        // suffix.
+        return match path.as_os_str().len() {
+            0 => Err("has an empty path; write unix:/run/chronik-agent.sock".to_owned()),
+            1..=100 => Ok(HttpAddr::Unix(path)),
+            _ => Err("is longer than the 100-byte limit for a socket path".to_owned()),
+        };
+    }
+    let text = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+    let named = text.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
+    named.as_deref().unwrap_or(text).parse().map(HttpAddr::Tcp).map_err(|_| {
+        "is neither ADDR:PORT nor unix:PATH; write 127.0.0.1:7947, [::1]:7947 or unix:/run/chronik-agent.sock"
+            .to_owned()
+    })
+}
+
+/// Parses the maximum number of voters, which must be odd.
+pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
+    let count = text.parse::<u16>().map_err(|_| {
+        "is not a valid number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
+    })?;
+    count.try_into().map_err(|error: InvalidVoterCount| error.advice())
+}
+
+pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
+    let shape =
+        || "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001".to_owned();
+    let (name, addr) = text.split_once('=').ok_or_else(shape)?;
+    let name = name.parse().map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
+    let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
+    let port = parse_port(port)
+        .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?
+        .get();
+    let host = match host {
+        "" => None,
+        host => Some(endpoint_host(host, port)?),
+    };
+    Ok(EndpointFlag { name, host, port })
+}
+
+fn endpoint_host(text: &str, port: u16) -> Result<String, String> {
+    match text.parse() {
+        Ok(Host::Ip(IpAddr::V6(_))) if !text.starts_with('[') => {
+            Err(format!("has an IPv6 address without brackets: write [{text}]:{port}"))
+        }
+        Ok(Host::Ip(_) | Host::Name(_)) => {
+            let checked = check_endpoint(&format!("{text}:{port}"));
+            checked.map(|()| text.to_owned()).map_err(|error| format!("has no valid host: {error}"))
+        }
+        Err(fault) => Err(format!("has no valid host: `{text}` {fault}")),
+    }
+}
+
+/// Parses the host part of a URL: a host name or an IPv4 address.
+pub(super) fn web_host(text: &str) -> Result<String, String> {
+    match text.parse() {
+        Ok(Host::Name(_) | Host::Ip(IpAddr::V4(_))) => Ok(text.to_lowercase()),
+        Ok(Host::Ip(IpAddr::V6(_))) | Err(_) => {
+            Err("is not a valid host name; write it without scheme and port, such as node-1.example.com"
+                .to_owned())
+        }
+    }
+}
+
+pub(super) fn tag(text: &str) -> Result<(TagKey, String), String> {
+    let (key, value) = text.split_once('=').ok_or_else(|| "is not KEY=VALUE, such as zone=a".to_owned())?;
+    let key = key.parse().map_err(|error| format!("is not KEY=VALUE: {error}"))?;
+    check_tag_value(value).map_err(|error| format!("has an invalid value: {}", error.rule))?;
+    Ok((key, value.to_owned()))
+}
+
+pub(super) fn default_log_level() -> Targets {
+    Targets::new().with_default(Level::INFO)
+}
+
+/// Parses a log level or per-module directives. Rejects an unknown bare level, which would otherwise be silently
+/// treated as a module name.
+pub(super) fn log_level(text: &str) -> Result<Targets, String> {
+    let levels = ["error", "warn", "info", "debug", "trace", "off"];
+    let level = |word: &str| match word.trim().to_lowercase().as_str() {
+        "warning" => "warn".to_owned(),
+        "err" => "error".to_owned(),
+        word => word.to_owned(),
+    };
+    let directive = |word: &str| match word.split_once('=') {
+        // Modules are named after the crate, `chronik_agent`, and not after the program.
+        Some((module, word)) if !module.is_empty() && !word.is_empty() => {
+            Some(format!("{}={}", module.trim().replace('-', "_"), level(word)))
+        }
+        Some(_) => None,
+        None => Some(level(word)).filter(|level| levels.contains(&level.as_str())),
+    };
+    let directives = text.split(',').map(str::trim).map(|word| directive(word).ok_or(word));
+    let directives: Vec<_> = directives.collect::<Result<_, _>>().map_err(|word| {
+        format!(
+            "has an invalid level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
+            levels.join(", ")
+        )
+    })?;
+    let targets: Targets = directives
+        .join(",")
+        .parse()
+        .map_err(|error| format!("cannot be read: {error}; write for instance info,chronik_agent=debug"))?;
+    // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
+    let covers_agent =
+        targets.default_level().is_some() || targets.iter().any(|(module, _)| is_own_module(module));
+    Ok(if covers_agent { targets } else { targets.with_default(Level::INFO) })
+}
+
+fn is_own_module(module: &str) -> bool {
+    let first = module.split("::").next().unwrap_or(module);
+    ["chronik_agent", "chronik_core", "chronik_providers"].iter().any(|own| own.starts_with(first))
+}
+
+/// Parses a validated name or id type. The error states that type's syntax rule.
+pub(super) fn parse_validated<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: InvalidName| format!("is not a valid {}: write {}", error.what, error.rule))
+}
+
+/// Parses one of a fixed set of values. The error suggests the closest match.
+pub(super) fn choice<T: StringEnum>(text: &str) -> Result<T, String> {
+    T::named(text).ok_or_else(|| {
+        let words: Vec<_> = T::ALL.iter().map(|value| value.word()).collect();
+        let all = words.join(", ");
+        match nearest(text, words) {
+            Some(near) => format!("is not one of {all}: did you mean `{near}`?"),
+            None => format!("is not one of {all}"),
+        }
+    })
+}
+
+pub(super) fn count(text: &str) -> Result<NonZeroU16, String> {
+    let count = text.parse().ok().filter(|count: &NonZeroU16| usize::from(count.get()) <= MOST_FOUNDERS);
+    count.ok_or_else(|| {
+        format!(
+            "is not a valid number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, or leave the flag out to \
+             disable bootstrapping"
+        )
+    })
+}
+
+pub(super) fn seed_gate(text: &str) -> Result<SeedGate, String> {
+    match text {
+        "patient" => Ok(SeedGate::Patient),
+        "strict" => Ok(SeedGate::Strict),
+        _ => Err("is not one of patient, strict".to_owned()),
+    }
+}
+
+pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
+    match text {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("is neither true nor false".to_owned()),
+    }
+}
+
+/// Parses the IP address of another agent. Host names are not accepted, because they may later resolve to a different
+/// address.
+pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
+    gossip_addr(text.trim()).ok_or_else(|| {
+        "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join".to_owned()
+    })
+}
+
+pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
+}
+
+pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bind_takes_an_address_with_or_without_a_port() {
+        for (text, expected) in [
+            ("0.0.0.0", "0.0.0.0:7946"),
+            ("10.0.0.1:9", "10.0.0.1:9"),
+            ("::", "[::]:7946"),
+            ("[::1]", "[::1]:7946"),
+            ("[::1]:9", "[::1]:9"),
+        ] {
+            assert_eq!(bind(text), Ok(expected.parse().unwrap()), "{text}");
+        }
+        for text in ["eth0", "10.0.0.1:99999", "[10.0.0.1]:9", "[10.0.0.1]", "", ":7946"] {
+            assert!(bind(text).is_err(), "{text}");
+        }
+    }
+
+    /// Without this check, an empty level would be read as `error`, and an empty module as no module.
+    #[test]
+    fn log_directive_requires_module_and_level() {
+        for text in ["=", "=debug", "chronik_agent=", "info,="] {
+            assert!(log_level(text).unwrap_err().starts_with("has an invalid level"), "{text}");
+        }
+        assert!(log_level("info, chronik_agent=debug").is_ok());
+    }
+
+    #[test]
+    fn common_spellings_of_levels_and_modules_are_understood() {
+        for (text, expected) in [
+            ("chronik-agent=debug", "chronik_agent=debug"),
+            ("WARNING", "warn"),
+            ("err, chronik-core = Debug", "chronik_core=debug,error"),
+            ("chronik_agnet=debug", "chronik_agnet=debug,info"),
+        ] {
+            assert_eq!(log_level(text).unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn port_0_is_valid_for_bind_but_not_for_peers() {
+        assert_eq!(bind("127.0.0.1:0"), Ok("127.0.0.1:0".parse().unwrap()));
+        assert_eq!(bind("[::1]:0"), Ok("[::1]:0".parse().unwrap()));
+        assert_eq!(gossip_addr("10.0.0.1:0"), None);
+        assert_eq!(gossip_addr("10.0.0.1"), Some("10.0.0.1:7946".parse().unwrap()));
+    }
+
+    #[test]
+    fn advertise_takes_addresses_interfaces_and_networks() {
+        let ip = |text: &str| text.parse().unwrap();
+        for (text, expected) in [
+            ("10.0.0.1", Advertise::Addr(ip("10.0.0.1"), None)),
+            ("10.0.0.1:9", Advertise::Addr(ip("10.0.0.1"), Some(9))),
+            ("[fd00::1]:9", Advertise::Addr(ip("fd00::1"), Some(9))),
+            ("fd00::1", Advertise::Addr(ip("fd00::1"), None)),
+            ("eth0", Advertise::Interface("eth0".to_owned(), None)),
+            ("eth0:9", Advertise::Interface("eth0".to_owned(), Some(9))),
+            ("10.0.0.0/8", Advertise::Network("10.0.0.0/8".parse().unwrap(), None)),
+            ("fd00::/8:9", Advertise::Network("fd00::/8".parse().unwrap(), Some(9))),
+        ] {
+            assert_eq!(advertise(text), Ok(expected), "{text}");
+        }
+        for text in
+            ["0.0.0.0", "10.0.0.300", "10.0.0.1:0", "eth0:http", "10.0.0.0/40", "db1.example.com.", "a b", ""]
+        {
+            assert!(advertise(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn http_takes_tcp_and_unix() {
+        let tcp = |text: &str| HttpAddr::Tcp(text.parse().unwrap());
+        assert_eq!(http("127.0.0.1:7947"), Ok(tcp("127.0.0.1:7947")));
+        assert_eq!(http("http://localhost:1/"), Ok(tcp("127.0.0.1:1")));
+        assert_eq!(http("[::1]:1"), Ok(tcp("[::1]:1")));
+        assert_eq!(http("unix:/run/a.sock"), Ok(HttpAddr::Unix("/run/a.sock".into())));
+        assert!(
+            http("unix:").is_err() && http("7947").is_err() && http("unix:/".to_owned().as_str()).is_ok()
+        );
+    }
+
+    #[test]
+    fn endpoint_has_name_port_and_optional_host() {
+        for (text, host, port) in [
+            ("raft=:5001", None, 5001),
+            ("raft=5001", None, 5001),
+            ("kafka=db1.example.com:9092", Some("db1.example.com"), 9092),
+            ("kafka=10.0.0.1:9092", Some("10.0.0.1"), 9092),
+            ("raft=[fd00::1]:5001", Some("[fd00::1]"), 5001),
+        ] {
+            let endpoint = endpoint(text).unwrap();
+            assert_eq!((endpoint.host.as_deref(), endpoint.port), (host, port), "{text}");
+        }
+        assert_eq!(
+            endpoint("raft=fd00::1:5001").unwrap_err(),
+            "has an IPv6 address without brackets: write [fd00::1]:5001"
+        );
+        for text in ["raft", "raft=", "raft=:0", "raft=:x", "raft=:+1", "two words=:1"] {
+            assert!(endpoint(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn rejects_endpoint_with_invalid_host() {
+        let name = "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters \
+                    at most (international names in their xn-- form)";
+        for (host, message) in [
+            (
+                "10.0.0.256",
+                "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
+            ),
+            (
+                "10.0.0",
+                "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
+            ),
+            ("-x", name),
+            ("a b", name),
+            ("db1..example.com", name),
+            ("[10.0.0.1]", "has no IPv6 address between its brackets: write [IPv6]:PORT"),
+        ] {
+            let error = endpoint(&format!("raft={host}:5001")).unwrap_err();
+            assert_eq!(error, format!("has no valid host: `{host}` {message}"));
+        }
+    }
+
+    #[test]
+    fn parses_tag_as_key_value_pair() {
+        assert_eq!(tag("note=a=b"), Ok(("note".parse().unwrap(), "a=b".to_owned())));
+        assert_eq!(tag("zone="), Ok(("zone".parse().unwrap(), String::new())));
+        assert!(tag("zone").is_err() && tag("a b=c").is_err() && tag("a=b\nc").is_err());
+    }
+
+    #[test]
+    fn mistyped_log_level_is_not_treated_as_module() {
+        for text in ["info,chronik_agent=debug", " Info, chronik_agent=debug"] {
+            let levels = log_level(text).unwrap();
+            assert!(levels.would_enable("chronik_agent::agent", &Level::DEBUG), "{text}");
+            assert!(levels.would_enable("hyper", &Level::INFO), "{text}");
+            assert!(!levels.would_enable("hyper", &Level::DEBUG), "{text}");
+        }
+        assert!(log_level("inof").is_err() && log_level("chronik_agent=loud").is_err());
+    }
+}

@@ -1,0 +1,219 @@
+//! Collects raw, unvalidated flag values from the command line, the environment and the config file.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use chronik_providers::text::unquoted;
+use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, parser::ValueSource};
+
+use super::{
+    builder::ConfigBuilder,
+    error::ConfigError,
+    flag_definition::{Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable},
+    flags::{FLAGS, heading},
+};
+
+/// The raw values given for each flag. The command line overrides the environment, and both override the config file.
+#[derive(Clone, Default)]
+pub struct Options {
+    given: BTreeMap<&'static str, RawFlagValues>,
+    /// `--config`: the path of the config file.
+    pub config: Option<PathBuf>,
+    /// `--check`: validate the configuration and exit.
+    pub check: bool,
+}
+
+impl Options {
+    /// Parses every given flag into `draft`, in the order of the flag table.
+    pub(super) fn apply_to(&self, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
+        for flag in FLAGS {
+            if let Some(given) = self.given.get(flag.name) {
+                (flag.set)(draft, given)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if any source sets this flag.
+    pub(super) fn is_set(&self, flag: &str) -> bool {
+        self.given.contains_key(flag) || (flag == "config" && self.config.is_some())
+    }
+
+    /// Returns the source of each given value, by flag name.
+    pub(super) fn origins(&self) -> BTreeMap<&'static str, String> {
+        self.given.iter().map(|(flag, given)| (*flag, given.source())).collect()
+    }
+
+    /// Adds the values from the config file at `path`, for flags that no other source sets.
+    pub(super) fn add_from_file(&mut self, path: &Path, values: BTreeMap<&'static str, Vec<String>>) {
+        for (flag, values) in values {
+            let origin = Origin::File(path.to_owned());
+            self.given.entry(flag).or_insert(RawFlagValues { flag, values, origin });
+        }
+    }
+
+    /// Returns the values given for the flag `name`, and their source.
+    pub fn get(&self, name: &'static str) -> Option<&RawFlagValues> {
+        self.given.get(name)
+    }
+
+    /// Builds options from flag names, without dashes, and their values, as if from the command line.
+    ///
+    /// # Panics
+    /// If a name is not in [`FLAGS`].
+    pub fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let mut options = Self::default();
+        for (name, value) in flags {
+            let flag = super::flags::find_flag(name).expect("the caller names a flag in FLAGS").name;
+            let given = RawFlagValues { flag, values: Vec::new(), origin: Origin::Flag };
+            options.given.entry(flag).or_insert(given).values.push(value.to_owned());
+        }
+        options
+    }
+}
+
+/// Prints only the flag names, because values may contain secrets.
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.given.keys()).finish()
+    }
+}
+
+impl clap::Args for Options {
+    fn augment_args(command: Command) -> Command {
+        let config = Arg::new("config")
+            .long("config")
+            .value_name("FILE")
+            .env(variable("config"))
+            .hide_env_values(true)
+            .value_parser(clap::value_parser!(OsString))
+            .value_hint(ValueHint::FilePath)
+            .help("A TOML file whose keys are the names of these flags; flags and environment variables override it");
+        let check = Arg::new("check")
+            .long("check")
+            .action(ArgAction::SetTrue)
+            .help("Check the whole configuration, print what it would do, and exit");
+        command.next_help_heading("Running the agent").args(FLAGS.iter().map(arg)).arg(config).arg(check)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+fn arg(flag: &Flag) -> Arg {
+    let arg = Arg::new(flag.name)
+        .long(flag.name)
+        .value_name(flag.value_name())
+        .env(flag.variable())
+        .hide_env_values(true)
+        .value_hint(match flag.value_name() {
+            "FILE" => ValueHint::FilePath,
+            "DIR" => ValueHint::DirPath,
+            _ => ValueHint::Unknown,
+        })
+        .help_heading(heading(flag.name))
+        .help(flag.help());
+    match flag.arity {
+        FlagArity::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        FlagArity::One(_) => arg,
+        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
+            arg.action(ArgAction::Append).value_delimiter(',')
+        }
+        FlagArity::Many(_, FlagValueSeparator::InVariable(_))
+        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(_)) => arg.action(ArgAction::Append),
+    }
+}
+
+impl clap::FromArgMatches for Options {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = FLAGS.iter().filter_map(|flag| Some((flag.name, read_raw_values(flag, matches)?)));
+        Ok(Self {
+            given: given.collect(),
+            // An empty environment variable counts as unset, as for the other flags.
+            config: matches
+                .get_one::<OsString>("config")
+                .filter(|path| {
+                    !path.is_empty() || matches.value_source("config") != Some(ValueSource::EnvVariable)
+                })
+                .map(PathBuf::from),
+            check: matches.get_flag("check"),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+/// Returns the raw values for one flag. An empty environment variable counts as unset, because that is what `${NAME:-}`
+/// in a Compose file produces.
+fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
+    let mut values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
+    if matches.value_source(flag.name) != Some(ValueSource::EnvVariable) {
+        // A script that builds a list often leaves a trailing comma.
+        let is_list = matches!(
+            flag.arity,
+            FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma)
+        );
+        if is_list && values.iter().any(|value| !value.trim().is_empty()) {
+            values.retain(|value| !value.trim().is_empty());
+        }
+        return Some(RawFlagValues { flag: flag.name, values, origin: Origin::Flag });
+    }
+    // Undoes clap's split at commas, because `docker run --env-file` keeps the quotes around the whole value.
+    let variable = values.join(",");
+    let text = unquoted(variable.trim());
+    let values = match flag.arity {
+        FlagArity::Many(_, FlagValueSeparator::InVariable(separator))
+        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(separator)) => split_unquoted(text, separator),
+        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
+            split_commas(text).collect()
+        }
+        // A path keeps its quotes until it is known that no such file exists.
+        FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
+        FlagArity::Switch | FlagArity::One(_) => vec![text.to_owned()],
+    };
+    let values = values.iter().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+    let values: Vec<String> = values.collect();
+    (!values.is_empty()).then_some(RawFlagValues { flag: flag.name, values, origin: Origin::Environment })
+}
+
+/// Splits at `separator` outside of quotes; an unbalanced quote is left for the parser of the value to report.
+fn split_unquoted(text: &str, separator: char) -> Vec<String> {
+    let mut parts = vec![String::new()];
+    let (mut quote, mut escaped) = (None, false);
+    for char in text.chars() {
+        if char == separator && quote.is_none() {
+            parts.push(String::new());
+            continue;
+        }
+        match quote {
+            Some('"') if escaped => escaped = false,
+            Some('"') if char == '\\' => escaped = true,
+            Some(open) if open == char => quote = None,
+            None if char == '"' || char == '\'' => quote = Some(char),
+            Some(_) | None => {}
+        }
+        if let Some(part) = parts.last_mut() {
+            part.push(char);
+        }
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_variable_only_outside_quotes() {
+        assert_eq!(split_unquoted(r#"a=1;b="x;\";y";c='z;'"#, ';'), ["a=1", r#"b="x;\";y""#, "c='z;'"]);
+        assert_eq!(split_unquoted("a=\"open;b", ';'), ["a=\"open;b"]);
+    }
+}

@@ -1,0 +1,108 @@
+//! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
+
+use super::{
+    Config, admission, builder::ConfigBuilder, error::ConfigError, flags::FLAGS, replace_failed, retry_join,
+    runtime_change::Change, validate,
+};
+
+impl Config {
+    /// Returns this configuration with the reloadable settings taken from `next`, and a list of all differences between
+    /// the two.
+    ///
+    /// # Errors
+    /// Fails if the new values conflict with settings that cannot change until a restart.
+    pub fn follow(&self, next: &Self) -> Result<(Self, Vec<Change>), ConfigError> {
+        let mut draft = self.draft.clone();
+        draft.retry_join.clone_from(&next.draft.retry_join);
+        draft.join.clone_from(&next.draft.join);
+        draft.tags.clone_from(&next.draft.tags);
+        draft.http_allow_hosts.clone_from(&next.draft.http_allow_hosts);
+        draft.http_token_file.clone_from(&next.draft.http_token_file);
+        draft.log_level.clone_from(&next.draft.log_level);
+        // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
+        if draft.server.is_none() && next.draft.server.is_none() {
+            draft.endpoints.clone_from(&next.draft.endpoints);
+        }
+        validate::check(&draft)?;
+        let mut origins = self.origins.clone();
+        let mut changes = Vec::new();
+        for flag in FLAGS {
+            let [was, used, now] = [&self.draft, &draft, &next.draft].map(|draft| flag.show(draft));
+            let waits = used != now || differs_including_secrets(flag.name, &draft, &next.draft);
+            if !waits {
+                origins.remove(flag.name);
+                origins
+                    .extend(next.origins.get_key_value(flag.name).map(|(flag, from)| (*flag, from.clone())));
+            }
+            if was != now || differs_including_secrets(flag.name, &self.draft, &next.draft) {
+                changes.push(Change { flag: flag.name, was, now, waits });
+            }
+        }
+        let followed = Self {
+            node_name: self.node_name.clone(),
+            state_dir: self.state_dir.clone(),
+            retry_join: retry_join(&draft)?,
+            replace_failed: replace_failed(&draft),
+            admission: admission(&draft),
+            ignored_variables: self.ignored_variables.clone(),
+            origins,
+            draft,
+        };
+        Ok((followed, changes))
+    }
+}
+
+/// Returns true if a flag that can contain secrets differs between two drafts, comparing the masked parts too.
+fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
+    match flag {
+        "retry-join" => one.retry_join != other.retry_join,
+        "on" => one.reactions != other.reactions,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Host, Options};
+
+    fn config(flags: &[(&str, &str)]) -> Config {
+        let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
+        Config::resolve(&Options::from_flags(flags.iter().copied()), &host).unwrap()
+    }
+
+    #[test]
+    fn reload_reports_all_changes_and_applies_reloadable_ones() {
+        let before = config(&[("tag", "zone=a"), ("bind", "10.0.0.1:1"), ("join", "10.0.0.9")]);
+        let next = config(&[("tag", "zone=b"), ("bind", "10.0.0.1:2"), ("endpoint", "raft=:5001")]);
+        let (followed, changes) = before.follow(&next).unwrap();
+        let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
+        assert_eq!(
+            message,
+            [
+                "--join is unset, and was 10.0.0.9:7946",
+                "--endpoint is raft=:5001, and was unset",
+                "--tag is zone=b, and was zone=a",
+                "--bind stays 10.0.0.1:1 until a restart, and is 10.0.0.1:2 then",
+            ]
+        );
+        assert_eq!((followed.bind, &followed.tags), (before.bind, &next.tags));
+        assert!(followed.retry_join.is_empty());
+        assert_eq!(followed.follow(&followed).unwrap().1, []);
+    }
+
+    #[test]
+    fn changed_hook_arguments_require_restart() {
+        let before = config(&[("on", "decision=page --team a")]);
+        let (followed, changes) = before.follow(&config(&[("on", "decision=page --team b")])).unwrap();
+        assert_eq!(changes.iter().map(|change| change.waits).collect::<Vec<_>>(), [true]);
+        assert_eq!(followed.reactions, before.reactions);
+    }
+
+    #[test]
+    fn rejects_reload_that_conflicts_with_non_reloadable_settings() {
+        let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
+        let error = before.follow(&config(&[])).unwrap_err().to_string();
+        assert!(error.starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
+    }
+}

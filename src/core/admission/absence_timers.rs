@@ -1,0 +1,70 @@
+//! Tracks how long each voter has been dead, and how long each added member has failed to start. These timers are the
+//! only state that the membership change rules keep.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::{member_list::ClusterMemberEntry, observation::ClusterObservation};
+use crate::bootstrap::ServerId;
+
+/// Maximum gap between two observations before the timers are reset. Observations come every few seconds, so a few may
+/// be missed, but after a longer pause a member may have recovered unnoticed.
+pub(super) const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(60);
+
+/// Timers that record since when each member has continuously been dead or not started, according to this agent's
+/// observations.
+#[derive(Debug, Clone, Default)]
+pub(super) struct AbsenceTimers {
+    last_observed: Option<Instant>,
+    dead: BTreeMap<ServerId, Instant>,
+    not_up: BTreeMap<ServerId, Instant>,
+}
+
+impl AbsenceTimers {
+    /// Updates the timers from an observation. A timer keeps running while its condition holds, and is cleared
+    /// otherwise.
+    pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
+        let is_fresh =
+            self.last_observed.is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
+        if !is_fresh {
+            self.dead.clear();
+            self.not_up.clear();
+        }
+        self.last_observed = Some(now);
+        let not_up = std::mem::take(&mut self.not_up);
+        let is_gone =
+            |_: &ServerId, member: &ClusterMemberEntry| member.is_voter && observation.is_dead(member);
+        // A voter that was seen as never started keeps that status until it is up, even if its agent reports a start in
+        // the meantime.
+        let is_not_up = |id: &ServerId, member: &ClusterMemberEntry| {
+            let is_noted = not_up.contains_key(id) && member.has_run != Some(true);
+            !member.is_up() && (!member.is_voter || is_noted || observation.has_never_run(member))
+        };
+        self.not_up = carry_over_timers(&not_up, observation, now, is_not_up);
+        self.dead = carry_over_timers(&self.dead, observation, now, is_gone);
+    }
+
+    /// Returns the time since which a voter has been dead, or `None` if it is not.
+    pub(super) fn dead_since(&self, member: &ServerId) -> Option<Instant> {
+        self.dead.get(member).copied()
+    }
+
+    /// Returns the time since which an added voter has been waiting to start, or a learner has been down.
+    pub(super) fn not_up_since(&self, member: &ServerId) -> Option<Instant> {
+        self.not_up.get(member).copied()
+    }
+}
+
+/// Returns the start times of the members that match the predicate `is`: the time in `before`, or `now` for a new
+/// match.
+fn carry_over_timers(
+    before: &BTreeMap<ServerId, Instant>,
+    observation: &ClusterObservation,
+    now: Instant,
+    is: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
+) -> BTreeMap<ServerId, Instant> {
+    let members = observation.list.members.iter().filter(|(id, member)| is(id, member));
+    members.map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now))).collect()
+}

@@ -1,0 +1,176 @@
+//! Model check of the membership change rules: runs the production code through every order of events in a bounded
+//! model.
+//!
+//! The **baseline** is the voter set as of the last time that all voters were up. A baseline voter may crash only if a
+//! majority of the baseline stays up. The quorum would therefore survive without membership changes, and any loss of
+//! quorum is caused by the rules. A removed voter stays in the baseline until a running replacement takes its place.
+//! The check also covers liveness: from every state with a quorum, the rules and timeouts alone must reach an
+//! acceptable **final state**, with no recovery, further crash or operator action.
+//!
+//! Each model state is translated into input for the real rules. Some instances explore every step that the rules
+//! allow, in any order; others explore only the step that the rules choose. In the former, the state counts match the
+//! reference model from which the rules were derived, with or without a rule disabled. The tests document the
+//! exceptions.
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "most conditions of a server are as others to a question about a few"
+)]
+
+mod cases;
+mod ordinals;
+mod parameters;
+mod safeguards;
+mod state;
+mod to_observation;
+mod transitions;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use parameters::Instance;
+use state::{ModelServerCondition, State};
+use transitions::AdmissionModel;
+
+/// Result of exploring one model instance.
+struct ExplorationSummary {
+    /// Number of states reached.
+    states: usize,
+    /// Number of states in which the rules have caused a loss of quorum.
+    quorum_lost: usize,
+    /// Number of states from which no acceptable final state is reachable.
+    stuck: usize,
+    /// Minimum number of running voters over all acceptable final states, excluding those that need an operator.
+    min_running_voters: usize,
+    /// Shortest trace to a loss of quorum or, if there is none, to a state that cannot reach an acceptable final state.
+    trace: String,
+}
+
+/// The explored state graph, with the predecessor through which each state was first reached.
+struct AdmissionStateGraph {
+    indices: BTreeMap<State, usize>,
+    predecessors: Vec<(usize, String)>,
+    /// For each state, the successors reached by the rules and timeouts alone.
+    successors: Vec<Vec<usize>>,
+}
+
+impl AdmissionStateGraph {
+    fn intern(&mut self, state: State, from: usize, name: String) -> (usize, bool) {
+        let new = self.indices.len();
+        let number = *self.indices.entry(state).or_insert(new);
+        if number == new {
+            self.predecessors.push((from, name));
+            self.successors.push(Vec::new());
+        }
+        (number, number == new)
+    }
+
+    fn trace(&self, mut state: usize) -> String {
+        let last = self.indices.iter().find(|(_, number)| **number == state);
+        let mut names = Vec::new();
+        while state != 0 {
+            names.push(self.predecessors[state].1.as_str());
+            state = self.predecessors[state].0;
+        }
+        names.reverse();
+        format!("{} ={}", names.join(" > "), last.map(|(state, _)| state.to_string()).unwrap_or_default())
+    }
+}
+
+fn explore(instance: &Instance) -> ExplorationSummary {
+    let mut world = AdmissionModel::new(instance);
+    let mut states =
+        AdmissionStateGraph { indices: BTreeMap::new(), predecessors: Vec::new(), successors: Vec::new() };
+    let first = world.initial_state();
+    states.intern(first.clone(), 0, String::new());
+    let mut queue = VecDeque::from([(first, 0)]);
+    let (mut lost, mut ends) = (Vec::new(), Vec::new());
+    let mut least = usize::MAX;
+    while let Some((state, number)) = queue.pop_front() {
+        if world.violates_safety(&state) {
+            lost.push(number);
+            continue;
+        }
+        let mut is_at_rest = true;
+        for next in world.transitions(&state) {
+            let is_same = next.state == state;
+            let (to, is_new) = states.intern(next.state.clone(), number, next.name);
+            if is_new {
+                queue.push_back((next.state, to));
+            }
+            if next.is_automatic && !is_same {
+                states.successors[number].push(to);
+                is_at_rest = false;
+            }
+        }
+        if is_at_rest && is_acceptable_final_state(instance, &state) {
+            ends.push(number);
+            let is = state.conditions();
+            if !is
+                .iter()
+                .any(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
+            {
+                least = least.min(is.iter().filter(|is| is.is_up()).count());
+            }
+        }
+    }
+    let endless = find_stuck_states(&states, &lost, ends);
+    let trace = lost.first().or(endless.first()).map(|state| states.trace(*state));
+    ExplorationSummary {
+        states: states.indices.len(),
+        quorum_lost: lost.len(),
+        stuck: endless.len(),
+        min_running_voters: least,
+        trace: trace.unwrap_or_default(),
+    }
+}
+
+/// Returns the states that have a quorum but cannot reach any state in `ends`.
+fn find_stuck_states(states: &AdmissionStateGraph, lost: &[usize], ends: Vec<usize>) -> Vec<usize> {
+    let mut backward = vec![Vec::new(); states.predecessors.len()];
+    for (from, next) in states.successors.iter().enumerate() {
+        next.iter().for_each(|to| backward[*to].push(from));
+    }
+    let mut has_end = vec![false; states.predecessors.len()];
+    lost.iter().chain(&ends).for_each(|state| has_end[*state] = true);
+    let mut queue = ends;
+    while let Some(state) = queue.pop() {
+        for before in &backward[state] {
+            if !has_end[*before] {
+                has_end[*before] = true;
+                queue.push(*before);
+            }
+        }
+    }
+    (0..has_end.len()).filter(|state| !has_end[*state]).collect()
+}
+
+/// Returns true if `state` is an acceptable final state: no server waits needlessly and no dead voter reduces fault
+/// tolerance, unless the fix needs an operator and a wait reason says so.
+fn is_acceptable_final_state(instance: &Instance, state: &State) -> bool {
+    let conditions = state.conditions();
+    let has = |which: fn(ModelServerCondition) -> bool| conditions.iter().any(|is| which(*is));
+    let voters = conditions.iter().filter(|is| is.is_voter()).count();
+    let waits = has(|is| {
+        matches!(
+            is,
+            ModelServerCondition::Joiner
+                | ModelServerCondition::Learner
+                | ModelServerCondition::NewLearner
+                | ModelServerCondition::CatchingUp
+        )
+    });
+    let leaves =
+        voters > 1 && has(|is| is == ModelServerCondition::Leaving) && !has(ModelServerCondition::is_down);
+    if has(ModelServerCondition::is_pending)
+        || has(|is| matches!(is, ModelServerCondition::Stopping | ModelServerCondition::DeadLearner))
+        || leaves
+    {
+        return false;
+    }
+    let is_persons =
+        has(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
+            || instance.never_replaced && has(ModelServerCondition::is_gone)
+            || !instance.has_learners && voters == 1;
+    let is_weakened = has(ModelServerCondition::is_gone) && voters.is_multiple_of(2);
+    is_persons
+        || !(waits && (voters < instance.max_voters() || has(ModelServerCondition::is_gone))) && !is_weakened
+}

@@ -1,0 +1,163 @@
+//! Input to the membership change rules: one observation of the member list, the agents and the settings.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    majority::VoterTally,
+    member_list::{ClusterMemberEntry, ClusterMemberList},
+    ordinals::PersistedOrdinals,
+    voter_count::VoterCount,
+};
+use crate::{
+    bootstrap::ServerId,
+    node::{NodeId, Role},
+};
+
+/// One observation of the cluster from the leader's point of view, collected afresh for each membership change.
+///
+/// It must not reuse data from an earlier observation: stale liveness data would remove a voter that has recovered. The
+/// model check has the counterexample.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterObservation {
+    /// The server cluster's member list, as reported by its leader.
+    pub list: ClusterMemberList,
+    /// The known agents of this cluster, including forgotten ones whose servers are still members.
+    pub agents: BTreeMap<NodeId, Agent>,
+    /// Settings of this agent.
+    pub settings: Settings,
+    /// Highest ordinals reported by the agents, or `None` if the server does not use ordinals.
+    pub numbers: Option<PersistedOrdinals>,
+}
+
+/// The observed state of one agent in this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Agent {
+    /// Display name.
+    pub name: String,
+    /// The agent's liveness, as seen by the live voters' agents.
+    pub life: AgentLiveness,
+    /// The agent's role. Observers are never added. `--join-only` and `--bootstrap-expect` affect only bootstrap and
+    /// are ignored here.
+    pub role: Role,
+    /// State of the agent's local server, according to its latest status report.
+    pub server: AgentServerState,
+    /// True if the agent has this cluster's name, uses the gossip encryption key, and has answered a challenge in its
+    /// current generation.
+    pub is_proven: bool,
+    /// True if the agent has announced, in a statement signed with its own key, that it is leaving permanently
+    /// (`leave --for-good`).
+    pub is_leaving: bool,
+    /// The peer address that the agent currently advertises for its server.
+    pub address: Option<String>,
+}
+
+/// An agent's liveness, combined from the local view and the views of the live voters' agents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AgentLiveness {
+    /// The local agent sees it as alive or suspect.
+    Alive,
+    /// The local agent sees it as absent, but some other live voter's agent disagrees or was not asked.
+    AwayForSome(AbsenceReason),
+    /// All live voters' agents see it as absent.
+    AwayForAll(AbsenceReason),
+}
+
+/// Reason why an agent is absent. All reasons are treated alike, because autoscaling shuts hosts down gracefully.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AbsenceReason {
+    /// The agent was declared failed.
+    Failed,
+    /// The agent left gracefully.
+    Left,
+    /// The agent retired its node id.
+    Retired,
+    /// An operator ran `forget` for the agent.
+    Forgotten,
+}
+
+/// State of an agent's local server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AgentServerState {
+    /// The server's state has not been reported.
+    Unknown,
+    /// The server has no data, and no server has been started with this agent.
+    Blank,
+    /// The server was told to `join` and is waiting to be added or started. It normally has no data.
+    Waiting,
+    /// The server has been started or has data.
+    Begun,
+    /// The server was started before but now has no data: its data directory was lost or emptied.
+    Lost,
+}
+
+/// The agent's settings that affect membership changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// Value of `--voters`, if set.
+    pub voters: Option<VoterCount>,
+    /// Number of founders. For a server without learners, this is the default for `--voters`.
+    pub founders: usize,
+    /// `--replace-failed`; `None` for `never`.
+    pub replace_failed: Option<Duration>,
+    /// True if a gossip encryption key is set. Without one, no server is added automatically.
+    pub has_group_key: bool,
+}
+
+impl ClusterObservation {
+    /// Returns the voting members.
+    pub(super) fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+        self.list.members.iter().filter(|(_, member)| member.is_voter)
+    }
+
+    /// Returns the non-voting members.
+    pub(super) fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+        self.list.members.iter().filter(|(_, member)| !member.is_voter)
+    }
+
+    /// Counts the voters, and how many of them the leader can reach.
+    pub(super) fn tally(&self) -> VoterTally {
+        VoterTally {
+            voters: self.voters().count(),
+            up: self.voters().filter(|(_, voter)| voter.is_up()).count(),
+        }
+    }
+
+    /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited with learners and the number of
+    /// founders without.
+    pub(super) fn max_voters(&self) -> usize {
+        let unless_given = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
+        self.settings.voters.map_or(unless_given, VoterCount::get)
+    }
+
+    /// Returns a member's agent, if it is known.
+    pub(super) fn agent_of(&self, member: &ClusterMemberEntry) -> Option<&Agent> {
+        self.agents.get(&member.node?)
+    }
+
+    /// Returns the member list entry of an agent's server, if there is one.
+    pub(super) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
+        self.list.members.iter().find(|(_, member)| member.node == Some(node))
+    }
+
+    /// Returns true if the member is confirmed dead: the leader cannot reach it, and all live voters' agents see its
+    /// agent as absent. A member that never had an agent is never considered dead, because only an operator can tell.
+    pub(super) fn is_dead(&self, member: &ClusterMemberEntry) -> bool {
+        let is_away = |agent: &Agent| matches!(agent.life, AgentLiveness::AwayForAll(_));
+        !member.is_up() && self.agent_of(member).is_some_and(is_away)
+    }
+
+    /// Returns true if the member was added but has never run. Uses the member list if it records this, and otherwise
+    /// the status reported by the member's agent.
+    pub(super) fn has_never_run(&self, member: &ClusterMemberEntry) -> bool {
+        let is_waiting =
+            || self.agent_of(member).is_some_and(|agent| agent.server == AgentServerState::Waiting);
+        !member.is_up() && member.has_run.map_or_else(is_waiting, |has_run| !has_run)
+    }
+}
+
+impl Agent {
+    /// Returns true if the local agent sees this agent as alive or suspect.
+    pub(super) fn is_alive(&self) -> bool {
+        self.life == AgentLiveness::Alive
+    }
+}

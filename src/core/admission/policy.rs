@@ -1,0 +1,482 @@
+//! Applies the membership change rules to one observation, and lists every allowed change in order of preference.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    absence_timers::AbsenceTimers,
+    majority::VoterTally,
+    member_list::{ClusterMemberEntry, ObservedHealth},
+    membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
+    mutants::{Rule, Rules},
+    observation::{Agent, AgentServerState, ClusterObservation},
+    wait_reason::MembershipWaitReason,
+};
+use crate::{
+    bootstrap::ServerId,
+    node::{NodeId, Role},
+};
+
+/// Time allowed for a newly added server to start, or for an unreachable learner to recover, before it is removed. This
+/// is an order of magnitude longer than a server takes to start, and short compared with `--replace-failed`.
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Read-only evaluator of the membership change rules for one observation of the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PolicyEvaluator<'a> {
+    pub(super) observation: &'a ClusterObservation,
+    pub(super) timers: &'a AbsenceTimers,
+    pub(super) now: Instant,
+    pub(super) rules: Rules,
+    pub(super) tally: VoterTally,
+}
+
+impl<'a> PolicyEvaluator<'a> {
+    pub(super) fn new(
+        look: &'a ClusterObservation,
+        times: &'a AbsenceTimers,
+        now: Instant,
+        rules: Rules,
+    ) -> Self {
+        Self { observation: look, timers: times, now, rules, tally: look.tally() }
+    }
+
+    /// Returns every automatic change that the rules allow, in order of preference. Only the first is applied. The
+    /// order does not affect safety: the model check explores all orders.
+    pub(super) fn allowed_steps(&self) -> Vec<Step> {
+        if self.tally.voters == 0 || !self.has_quorum(self.tally) {
+            return Vec::new();
+        }
+        let mut changes = self.address_updates();
+        changes.extend(self.startup_timeout_removals());
+        changes.extend(self.dead_voter_replacements());
+        changes.extend(self.leaver_removals());
+        changes.extend(self.promotions());
+        changes.extend(self.admissions());
+        changes.into_iter().map(|change| self.conditional_step(change)).collect()
+    }
+
+    /// Wraps a change in a step that is conditional on the observed configuration version.
+    pub(super) fn conditional_step(&self, change: Change) -> Step {
+        let on_version = self.observation.list.version.filter(|_| self.rules.has(Rule::Version));
+        Step { change, on_version }
+    }
+
+    /// Returns true if a majority of the voters counted in `tally` is up.
+    pub(super) fn has_quorum(&self, tally: VoterTally) -> bool {
+        tally.has_quorum() || !self.rules.has(Rule::Majority)
+    }
+
+    /// Returns a voter other than `but` that is down, which blocks changes while the voter count is odd. Prefers a
+    /// voter that is confirmed dead to one that is only unreachable.
+    pub(super) fn first_down(
+        &self,
+        but: Option<&ServerId>,
+    ) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
+        let is_down = |voter: &ClusterMemberEntry| {
+            if self.rules.has(Rule::UnreachableIsDown) {
+                !voter.is_up()
+            } else {
+                self.observation.is_dead(voter)
+            }
+        };
+        let down = || self.observation.voters().filter(|(id, voter)| Some(*id) != but && is_down(voter));
+        let gone = down().find(|(_, voter)| self.observation.is_dead(voter));
+        gone.or_else(|| down().next())
+    }
+
+    /// Returns the first voter that has been added but has not yet started.
+    pub(super) fn first_not_started(&self) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
+        self.observation.voters().find(|(id, voter)| !voter.is_up() && self.timers.not_up_since(id).is_some())
+    }
+
+    /// Returns true if unreachable voters do not block adding a voter: either the voter count is even or all voters are
+    /// up.
+    pub(super) fn may_grow(&self) -> bool {
+        self.tally.is_even()
+            || self.first_down(None).is_none()
+            || !self.rules.has(Rule::NoGrowthWhileVoterDown)
+    }
+
+    /// Returns true if the voter count is below the configured maximum.
+    pub(super) fn is_below_voter_limit(&self) -> bool {
+        self.tally.voters < self.observation.max_voters() || !self.rules.has(Rule::VoterLimit)
+    }
+
+    /// Checks that enough remaining voters have persisted the highest ordinal, so that removing `member` cannot lead to
+    /// its reuse.
+    pub(super) fn check_ordinal_persisted(&self, member: &ServerId) -> Result<(), MembershipWaitReason> {
+        self.observation
+            .numbers
+            .as_ref()
+            .map_or(Ok(()), |numbers| numbers.may_remove(&self.observation.list, member))
+    }
+
+    /// Returns an address update for each member whose agent advertises an address that differs from the member list. A
+    /// wrong address cannot cost the quorum, because the update requires a quorum without that member.
+    fn address_updates(&self) -> Vec<Change> {
+        let wanted = |(id, member): (&ServerId, &ClusterMemberEntry)| {
+            let agent =
+                self.observation.agent_of(member).filter(|agent| agent.is_alive() && agent.is_proven)?;
+            let (listed, address) = (member.address.as_ref()?, agent.address.as_ref()?);
+            let without = VoterTally { up: self.tally.up - usize::from(member.is_up()), ..self.tally };
+            let bears = !member.is_voter || self.has_quorum(without);
+            let is_wanted = listed != address && bears && self.observation.settings.has_group_key;
+            is_wanted
+                .then(|| Change::UpdateAddress { member: named_member(id, member), address: address.clone() })
+        };
+        self.observation.list.members.iter().filter_map(wanted).collect()
+    }
+
+    /// Returns removals for added voters that did not start in time, and for learners that have been down for as long.
+    fn startup_timeout_removals(&self) -> Vec<Change> {
+        let is_late = |id: &ServerId, member: &ClusterMemberEntry| {
+            let since = self.timers.not_up_since(id).filter(|_| !member.is_up());
+            let waited = since.map(|since| self.now.saturating_duration_since(since));
+            let timeout = if self.rules.has(Rule::StartupGrace) { STARTUP_TIMEOUT } else { Duration::ZERO };
+            waited.is_some_and(|waited| waited >= timeout) && self.rules.has(Rule::RemoveNeverStarted)
+        };
+        let late = self.observation.list.members.iter().filter(|(id, member)| is_late(id, member));
+        late.filter(|(id, member)| self.may_remove(id, member))
+            .map(|(id, member)| Change::Remove(named_member(id, member), Removal::NotUp))
+            .collect()
+    }
+
+    /// Returns true if the cluster keeps its quorum without this member, and the remaining voters have persisted the
+    /// highest ordinal.
+    fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
+        let rest = if member.is_voter { self.tally.without_voter(member.is_up()) } else { self.tally };
+        self.has_quorum(rest) && self.check_ordinal_persisted(id).is_ok()
+    }
+
+    /// Returns the replacements or removals for voters whose `--replace-failed` timeout has expired, longest dead
+    /// first.
+    fn dead_voter_replacements(&self) -> Vec<Change> {
+        let mut due: Vec<_> =
+            self.observation.voters().filter(|(id, voter)| self.is_due_for_replacement(id, voter)).collect();
+        due.sort_by_key(|(id, _)| self.timers.dead_since(id));
+        due.into_iter().filter_map(|(id, voter)| self.replacement(id, voter)).collect()
+    }
+
+    /// Returns true if the voter has been dead for at least `--replace-failed`.
+    pub(super) fn is_due_for_replacement(&self, id: &ServerId, voter: &ClusterMemberEntry) -> bool {
+        let Some(timeout) = self.observation.settings.replace_failed else { return false };
+        let timeout = if self.rules.has(Rule::ReplaceTimeout) { timeout } else { Duration::ZERO };
+        if !self.rules.has(Rule::DeadConfirmedByAll) {
+            return !voter.is_up();
+        }
+        let since = self.timers.dead_since(id).filter(|_| self.observation.is_dead(voter));
+        since.is_some_and(|since| self.now.saturating_duration_since(since) >= timeout)
+    }
+
+    /// Returns the change that replaces or removes a dead voter, or `None` if the voter must stay for now.
+    fn replacement(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Change> {
+        if !self.may_remove(id, voter) {
+            return None;
+        }
+        let remove = || Change::Remove(named_member(id, voter), Removal::Gone);
+        let learner_first =
+            self.observation.list.kind.has_learners() && self.rules.has(Rule::LearnerBeforeRemoval);
+        if learner_first && !self.tally.is_even() {
+            let takes_over = self.promotable_learners().next().is_some()
+                || self.is_joiner_blocked_by_dead_voter()
+                || self.has_joiner_at_same_address(voter);
+            return self.swap(id, voter).or_else(|| takes_over.then(remove));
+        }
+        let is_worth_it = self.tally.is_even() && self.rules.has(Rule::ShrinkEvenCount)
+            || self.has_joiner()
+            || self.has_joiner_at_same_address(voter)
+            || !self.rules.has(Rule::JoinerBeforeRemoval);
+        (is_worth_it && self.first_not_started().is_none()).then(remove)
+    }
+
+    /// Returns true if a joining server is waiting but cannot be added as a learner until the dead voters are removed.
+    fn is_joiner_blocked_by_dead_voter(&self) -> bool {
+        let has_room =
+            self.observation.list.kind.admits_beside_the_dead || self.observation.learners().next().is_some();
+        !has_room && self.joiners().next().is_some()
+    }
+
+    /// Returns an atomic change that removes the voter and promotes a learner, if the server supports that and a
+    /// learner is ready.
+    pub(super) fn swap(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Change> {
+        let (learner, member) =
+            self.promotable_learners().next().filter(|_| self.observation.list.kind.can_swap)?;
+        Some(Change::RemoveAndPromote {
+            voter: named_member(id, voter),
+            learner: named_member(learner, member),
+        })
+    }
+
+    /// Returns true if a caught-up learner or a joining server could replace a removed voter.
+    pub(super) fn has_joiner(&self) -> bool {
+        self.promotable_learners().next().is_some() || self.joiners().next().is_some()
+    }
+
+    /// Returns true if a new server is waiting at this dead voter's address. It can be added only after the voter is
+    /// removed.
+    fn has_joiner_at_same_address(&self, voter: &ClusterMemberEntry) -> bool {
+        let is_heir = |(node, agent): (&NodeId, &Agent)| {
+            let waits =
+                || matches!(self.check_can_join(agent), Err(MembershipWaitReason::VoterToReplace { .. }));
+            agent.address == voter.address && self.is_candidate(*node, agent) && waits()
+        };
+        self.observation.agents.iter().any(is_heir)
+    }
+
+    /// Returns removals for the members whose agents are leaving permanently.
+    fn leaver_removals(&self) -> Vec<Change> {
+        let leaves = |member: &ClusterMemberEntry| {
+            self.observation.agent_of(member).is_some_and(|agent| agent.is_leaving && agent.is_alive())
+        };
+        let members = self.observation.list.members.iter().filter(|(_, member)| leaves(member));
+        members
+            .filter(|(id, member)| self.check_can_leave(id, member).is_ok())
+            .map(|(id, member)| Change::Remove(named_member(id, member), Removal::Leaves))
+            .collect()
+    }
+
+    /// Checks whether a member may be removed even though it has not failed.
+    ///
+    /// # Errors
+    /// Returns the reason why the removal must wait.
+    pub(super) fn check_can_leave(
+        &self,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) -> Result<(), MembershipWaitReason> {
+        if !member.is_voter {
+            return self.check_ordinal_persisted(id);
+        }
+        if self.tally.voters <= 1 && self.rules.has(Rule::Majority) {
+            return Err(MembershipWaitReason::LastVoter);
+        }
+        if let Some((id, late)) = self.first_not_started().filter(|(late, _)| *late != id) {
+            return Err(self.not_started_reason(id, late));
+        }
+        if let Some((down, voter)) = self.first_down(Some(id))
+            && !self.tally.is_even()
+            && self.rules.has(Rule::NoLeaveWhileVoterDown)
+        {
+            return Err(MembershipWaitReason::VoterDown { voter: named_member(down, voter) });
+        }
+        let rest = self.tally.without_voter(member.is_up());
+        if !self.has_quorum(rest) {
+            return Err(MembershipWaitReason::QuorumLost { up: rest.up, voters: rest.voters });
+        }
+        self.check_ordinal_persisted(id)
+    }
+
+    /// Returns the wait reason for an added member that is not up yet, with the time left until it is removed.
+    pub(super) fn not_started_reason(
+        &self,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) -> MembershipWaitReason {
+        let since = self.timers.not_up_since(id);
+        let left =
+            since.map(|since| STARTUP_TIMEOUT.saturating_sub(self.now.saturating_duration_since(since)));
+        MembershipWaitReason::NotUpYet { member: named_member(id, member), left }
+    }
+
+    /// Returns promotions for the learners that have caught up.
+    fn promotions(&self) -> Vec<Change> {
+        if !self.is_below_voter_limit() || !self.may_grow() {
+            return Vec::new();
+        }
+        self.promotable_learners().map(|(id, learner)| Change::Promote(named_member(id, learner))).collect()
+    }
+
+    /// Returns the learners that are ready for promotion (running, caught up and with a live agent), ordered by node
+    /// id.
+    pub(super) fn promotable_learners(
+        &self,
+    ) -> impl Iterator<Item = (&'a ServerId, &'a ClusterMemberEntry)> + use<'a> {
+        let judge = *self;
+        let mut ready: Vec<_> =
+            self.observation.learners().filter(|(_, learner)| judge.is_promotable(learner)).collect();
+        ready.sort_by_key(|(_, learner)| learner.node);
+        ready.into_iter()
+    }
+
+    /// Returns true if this learner is ready for promotion. Cluster-wide conditions are not checked.
+    pub(super) fn is_promotable(&self, learner: &ClusterMemberEntry) -> bool {
+        let is_willing = |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
+        let has_caught_up = learner.seen == ObservedHealth::CaughtUp || !self.rules.has(Rule::CaughtUp);
+        has_caught_up && self.observation.agent_of(learner).is_some_and(is_willing)
+    }
+
+    /// Returns the changes that add waiting servers, as learners or as voters.
+    fn admissions(&self) -> Vec<Change> {
+        let has_learners = self.observation.list.kind.has_learners();
+        let mut changes = Vec::new();
+        for (node, agent) in self.joiners() {
+            if (!has_learners || !self.rules.has(Rule::LearnerFirst)) && self.check_can_add_voter().is_ok() {
+                changes.extend(self.joining_server(node, agent).ok().map(Change::AdmitVoter));
+            }
+            if has_learners && self.check_can_add_learner().is_ok() {
+                changes.extend(self.joining_server(node, agent).ok().map(Change::AdmitLearner));
+            }
+        }
+        changes
+    }
+
+    /// Describes a joining server, and assigns its ordinal if the server needs one.
+    ///
+    /// # Errors
+    /// Fails if the next ordinal cannot be determined.
+    pub(super) fn joining_server(
+        &self,
+        node: NodeId,
+        agent: &Agent,
+    ) -> Result<JoiningServer, MembershipWaitReason> {
+        let numbers = self.observation.numbers.as_ref();
+        let number = numbers.map(|numbers| numbers.next(&self.observation.list)).transpose()?;
+        Ok(JoiningServer { node, name: agent.name.clone(), number })
+    }
+
+    /// Checks whether a server that is not running yet can safely be added as a voter.
+    ///
+    /// # Errors
+    /// Returns the reason why the server must wait.
+    pub(super) fn check_can_add_voter(&self) -> Result<(), MembershipWaitReason> {
+        if let Some((down, voter)) =
+            self.first_down(None).filter(|(_, voter)| self.observation.is_dead(voter))
+            && !(self.may_grow() && self.is_below_voter_limit())
+        {
+            return Err(self.voter_down_reason(down, voter));
+        }
+        if !self.is_below_voter_limit() {
+            return Err(self.voter_limit_reason());
+        }
+        if let Some((id, late)) = self.first_not_started().filter(|_| self.rules.has(Rule::OneAtATime)) {
+            return Err(self.not_started_reason(id, late));
+        }
+        if let Some((down, voter)) = self.first_down(None).filter(|_| !self.may_grow()) {
+            return Err(self.voter_down_reason(down, voter));
+        }
+        let new = self.tally.with_voter(false);
+        let has_quorum = new.has_quorum() || !self.rules.has(Rule::NewMajority);
+        match self.tally.voters {
+            _ if has_quorum => Ok(()),
+            1 => Err(MembershipWaitReason::SingleVoter),
+            voters => Err(MembershipWaitReason::QuorumLost { up: self.tally.up, voters }),
+        }
+    }
+
+    /// Checks whether another learner can be added.
+    ///
+    /// # Errors
+    /// Returns the reason why the joining server must wait.
+    pub(super) fn check_can_add_learner(&self) -> Result<(), MembershipWaitReason> {
+        let enough = || if self.is_below_voter_limit() { None } else { Some(self.voter_limit_reason()) };
+        if let Some(enough) = enough().filter(|_| !self.rules.has(Rule::SurplusRunsAsLearner)) {
+            return Err(enough);
+        }
+        if let Some((id, down)) =
+            self.first_down(None).filter(|_| !self.observation.list.kind.admits_beside_the_dead)
+        {
+            return Err(self.absence_reason(id, down));
+        }
+        let mut learners = self.observation.learners();
+        match learners.next() {
+            Some((id, learner)) if 1 + learners.count() >= self.observation.list.kind.learner_room => {
+                Err(enough().unwrap_or_else(|| MembershipWaitReason::LearnerFirst {
+                    learner: named_member(id, learner),
+                }))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the wait reason for an unreachable voter. If the voter is confirmed dead, it includes the time until
+    /// replacement.
+    pub(super) fn voter_down_reason(
+        &self,
+        id: &ServerId,
+        voter: &ClusterMemberEntry,
+    ) -> MembershipWaitReason {
+        let voter_named = named_member(id, voter);
+        if !self.observation.is_dead(voter) {
+            return MembershipWaitReason::VoterDown { voter: voter_named };
+        }
+        let gone_for = self
+            .timers
+            .dead_since(id)
+            .map_or(Duration::ZERO, |since| self.now.saturating_duration_since(since));
+        let left = self.observation.settings.replace_failed.map(|timeout| timeout.saturating_sub(gone_for));
+        MembershipWaitReason::VoterToReplace { voter: voter_named, left }
+    }
+
+    pub(super) fn voter_limit_reason(&self) -> MembershipWaitReason {
+        MembershipWaitReason::EnoughVoters { voters: self.tally.voters, most: self.observation.max_voters() }
+    }
+
+    /// Returns the agents whose servers may be added without an operator's request, ordered by node id.
+    pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
+        let judge = *self;
+        let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
+        agents.filter(move |(node, agent)| {
+            judge.is_candidate(*node, agent) && judge.check_can_join(agent).is_ok()
+        })
+    }
+
+    /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.
+    pub(super) fn is_candidate(&self, node: NodeId, agent: &Agent) -> bool {
+        let is_willing = agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
+        is_willing && self.observation.member_of(node).is_none()
+    }
+
+    /// Checks whether an agent's server may be added without an operator's request.
+    ///
+    /// # Errors
+    /// Returns the reason why the server must wait.
+    pub(super) fn check_can_join(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
+        self.check_has_no_data(agent)?;
+        if !self.observation.settings.has_group_key && self.rules.has(Rule::GossipKeyRequired) {
+            return Err(MembershipWaitReason::NoGroupKey);
+        }
+        if !agent.is_proven && self.rules.has(Rule::KeyProofRequired) {
+            return Err(MembershipWaitReason::NotProven);
+        }
+        self.check_address_unused(agent)
+    }
+
+    /// Checks that an agent's server is known to have no data.
+    ///
+    /// # Errors
+    /// Fails if the server has data, has been started, or is in an unknown state.
+    pub(super) fn check_has_no_data(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
+        match agent.server {
+            AgentServerState::Begun if self.rules.has(Rule::EmptyDataOnly) => {
+                Err(MembershipWaitReason::RemovedVoter)
+            }
+            AgentServerState::Unknown => Err(MembershipWaitReason::ServerUnknown),
+            AgentServerState::Begun
+            | AgentServerState::Blank
+            | AgentServerState::Waiting
+            | AgentServerState::Lost => Ok(()),
+        }
+    }
+
+    /// Checks that no existing member uses the address of an agent's server.
+    ///
+    /// # Errors
+    /// Names the member with that address, which must be removed first.
+    pub(super) fn check_address_unused(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
+        let same = |member: &ClusterMemberEntry| member.address.is_some() && member.address == agent.address;
+        match self.observation.list.members.iter().find(|(_, member)| same(member)) {
+            Some((id, member)) if member.is_voter && self.observation.is_dead(member) => {
+                Err(self.voter_down_reason(id, member))
+            }
+            Some((id, member)) => {
+                Err(MembershipWaitReason::AddressListed { member: named_member(id, member) })
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns a member's id and display name, for use in a change or a wait reason.
+pub(super) fn named_member(id: &ServerId, member: &ClusterMemberEntry) -> NamedMember {
+    NamedMember { id: id.clone(), name: member.name.clone() }
+}

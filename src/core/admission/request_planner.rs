@@ -1,0 +1,307 @@
+//! Plans the membership changes that an operator requests.
+//!
+//! The rules are those for automatic changes, relaxed where the operator knows more than the agents. A request may
+//! exceed `--voters`, work without a gossip encryption key, replace a voter that is not confirmed dead, and add a
+//! second voter to a single-voter cluster without learners. Only that last case leaves the cluster without a quorum,
+//! until the new server starts, and the plan warns about it.
+
+use super::{
+    majority::VoterTally,
+    member_list::ClusterMemberEntry,
+    membership_change::{Change, Removal},
+    observation::{Agent, AgentServerState},
+    operator_request::{
+        HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
+    },
+    policy::{PolicyEvaluator, named_member},
+    wait_reason::MembershipWaitReason,
+};
+use crate::{
+    bootstrap::ServerId,
+    node::{NodeId, Role},
+};
+
+/// Result of evaluating an operator's membership change request.
+type PlannerResult = Result<RequestEvaluation, OperatorRequestRefused>;
+
+/// Evaluator that turns an operator's membership change request into a plan.
+pub(super) struct Planner<'a> {
+    policy: PolicyEvaluator<'a>,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(judge: PolicyEvaluator<'a>) -> Self {
+        Self { policy: judge }
+    }
+
+    /// Evaluates a request to add, remove or replace a voter.
+    ///
+    /// # Errors
+    /// Fails if the request is refused. The error gives the cause and the fix.
+    pub(super) fn evaluate(&self, ask: &OperatorRequest) -> PlannerResult {
+        match ask {
+            OperatorRequest::Add(node) => self.add(*node),
+            OperatorRequest::Remove(id) => self.remove(id),
+            OperatorRequest::Replace(id) => self.replace(id),
+        }
+    }
+
+    fn add(&self, node: NodeId) -> PlannerResult {
+        let agent =
+            self.policy.observation.agents.get(&node).ok_or(OperatorRequestRefused::UnknownAgent(node))?;
+        match self.policy.observation.member_of(node) {
+            Some((_, member)) if member.is_voter && member.is_up() => Ok(RequestEvaluation::Done),
+            Some((id, member)) if member.is_voter => {
+                Ok(RequestEvaluation::Waits(self.policy.absence_reason(id, member)))
+            }
+            Some((id, learner)) => self.promote_learner(id, learner),
+            None => self.add_joining_server(node, agent),
+        }
+    }
+
+    /// Plans the promotion of an existing learner.
+    fn promote_learner(&self, id: &ServerId, learner: &ClusterMemberEntry) -> PlannerResult {
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.check_member_eligible(learner)?;
+        if !self.policy.is_promotable(learner) {
+            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(id, learner)));
+        }
+        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
+        let notes = self.growth_notes(true);
+        Ok(self.build_plan(Change::Promote(named_member(id, learner)), Vec::new(), notes))
+    }
+
+    /// Plans the addition of a server that is not yet a member.
+    fn add_joining_server(&self, node: NodeId, agent: &Agent) -> PlannerResult {
+        check_agent_eligible(agent)?;
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.policy
+            .check_has_no_data(agent)
+            .and_then(|()| self.policy.check_address_unused(agent))
+            .map_err(OperatorRequestRefused::For)?;
+        if self.policy.observation.settings.has_group_key && !agent.is_proven {
+            return Err(OperatorRequestRefused::For(MembershipWaitReason::NotProven));
+        }
+        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
+        let name = agent.name.clone();
+        if self.policy.observation.list.kind.has_learners() {
+            self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
+            let mut notes = self.growth_notes(true);
+            notes.retain(|note| !matches!(note, Note::Spare { .. }));
+            notes.extend(self.check_can_grow().err().map(Note::VoteAfter));
+            let then = vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
+            return Ok(self.build_plan(Change::AdmitLearner(joiner), then, notes));
+        }
+        if let Some((id, late)) = self.policy.first_not_started() {
+            return Err(OperatorRequestRefused::For(self.policy.not_started_reason(id, late)));
+        }
+        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
+        let mut notes = self.growth_notes(false);
+        if !self.policy.tally.with_voter(false).has_quorum() {
+            if self.policy.tally.voters > 1 {
+                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
+                    up: self.policy.tally.up,
+                    voters: self.policy.tally.voters,
+                }));
+            }
+            notes.push(Note::NoQuorumUntilUp(name.clone()));
+        }
+        Ok(self.build_plan(Change::AdmitVoter(joiner), vec![PlannedStep::Starts(name)], notes))
+    }
+
+    /// Checks that no unreachable voter blocks adding another voter.
+    fn check_can_grow(&self) -> Result<(), MembershipWaitReason> {
+        match self.policy.first_down(None).filter(|_| !self.policy.may_grow()) {
+            Some((id, voter)) => Err(self.policy.absence_reason(id, voter)),
+            None => Ok(()),
+        }
+    }
+
+    fn remove(&self, id: &ServerId) -> PlannerResult {
+        let Some(member) = self.policy.observation.list.members.get(id) else {
+            return Ok(RequestEvaluation::Done);
+        };
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.check_can_remove(id, member).map_err(OperatorRequestRefused::For)?;
+        let notes = if member.is_voter {
+            self.notes(self.policy.tally.without_voter(member.is_up()))
+        } else {
+            Vec::new()
+        };
+        Ok(self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes))
+    }
+
+    /// Checks whether an operator may remove a member. A running voter is subject to the rules for leaving permanently.
+    /// A voter that is down may be removed if the remaining voters have a quorum.
+    fn check_can_remove(
+        &self,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) -> Result<(), MembershipWaitReason> {
+        if member.is_up() || !member.is_voter || self.policy.tally.voters <= 1 {
+            return self.policy.check_can_leave(id, member);
+        }
+        let rest = self.policy.tally.without_voter(false);
+        if !rest.has_quorum() {
+            return Err(MembershipWaitReason::QuorumLost { up: rest.up, voters: rest.voters });
+        }
+        self.policy.check_ordinal_persisted(id)
+    }
+
+    fn replace(&self, id: &ServerId) -> PlannerResult {
+        let voter = self
+            .policy
+            .observation
+            .list
+            .members
+            .get(id)
+            .ok_or_else(|| OperatorRequestRefused::NotListed(id.clone()))?;
+        if !voter.is_voter {
+            return Err(OperatorRequestRefused::NoVoter(named_member(id, voter)));
+        }
+        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        if let Some(change) = self.policy.swap(id, voter) {
+            self.policy.check_ordinal_persisted(id).map_err(OperatorRequestRefused::For)?;
+            let rest = self.policy.tally.without_voter(voter.is_up()).with_voter(true);
+            if !rest.has_quorum() {
+                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
+                    up: rest.up,
+                    voters: rest.voters,
+                }));
+            }
+            return Ok(self.build_plan(change, Vec::new(), self.notes(rest)));
+        }
+        if let Some((_, learner)) = self.policy.promotable_learners().next() {
+            return self.replace_by_removing_first(
+                id,
+                voter,
+                vec![PlannedStep::Votes(learner.name.clone())],
+                None,
+            );
+        }
+        if let Some(agent) = self.in_place_replacement(voter) {
+            return self.replace_by_removing_first(id, voter, self.join_steps(agent), Some(&agent.name));
+        }
+        if self.policy.observation.list.kind.has_learners() {
+            return self.replace_with_learner(id, voter);
+        }
+        match self.policy.joiners().next() {
+            Some((_, agent)) => self.replace_by_removing_first(id, voter, self.join_steps(agent), None),
+            None => Err(self.no_replacement_error(id, voter)),
+        }
+    }
+
+    /// Plans a replacement in which the new server joins as a learner. The learner is added before the old voter is
+    /// removed, unless that voter is down and the server therefore rejects new learners.
+    fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
+        if let Some((learner_id, learner)) = self.policy.observation.learners().next() {
+            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(learner_id, learner)));
+        }
+        let (node, agent) =
+            self.policy.joiners().next().ok_or_else(|| self.no_replacement_error(id, voter))?;
+        if !voter.is_up() && !self.policy.observation.list.kind.admits_beside_the_dead {
+            return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
+        }
+        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
+        self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
+        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
+        let learner = agent.name.clone();
+        let then = vec![
+            PlannedStep::Starts(learner.clone()),
+            PlannedStep::Swapped { voter: named_member(id, voter), learner },
+        ];
+        Ok(self.build_plan(Change::AdmitLearner(joiner), then, Vec::new()))
+    }
+
+    /// Plans a replacement that starts by removing the old voter.
+    fn replace_by_removing_first(
+        &self,
+        id: &ServerId,
+        voter: &ClusterMemberEntry,
+        then: Vec<PlannedStep>,
+        own: Option<&str>,
+    ) -> PlannerResult {
+        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
+        let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
+        let is_asked_for = own.filter(|_| !self.policy.observation.settings.has_group_key);
+        notes.extend(is_asked_for.map(|name| Note::AddAfterwards(name.to_owned())));
+        Ok(self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes))
+    }
+
+    /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
+    /// agent, if its server has lost its data, or a new agent at the same address.
+    fn in_place_replacement(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
+        if voter.is_up() {
+            return None;
+        }
+        let is_empty = |agent: &&Agent| {
+            let is_empty = matches!(
+                agent.server,
+                AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+            );
+            is_empty && check_agent_eligible(agent).is_ok()
+        };
+        let same_address = |(node, agent): (&NodeId, &Agent)| {
+            let is_free = self.policy.observation.member_of(*node).is_none();
+            is_free && voter.address.is_some() && voter.address == agent.address
+        };
+        let mut agents = self.policy.observation.agents.iter();
+        let own = self.policy.observation.agent_of(voter).filter(is_empty);
+        own.or_else(|| {
+            agents.find(|(node, agent)| same_address((node, agent)) && is_empty(agent)).map(|it| it.1)
+        })
+    }
+
+    /// Returns the steps by which a joining server becomes a running voter.
+    fn join_steps(&self, agent: &Agent) -> Vec<PlannedStep> {
+        let name = agent.name.clone();
+        if self.policy.observation.list.kind.has_learners() {
+            return vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
+        }
+        vec![PlannedStep::Admitted(name.clone()), PlannedStep::Starts(name)]
+    }
+
+    fn no_replacement_error(&self, id: &ServerId, voter: &ClusterMemberEntry) -> OperatorRequestRefused {
+        OperatorRequestRefused::NoNewcomer(
+            named_member(id, voter),
+            HasGroupKey(self.policy.observation.settings.has_group_key),
+        )
+    }
+
+    fn check_member_eligible(&self, member: &ClusterMemberEntry) -> Result<(), OperatorRequestRefused> {
+        self.policy.observation.agent_of(member).map_or(Ok(()), check_agent_eligible)
+    }
+
+    fn build_plan(&self, change: Change, then: Vec<PlannedStep>, notes: Vec<Note>) -> RequestEvaluation {
+        RequestEvaluation::Does(Plan { step: self.policy.conditional_step(change), then, notes })
+    }
+
+    /// Returns the notes for the operator about adding one voter.
+    fn growth_notes(&self, is_up: bool) -> Vec<Note> {
+        let new = self.policy.tally.with_voter(is_up);
+        let mut notes = self.notes(new);
+        let max = self.policy.observation.max_voters();
+        notes.extend((new.voters > max).then_some(Note::Beyond { most: max }));
+        notes
+    }
+
+    /// Returns the notes for the operator about the new voter count: a change in fault tolerance, or an even number of
+    /// voters.
+    fn notes(&self, new: VoterTally) -> Vec<Note> {
+        let (before, after) = (self.policy.tally.failures_tolerated(), new.failures_tolerated());
+        let spare = (before != after).then_some(Note::Spare { before, after });
+        let even = (new.is_even() && new.voters > 0).then_some(Note::Even { voters: new.voters });
+        spare.into_iter().chain(even).collect()
+    }
+}
+
+/// Checks that an agent is eligible to have its server added: it is alive, is not an observer and is not leaving.
+fn check_agent_eligible(agent: &Agent) -> Result<(), OperatorRequestRefused> {
+    if agent.role == Role::Observer {
+        return Err(OperatorRequestRefused::Observer(agent.name.clone()));
+    }
+    if !agent.is_alive() {
+        return Err(OperatorRequestRefused::NotAlive(agent.name.clone()));
+    }
+    if agent.is_leaving { Err(OperatorRequestRefused::Leaves(agent.name.clone())) } else { Ok(()) }
+}

@@ -1,0 +1,227 @@
+//! Reasons why a server is not yet added, promoted or removed, or why an operator's request is refused.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use super::membership_change::NamedMember;
+use crate::node::NodeId;
+
+/// Reason why a membership change must wait. [`MembershipWaitReason::code`] is machine-readable; the `Display` text describes the
+/// problem and its fix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MembershipWaitReason {
+    /// A voter is confirmed dead and has not been replaced yet.
+    VoterToReplace {
+        /// The dead voter.
+        voter: NamedMember,
+        /// Time until the voter is replaced, or `None` with `--replace-failed never`.
+        left: Option<Duration>,
+    },
+    /// The leader cannot reach a voter, but that voter is not confirmed dead.
+    VoterDown {
+        /// The unreachable voter.
+        voter: NamedMember,
+    },
+    /// The cluster already has the maximum number of voters.
+    EnoughVoters {
+        /// Current number of voters.
+        voters: usize,
+        /// Maximum number of voters.
+        most: usize,
+    },
+    /// The server has data but is not a member, as happens after a removal.
+    RemovedVoter,
+    /// It has not been reported whether the server has data.
+    ServerUnknown,
+    /// No gossip encryption key is set, so the server is added only on an operator's request.
+    NoGroupKey,
+    /// The agent has not proved that it holds the gossip encryption key.
+    NotProven,
+    /// Fewer than a majority of the voters are up.
+    QuorumLost {
+        /// Number of voters that are up.
+        up: usize,
+        /// Total number of voters.
+        voters: usize,
+    },
+    /// The cluster has reached its learner limit, so an existing learner must be promoted first.
+    LearnerFirst {
+        /// The existing learner.
+        learner: NamedMember,
+    },
+    /// An existing member has the same address as this server.
+    AddressListed {
+        /// The member with that address.
+        member: NamedMember,
+    },
+    /// The server is a learner and has not caught up yet.
+    CatchingUp,
+    /// A server has been added but is not up.
+    NotUpYet {
+        /// The member that is not up.
+        member: NamedMember,
+        /// Time until the member is removed, or `None` if it is not known never to have run.
+        left: Option<Duration>,
+    },
+    /// The cluster has one voter and does not support learners, so adding a second would suspend the quorum until that
+    /// server starts.
+    SingleVoter,
+    /// The member is the last voter and cannot be removed.
+    LastVoter,
+    /// Another membership change comes first.
+    InLine,
+    /// Too few voters' agents have reported the highest assigned ordinal.
+    NumberUnknown {
+        /// Number of voters whose agents responded.
+        answered: usize,
+        /// Number of responses required.
+        need: usize,
+    },
+    /// Too few of the remaining voters have persisted the highest ordinal for a removal to be safe.
+    NumberNotKept {
+        /// The highest assigned ordinal.
+        number: u16,
+        /// Number of remaining voters that have persisted the ordinal.
+        have: usize,
+        /// Number of remaining voters that must persist the ordinal.
+        need: usize,
+        /// Agents of the remaining voters that have not persisted the ordinal.
+        without: BTreeSet<NodeId>,
+    },
+    /// All ordinals have been used.
+    NumbersSpent,
+}
+
+impl MembershipWaitReason {
+    /// Returns the reason code used in API responses, events and metrics.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::VoterToReplace { .. } => "voter_to_replace",
+            Self::VoterDown { .. } => "voter_down",
+            Self::EnoughVoters { .. } => "enough_voters",
+            Self::RemovedVoter => "removed_voter",
+            Self::ServerUnknown => "server_unknown",
+            Self::NoGroupKey => "no_group_key",
+            Self::NotProven => "not_proven",
+            Self::QuorumLost { .. } => "quorum_lost",
+            Self::LearnerFirst { .. } => "learner_first",
+            Self::AddressListed { .. } => "address_listed",
+            Self::CatchingUp => "catching_up",
+            Self::NotUpYet { .. } => "admitted_not_up",
+            Self::SingleVoter => "single_voter",
+            Self::LastVoter => "last_voter",
+            Self::InLine => "in_line",
+            Self::NumberUnknown { .. } => "number_unknown",
+            Self::NumberNotKept { .. } => "number_not_kept",
+            Self::NumbersSpent => "numbers_spent",
+        }
+    }
+
+    /// Describes the problem.
+    pub fn sentence(&self) -> String {
+        match self {
+            Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
+            Self::VoterDown { voter } => {
+                format!("voter {voter} is down, and with an odd number of voters none can be safely added or removed \
+                    meanwhile")
+            }
+            Self::EnoughVoters { voters, most: max } => format!("the cluster already has {voters} voters, and the target \
+                is {max}"),
+            Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
+            Self::ServerUnknown => "the server has not reported whether it holds data".to_owned(),
+            Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
+            Self::NotProven => "its agent has not proven that it has the gossip key".to_owned(),
+            Self::QuorumLost { up, voters } => {
+                format!("{up} of {voters} voters are up, too few to change the membership")
+            }
+            Self::LearnerFirst { learner } => format!("{learner} is catching up as a learner, and no other learner \
+                can be added meanwhile"),
+            Self::AddressListed { member } => format!("existing member {member} has the same address"),
+            Self::CatchingUp => "it is a learner and has not caught up".to_owned(),
+            Self::NotUpYet { member, .. } => format!("{member} was admitted but is not running"),
+            Self::SingleVoter => {
+                "the cluster has one voter, so admitting a second would leave it without quorum until that server \
+                 runs".to_owned()
+            }
+            Self::LastVoter => "it is the last voter".to_owned(),
+            Self::InLine => "another membership change must finish first".to_owned(),
+            Self::NumberUnknown { answered, need } => {
+                format!("{answered} of {need} voters' agents have reported which server numbers are already assigned")
+            }
+            Self::NumberNotKept { number, have, need, .. } => {
+                format!("{have} of {need} remaining voters have saved server number {number} as assigned")
+            }
+            Self::NumbersSpent => "the highest possible server number has been assigned".to_owned(),
+        }
+    }
+
+    /// Returns this reason with its countdown cleared, so that it does not appear to change every second.
+    pub fn without_times(mut self) -> Self {
+        if let Self::NotUpYet { left, .. } = &mut self {
+            *left = None;
+        }
+        if let Self::VoterToReplace { left: Some(left), .. } = &mut self {
+            *left = Duration::ZERO;
+        }
+        self
+    }
+
+    /// Describes the fix.
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(
+                "it is replaced as soon as a majority of the others is up and a new server is ready; start {voter} if \
+                 it is to stay"
+            ),
+            Self::VoterToReplace { voter, left: Some(left) } => {
+                format!("start {voter} if it is to stay; otherwise it is replaced in {} s", left.as_secs())
+            }
+            Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
+                format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
+            }
+            Self::EnoughVoters { .. } => "nothing to do; --voters sets the target number of voters".to_owned(),
+            Self::RemovedVoter => "empty its data directory, then it joins as a new member".to_owned(),
+            Self::ServerUnknown => {
+                "start it through `chronik-agent exec`, or report its state with PUT /v1/server before requesting a \
+                 decision"
+                    .to_owned()
+            }
+            Self::NoGroupKey => {
+                "set one on every agent, or admit this one with `chronik-agent voters add NODE`".to_owned()
+            }
+            Self::NotProven => "give it the cluster's gossip key with --encrypt-key-file".to_owned(),
+            Self::QuorumLost { .. } => {
+                "start the others; if they are permanently lost, run `chronik-agent voters recover`".to_owned()
+            }
+            Self::LearnerFirst { .. } | Self::CatchingUp => {
+                "nothing to do; see the server's log if this persists".to_owned()
+            }
+            Self::AddressListed { member } => {
+                format!(
+                    "replace that member with `chronik-agent voters replace {member}`, or advertise another address"
+                )
+            }
+            Self::NotUpYet { member, left: Some(left) } => {
+                format!("start {member}; otherwise it is removed again in {} s", left.as_secs())
+            }
+            Self::NotUpYet { member, left: None } => {
+                format!("start {member}, or remove it with `chronik-agent voters remove {member}`")
+            }
+            Self::SingleVoter => {
+                "run `chronik-agent voters add NODE`, and start the server immediately".to_owned()
+            }
+            Self::LastVoter => "add another voter first, or stop it without --for-good".to_owned(),
+            Self::InLine => "nothing to do".to_owned(),
+            Self::NumberUnknown { .. } => "start the agents of the other voters".to_owned(),
+            Self::NumberNotKept { .. } => {
+                "nothing to do, they are being notified; start those that are not alive".to_owned()
+            }
+            Self::NumbersSpent => "bootstrap a new cluster: no server can be added to this one".to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for MembershipWaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.sentence(), self.remedy())
+    }
+}

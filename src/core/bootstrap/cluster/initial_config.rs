@@ -1,0 +1,319 @@
+//! Defines the initial configuration: the agreed set of servers that bootstrap the cluster. Its digest is the cluster
+//! id.
+
+use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
+
+use minicbor::{Decode, Encode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
+
+use super::{
+    founder_expectation::{FounderExpectation, MOST_FOUNDERS},
+    id_hash,
+};
+use crate::{
+    bootstrap::{cbor, operator::author::Author, paxos::ballot::Ballot},
+    node::{ClusterName, Endpoints, InvalidName, NodeId, NodeName},
+};
+
+/// A cluster id, formatted as a UUID. For a cluster that the agents bootstrapped, it is the first 128 bits of the
+/// SHA-256 digest of the initial configuration. For a cluster that existed before its agents, it is the id that its
+/// servers report.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct ClusterId(Uuid);
+
+impl From<[u8; 16]> for ClusterId {
+    fn from(bytes: [u8; 16]) -> Self {
+        Self(Uuid::from_bytes(bytes))
+    }
+}
+
+impl ClusterId {
+    /// Derives the id for adopting an existing cluster. Every node that adopts it with the same voters gets the same
+    /// id.
+    pub fn adopted(name: &ClusterName, voters: &BTreeSet<NodeId>) -> Self {
+        let mut hash = Sha256::new();
+        hash.update(b"chronik-adopted-1");
+        hash.update([u8::try_from(name.as_str().len()).unwrap_or(u8::MAX)]);
+        hash.update(name.as_str());
+        voters.iter().for_each(|id| hash.update(id.as_bytes()));
+        id_hash::truncate_digest(hash).into()
+    }
+
+    /// Derives the id for adopting an existing cluster from the server `kind` and the servers' own name for the cluster
+    /// (`group`). Every node that adopts it gets the same id.
+    pub fn adopted_group(name: &ClusterName, kind: &str, group: &str) -> Self {
+        let mut hash = Sha256::new();
+        hash.update(b"chronik-adopted-group-1");
+        for part in [name.as_str(), kind, group] {
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        id_hash::truncate_digest(hash).into()
+    }
+
+    /// Returns the id as bytes.
+    pub(crate) fn as_bytes(&self) -> &[u8; 16] {
+        self.0.as_bytes()
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = InvalidName;
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        Uuid::parse_str(text).map(Self).map_err(|_| InvalidName {
+            what: "cluster id",
+            value: text.to_owned(),
+            rule: "a UUID as `chronik-agent bootstrap` prints it",
+        })
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.hyphenated().fmt(f)
+    }
+}
+
+impl fmt::Debug for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.hyphenated().fmt(f)
+    }
+}
+
+impl<C> Encode<C> for ClusterId {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut minicbor::Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.bytes(self.0.as_bytes())?.ok()
+    }
+}
+
+impl<'b, C> Decode<'b, C> for ClusterId {
+    fn decode(d: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
+        let bytes: [u8; 16] = d.bytes()?.try_into().map_err(minicbor::decode::Error::custom)?;
+        Ok(bytes.into())
+    }
+}
+
+/// A server's entry in an initial configuration, taken from its Paxos promise.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct Founder {
+    /// The node id of the server's agent.
+    #[cbor(n(0), with = "cbor::node_id")]
+    pub id: NodeId,
+    /// The node's display name.
+    #[cbor(n(1), with = "cbor::text")]
+    pub name: NodeName,
+    /// The agent's gossip address.
+    #[cbor(n(2), with = "cbor::text")]
+    pub addr: SocketAddr,
+    /// The server's endpoints.
+    #[cbor(n(3), with = "cbor::endpoints")]
+    pub endpoints: Endpoints,
+}
+
+/// The initial configuration of a cluster: an immutable set of founders. Two configurations with the same id are
+/// identical.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct InitialConfig {
+    #[n(0)]
+    id: ClusterId,
+    /// The ballot that first proposed this configuration. It does not change when a later ballot proposes it again.
+    #[n(1)]
+    ballot: Ballot,
+    #[n(2)]
+    founders: Vec<Founder>,
+    #[n(3)]
+    operator: Option<Override>,
+}
+
+/// The details of an operator override, in which an operator names the founders regardless of any earlier bootstrap.
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct Override {
+    /// The clusters that the override replaces; empty if none was known.
+    #[n(0)]
+    pub overrides: BTreeSet<ClusterId>,
+    /// True if a founder may accept the override even though its server has been started (`--i-will-lose-data`).
+    #[n(1)]
+    pub forced: bool,
+    /// The person who named the founders.
+    #[n(2)]
+    pub by: Author,
+}
+
+impl InitialConfig {
+    /// Creates the initial configuration for the cluster `name` and computes its id. `founders` may be in any order.
+    pub fn new(
+        name: &ClusterName,
+        ballot: Ballot,
+        mut founders: Vec<Founder>,
+        operator: Option<Override>,
+    ) -> Self {
+        founders.sort();
+        let mut initial_config = Self { id: [0; 16].into(), ballot, founders, operator };
+        initial_config.id = id_hash::truncate_digest(initial_config.hash(name)).into();
+        initial_config
+    }
+
+    /// Rebuilds a configuration from the old `record 1` state format, with the id that it was stored under.
+    pub(crate) fn from_legacy_parts(
+        id: ClusterId,
+        ballot: Ballot,
+        founders: Vec<Founder>,
+        operator: Option<Override>,
+    ) -> Self {
+        Self { id, ballot, founders, operator }
+    }
+
+    /// Returns true if this configuration was proposed before nodes had keys.
+    pub fn is_legacy(&self) -> bool {
+        self.ballot.node.is_legacy()
+    }
+
+    /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its digest.
+    pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
+        self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
+        self
+    }
+
+    /// Returns the SHA-256 digest of the configuration. The cluster id is its first half.
+    pub fn digest(&self, name: &ClusterName) -> [u8; 32] {
+        self.hash(name).finalize().into()
+    }
+
+    /// Returns true if the id matches the content, and the founders are sorted, distinct and within the size limit. A
+    /// configuration from a peer must pass this check.
+    pub fn is_genuine(&self, name: &ClusterName) -> bool {
+        self.founders.is_sorted_by(|earlier, later| earlier.id < later.id)
+            && (1..=MOST_FOUNDERS).contains(&self.founders.len())
+            && self.id == id_hash::truncate_digest(self.hash(name)).into()
+    }
+
+    /// Returns true if the founders match the expected number or the named list in `expectation`.
+    pub(crate) fn matches_expectation(&self, expectation: &FounderExpectation) -> bool {
+        match expectation {
+            FounderExpectation::Count(_) => self.founders.len() == expectation.expect(),
+            FounderExpectation::Named(named) => self.ids().eq(named.ids().iter().copied()),
+        }
+    }
+
+    /// Returns the cluster id.
+    pub fn id(&self) -> ClusterId {
+        self.id
+    }
+
+    /// Returns the ballot that first proposed this configuration.
+    pub fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    /// Returns the founders, ordered by node id. The first has ordinal 1.
+    pub fn founders(&self) -> &[Founder] {
+        &self.founders
+    }
+
+    /// Returns the override details if an operator named the founders, or `None` if Paxos chose them.
+    pub fn operator(&self) -> Option<&Override> {
+        self.operator.as_ref()
+    }
+
+    /// Returns the entry for the node `id`, if it is a founder.
+    pub fn founder(&self, id: NodeId) -> Option<&Founder> {
+        self.founders.iter().find(|founder| founder.id == id)
+    }
+
+    /// Returns a founder's position, from 1 to N. It is the same on every node.
+    pub fn ordinal(&self, id: NodeId) -> Option<u16> {
+        let position = self.founders.iter().position(|founder| founder.id == id)?;
+        u16::try_from(position + 1).ok()
+    }
+
+    /// Returns the founders' node ids.
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.founders.iter().map(|founder| founder.id)
+    }
+
+    /// Hashes the configuration. Each field is length-prefixed, so different configurations never produce the same
+    /// input.
+    fn hash(&self, name: &ClusterName) -> Sha256 {
+        let Self { ballot, founders, operator, .. } = self;
+        let mut hash = Sha256::new();
+        let mut field = |bytes: &[u8]| {
+            hash.update((bytes.len() as u64).to_be_bytes());
+            hash.update(bytes);
+        };
+        let number = |count: usize| (count as u64).to_be_bytes();
+        field(b"chronik-founding-1");
+        field(name.as_str().as_bytes());
+        field(&ballot.round.to_be_bytes());
+        field(ballot.node.as_bytes());
+        field(&number(founders.len()));
+        for founder in founders {
+            field(founder.id.as_bytes());
+            field(founder.name.as_str().as_bytes());
+            field(founder.addr.to_string().as_bytes());
+            field(&number(founder.endpoints.len()));
+            for (name, address) in &founder.endpoints {
+                field(name.as_str().as_bytes());
+                field(address.as_bytes());
+            }
+        }
+        if let Some(operator) = operator {
+            field(if operator.forced { b"operator, forced" } else { b"operator" });
+            for overridden in &operator.overrides {
+                field(overridden.0.as_bytes());
+            }
+            if !self.is_legacy() {
+                field(operator.by.to_string().as_bytes());
+                field(&operator.by.at_ms.to_be_bytes());
+            }
+        }
+        hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::{founder, id, name};
+
+    #[test]
+    fn rejects_config_that_is_malformed_altered_or_for_other_cluster() {
+        let ballot = Ballot { round: 3, node: id(1) };
+        assert_eq!(ballot.to_string(), format!("3 of {}", id(1)));
+        let of = |founders: &[usize]| {
+            InitialConfig::new(&name(), ballot, founders.iter().copied().map(founder).collect(), None)
+        };
+        let whole = of(&[2, 0, 1]);
+        assert!(whole.is_genuine(&name()));
+        assert!(!whole.is_genuine(&"other".parse().unwrap()));
+        assert!(!of(&[]).is_genuine(&name()), "nobody founds");
+        assert!(!of(&[0, 0, 1]).is_genuine(&name()), "one of them twice");
+        assert!(!InitialConfig { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
+    }
+
+    /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
+    #[test]
+    fn override_author_is_part_of_cluster_id() {
+        let ballot = Ballot { round: 3, node: id(1) };
+        let by = |at_ms: u64| {
+            let operator = Override { by: Author { by: None, at_ms }, ..Override::default() };
+            InitialConfig::new(&name(), ballot, vec![founder(0)], Some(operator)).id()
+        };
+        assert_ne!(by(1), by(2));
+    }
+}

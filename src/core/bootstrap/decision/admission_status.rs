@@ -1,0 +1,155 @@
+//! Holds the admission status that the leader's agent sends for the local server: whether it is a member, and what it
+//! is waiting for. The status is refreshed every few seconds, is kept only in memory, and affects only when the server
+//! is started.
+
+use std::time::{Duration, Instant};
+
+use minicbor::{Decode, Encode};
+
+use super::reason::Reason;
+use crate::{
+    bootstrap::cluster::{Voter, initial_config::ClusterId},
+    node::NodeId,
+};
+
+/// Lifetime of an admission status. The leader's agent polls every two seconds, and a poll takes up to three.
+const STATUS_TTL: Duration = Duration::from_secs(10);
+/// Maximum number of members in a status, the same as the limit on voters in a report.
+const MAX_MEMBERS: usize = 64;
+/// Maximum length in bytes of a text field.
+const MAX_TEXT_BYTES: usize = 512;
+
+/// One server's admission status, as sent by the leader's agent.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct AdmissionStatus {
+    /// The cluster.
+    #[n(0)]
+    pub cluster_id: ClusterId,
+    /// True if the server is in the cluster configuration, as a voter or a learner, and so may be started.
+    #[n(1)]
+    pub is_listed: bool,
+    /// The reason why the server has not been added or promoted yet.
+    #[n(2)]
+    pub wait: Option<AdmissionDelay>,
+    /// All members, including learners; empty unless this server is one of them.
+    #[n(3)]
+    pub members: Vec<Voter>,
+}
+
+/// The reason why a server has not been added to the cluster or promoted to voter.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum AdmissionDelay {
+    /// This voter is gone and has not been replaced yet.
+    #[n(0)]
+    VoterToReplace(#[n(0)] String),
+    /// This voter is down.
+    #[n(1)]
+    VoterDown(#[n(0)] String),
+    /// The cluster has enough voters. The fields are the current number and the configured maximum.
+    #[n(2)]
+    EnoughVoters(#[n(0)] u64, #[n(1)] u64),
+    /// The server has data but was removed from the cluster.
+    #[n(3)]
+    Removed,
+    /// Any other reason, as a description and a remedy.
+    #[n(4)]
+    Other(#[n(0)] String, #[n(1)] String),
+}
+
+impl AdmissionStatus {
+    /// Returns true if the status is within the size limits and has no characters that could be misread on a command
+    /// line.
+    pub(crate) fn is_valid(&self) -> bool {
+        let plain = |text: &str| text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control);
+        let is_address = |address: &String| plain(address) && !address.contains([',', ' ', '=']);
+        let has_addresses = |member: &Voter| member.endpoints.values().all(is_address);
+        let is_plain = match &self.wait {
+            Some(AdmissionDelay::VoterToReplace(name) | AdmissionDelay::VoterDown(name)) => plain(name),
+            Some(AdmissionDelay::Other(message, remedy)) => plain(message) && plain(remedy),
+            Some(AdmissionDelay::EnoughVoters(..) | AdmissionDelay::Removed) | None => true,
+        };
+        is_plain && self.members.len() <= MAX_MEMBERS && self.members.iter().all(has_addresses)
+    }
+}
+
+impl AdmissionDelay {
+    /// Converts this to the reason that is shown in the server's decision.
+    pub(crate) fn reason(&self, cluster_id: ClusterId) -> Reason {
+        match self.clone() {
+            Self::VoterToReplace(voter) => Reason::VoterToReplace { voter },
+            Self::VoterDown(voter) => Reason::VoterDown { voter },
+            Self::EnoughVoters(voters, max) => Reason::EnoughVoters { voters, most: max },
+            Self::Removed => Reason::RemovedVoter { cluster_id },
+            Self::Other(why, remedy) => {
+                Reason::NotAdmitted { why: format!("the server is not among the members yet: {why}"), remedy }
+            }
+        }
+    }
+}
+
+/// The latest admission status received, with its arrival time and sender.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AdmissionStatusCache(Option<(AdmissionStatus, Instant)>, Option<NodeId>);
+
+impl AdmissionStatusCache {
+    /// Stores an admission status, replacing the previous one.
+    pub(crate) fn store(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
+        *self = Self(Some((word, now)), Some(from));
+    }
+
+    /// Returns the sender of the status, unless the status has expired.
+    pub(crate) fn sender(&self) -> Option<NodeId> {
+        self.1.filter(|_| self.0.is_some())
+    }
+
+    /// Discards the status if it has expired. Otherwise returns its expiry time.
+    pub(crate) fn expire(&mut self, now: Instant) -> Option<Instant> {
+        self.0.take_if(|(_, at)| *at + STATUS_TTL <= now);
+        self.0.as_ref().map(|(_, at)| *at + STATUS_TTL)
+    }
+
+    /// Returns the stored status if it is about this cluster.
+    pub(crate) fn for_cluster(&self, cluster_id: ClusterId) -> Option<&AdmissionStatus> {
+        self.0.as_ref().map(|(word, _)| word).filter(|word| word.cluster_id == cluster_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_expires_and_rejects_text_unsafe_on_command_line() {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let now = Instant::now();
+        let id: ClusterId = [1; 16].into();
+        let member = |address: &str| Voter {
+            id: None,
+            ordinal: None,
+            name: None,
+            endpoints: [("peer".parse().unwrap(), address.to_owned())].into(),
+        };
+        let word = |wait, address: &str| AdmissionStatus {
+            cluster_id: id,
+            is_listed: true,
+            wait,
+            members: vec![member(address)],
+        };
+        assert!(word(None, "[::1]:2380").is_valid());
+        assert!(
+            !word(None, "a:1,b=http://c:1").is_valid() && !word(None, "a:1\n--force-new-cluster").is_valid()
+        );
+        assert!(!word(Some(AdmissionDelay::VoterDown("a\u{1b}".to_owned())), "a:1").is_valid());
+        assert!(!word(Some(AdmissionDelay::Other("x".repeat(513), String::new())), "a:1").is_valid());
+        let mut heard = AdmissionStatusCache::default();
+        let from = [7; 16].try_into().unwrap();
+        heard.store(from, word(None, "a:1"), now);
+        assert_eq!(heard.sender(), Some(from));
+        assert_eq!(heard.for_cluster([2; 16].into()), None);
+        assert_eq!(heard.expire(now), Some(now + STATUS_TTL));
+        assert!(heard.for_cluster(id).is_some());
+        assert_eq!(heard.expire(now + STATUS_TTL), None);
+        assert_eq!(heard.for_cluster(id), None);
+    }
+}

@@ -1,0 +1,255 @@
+//! Checks that all founders' servers have no data at the same moment. Only then may a server that was started before,
+//! and now has no data, initialise again: no other server can depend on writes that it has lost.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use crate::{bootstrap::cluster::initial_config::ClusterId, node::NodeId};
+
+/// Time for which a server counts as waiting after it last said so. A waiting server repeats that every second.
+pub(crate) const SERVER_WAITING_TTL: Duration = Duration::from_secs(3);
+/// Interval between requests to the other founders.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(300);
+/// Time for which the local server is held back after a message from another founder's check, so that concurrent checks
+/// succeed together.
+const START_HOLD_DURATION: Duration = Duration::from_millis(1_500);
+
+/// The state of the check that no founder's server has data. It is valid only for the local server's current wait.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct EmptyDataCheck {
+    /// The cluster and the founders to check; `None` while no check is needed.
+    target: Option<(ClusterId, BTreeSet<NodeId>)>,
+    /// The number that identifies the current round's requests.
+    number: u64,
+    /// Founders that have confirmed in this round that they have no data.
+    confirmed: BTreeSet<NodeId>,
+    /// Number of consecutive rounds in which all founders had no data. Two are needed, to prove that all had none at
+    /// one moment between the rounds.
+    rounds: u8,
+    requested_at: Option<Instant>,
+    /// Time of the last message from another founder that is running its own check.
+    peer_check_at: Option<Instant>,
+}
+
+/// The requests of the no-data check that are due to be sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EmptyDataRequests {
+    pub(crate) number: u64,
+    pub(crate) holds: bool,
+    pub(crate) to: Vec<NodeId>,
+}
+
+impl EmptyDataCheck {
+    /// Starts checking these founders, unless the same check is already running. Request numbers start at a random
+    /// value, so that late responses to an earlier check or process are ignored.
+    pub(crate) fn start(
+        &mut self,
+        cluster_id: ClusterId,
+        founders: BTreeSet<NodeId>,
+        draw: impl FnOnce() -> u32,
+    ) {
+        let target = Some((cluster_id, founders));
+        if self.target != target {
+            // The low bits leave room to number all rounds of this check.
+            let number = u64::from(draw()) << 31;
+            *self = Self { target, number, peer_check_at: self.peer_check_at, ..Self::default() };
+            self.end_round();
+        }
+    }
+
+    /// Ends the check and discards its results.
+    pub(crate) fn reset(&mut self) {
+        *self = Self { peer_check_at: self.peer_check_at, ..Self::default() };
+    }
+
+    /// Returns true if all founders had no data at the same moment during this check.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.target.is_some() && self.rounds >= 2
+    }
+
+    /// Returns the founders that have not confirmed in this round that they have no data.
+    pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
+        let founders = self.target.iter().flat_map(|(_, founders)| founders);
+        founders.filter(|id| !self.confirmed.contains(id)).copied().collect()
+    }
+
+    /// Returns the requests that are due now, if any.
+    pub(crate) fn poll_requests(&mut self, now: Instant) -> Option<EmptyDataRequests> {
+        let is_due = self.requested_at.is_none_or(|asked| asked + REQUEST_INTERVAL <= now);
+        if !self.is_running() || !is_due {
+            return None;
+        }
+        self.requested_at = Some(now);
+        Some(EmptyDataRequests { number: self.number, holds: self.rounds > 0, to: self.unconfirmed() })
+    }
+
+    /// Returns the time of the next request or of the end of the hold on the local server, whichever is earlier.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let next = self.requested_at.filter(|_| self.is_running()).map(|asked| asked + REQUEST_INTERVAL);
+        let free = self.peer_check_at.map(|at| at + START_HOLD_DURATION).filter(|free| *free > now);
+        [next, free].into_iter().flatten().min()
+    }
+
+    /// Records a founder's response. A negative response restarts the check from the first round.
+    pub(crate) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
+        let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
+        if number != self.number || !is_asked || self.has_passed() {
+            return;
+        }
+        if is_empty {
+            self.confirmed.insert(from);
+            self.end_round();
+        } else {
+            self.number += 1;
+            self.rounds = 0;
+            self.confirmed.clear();
+        }
+    }
+
+    fn end_round(&mut self) {
+        while self.is_running() && self.unconfirmed().is_empty() {
+            self.rounds += 1;
+            self.number += 1;
+            self.requested_at = None;
+            if !self.has_passed() {
+                self.confirmed.clear();
+            }
+            if self.target.as_ref().is_some_and(|(_, founders)| !founders.is_empty()) {
+                break;
+            }
+        }
+    }
+
+    /// Returns true if the check is running and has not succeeded yet.
+    pub(crate) fn is_running(&self) -> bool {
+        self.target.is_some() && !self.has_passed()
+    }
+
+    /// Records that another founder's check may be about to succeed, which briefly holds back the local server.
+    pub(crate) fn record_peer_check(&mut self, now: Instant) {
+        self.peer_check_at = Some(now);
+    }
+
+    /// Returns true while the local server must not start because another founder is running its check.
+    pub(crate) fn is_start_held(&self, now: Instant) -> bool {
+        self.peer_check_at.is_some_and(|at| now < at + START_HOLD_DURATION)
+    }
+}
+
+/// Test-only access for the model check of the decision table, which saves and restores the state of a check.
+#[cfg(test)]
+impl EmptyDataCheck {
+    pub(crate) fn from_progress(
+        cluster_id: ClusterId,
+        founders: BTreeSet<NodeId>,
+        seen: BTreeSet<NodeId>,
+        rounds: u8,
+    ) -> Self {
+        Self { target: Some((cluster_id, founders)), confirmed: seen, rounds, ..Self::default() }
+    }
+
+    pub(crate) fn progress(&self) -> Option<(u8, &BTreeSet<NodeId>)> {
+        self.target.as_ref().map(|_| (self.rounds, &self.confirmed))
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::id;
+
+    fn started_check() -> (EmptyDataCheck, Instant) {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let now = Instant::now();
+        let mut check = EmptyDataCheck::default();
+        check.start([1; 16].into(), [id(1), id(2)].into(), || 7);
+        (check, now)
+    }
+
+    #[test]
+    fn check_passes_only_after_two_full_rounds() {
+        let (mut check, now) = started_check();
+        let EmptyDataRequests { number, holds, to } = check.poll_requests(now).unwrap();
+        assert_eq!((holds, to), (false, vec![id(1), id(2)]));
+        check.record_response(id(1), number, true);
+        check.record_response(id(2), number, true);
+        assert!(!check.has_passed());
+        let again = check.poll_requests(now).unwrap();
+        check.record_response(id(1), number, true);
+        assert_eq!(
+            (again.to, check.unconfirmed().len()),
+            (vec![id(1), id(2)], 2),
+            "an answer to an earlier question is none"
+        );
+        assert!(again.holds, "others are not started while this node is about to pass");
+        check.record_response(id(1), again.number, true);
+        check.record_response(id(2), again.number, true);
+        assert!(check.has_passed());
+        check.reset();
+        assert!(!check.has_passed());
+    }
+
+    #[test]
+    fn negative_response_restarts_check() {
+        let (mut check, now) = started_check();
+        let EmptyDataRequests { number, .. } = check.poll_requests(now).unwrap();
+        check.record_response(id(1), number, true);
+        check.record_response(id(2), number, false);
+        check.record_response(id(1), number, true);
+        assert_eq!(
+            check.unconfirmed(),
+            [id(1), id(2)],
+            "an answer to a question before that says nothing of now"
+        );
+        let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
+        check.record_response(id(9), number, true);
+        assert_eq!(check.unconfirmed().len(), 2, "a stranger's answer is none");
+    }
+
+    #[test]
+    fn sole_founder_passes_immediately() {
+        let mut check = EmptyDataCheck::default();
+        check.start([1; 16].into(), BTreeSet::new(), || 7);
+        assert!(check.has_passed());
+    }
+
+    /// The second round has been aborted while responses to both rounds are still in flight.
+    #[test]
+    fn late_responses_are_ignored_after_negative_response() {
+        let (mut check, now) = started_check();
+        let first = check.poll_requests(now).unwrap().number;
+        assert!(first >= 1 << 31, "far from those of an earlier wait");
+        let answer = |check: &mut EmptyDataCheck, number| {
+            check.record_response(id(1), number, true);
+            check.record_response(id(2), number, true);
+        };
+        answer(&mut check, first);
+        let second = check.poll_requests(now).unwrap().number;
+        check.record_response(id(1), second, false);
+        for number in [first, second] {
+            answer(&mut check, number);
+        }
+        assert_eq!(check.unconfirmed(), [id(1), id(2)]);
+    }
+
+    #[test]
+    fn peer_check_delays_local_start_regardless_of_own_check() {
+        let (mut check, now) = started_check();
+        assert!(!check.is_start_held(now));
+        check.record_peer_check(now);
+        check.start([2; 16].into(), [id(1)].into(), || 7);
+        assert!(check.is_start_held(now));
+        check.reset();
+        assert!(check.is_start_held(now) && !check.is_start_held(now + START_HOLD_DURATION));
+        assert_eq!(
+            (check.next_deadline(now), check.next_deadline(now + START_HOLD_DURATION)),
+            (Some(now + START_HOLD_DURATION), None)
+        );
+    }
+}

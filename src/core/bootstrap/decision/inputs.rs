@@ -1,0 +1,420 @@
+//! Holds the in-memory inputs of the bootstrap protocol: configuration, the gossip view, the local server's state and
+//! disk faults.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use super::{
+    admission_status::{AdmissionStatus, AdmissionStatusCache},
+    empty_data_check::SERVER_WAITING_TTL,
+    reason::Reason,
+};
+use crate::{
+    bootstrap::{
+        cluster::{
+            founder_expectation::FounderExpectation,
+            initial_config::{ClusterId, Founder},
+        },
+        config::{BootstrapPolicy, Config, ServerJoinMethod},
+        incompatible_peers::ProtocolCheckResults,
+        message::Refusal,
+        operator::{
+            LocalServerDataState,
+            directive::{DirectiveEffects, GoneTarget},
+            tombstone::NodeTombstone,
+        },
+        paxos::{acceptor::Participation, electorate::Electorate},
+        peer_view::{Attestation, PeerView, PeerViewEntry},
+        server_report::{EstablishedReport, ServerReport},
+        storage::start_history::StartHistory,
+    },
+    node::{Endpoints, NodeId, Role},
+};
+
+/// Everything apart from the persistent record that this node's votes and decision depend on.
+#[derive(Debug, Clone)]
+pub(crate) struct DecisionInputs {
+    config: Config,
+    own_entry: Founder,
+    peer_view: PeerView,
+    protocols: ProtocolCheckResults,
+    /// The servers that may cast a Paxos vote, including this one.
+    electorate: Electorate,
+    server: Option<ServerReport>,
+    /// True while handling a report that the local server is about to be started.
+    is_starting: bool,
+    /// Time at which the local server last showed that it is waiting to start; `None` once it has been told to start.
+    last_waiting_at: Option<Instant>,
+    /// Progress of the check that no founder's server has data.
+    empty_data_check: EmptyDataCheckStatus,
+    /// The cluster that the local server last reported, if it differs from this agent's cluster.
+    misreported: Option<ClusterId>,
+    /// The local server's own voter list, kept for comparison with the list that the agents use.
+    server_list: Option<EstablishedReport>,
+    /// The latest admission status for the local server, from the leader's agent.
+    admission_status: AdmissionStatusCache,
+    /// The cluster that the local server must recover as its only voter. Cleared when the server next reports the
+    /// cluster.
+    recovering_cluster: Option<ClusterId>,
+    /// The reason why the persistent state cannot be read, trusted or written.
+    fault: Option<Reason>,
+}
+
+/// Progress of the check that no founder's server has data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct EmptyDataCheckStatus {
+    /// True if all founders had no data at the same moment during the local server's current wait.
+    pub(crate) has_passed: bool,
+    /// True while another founder is running the check. The local server is not started meanwhile.
+    pub(crate) is_start_held: bool,
+    /// Founders whose servers are not yet confirmed to have no data.
+    pub(crate) unconfirmed: Vec<NodeId>,
+}
+
+impl DecisionInputs {
+    pub(crate) fn new(config: Config, id: NodeId) -> Self {
+        let founder =
+            Founder { id, name: config.name.clone(), addr: config.addr, endpoints: config.endpoints.clone() };
+        let mut inputs = Self {
+            config,
+            own_entry: founder,
+            peer_view: PeerView::default(),
+            protocols: ProtocolCheckResults::default(),
+            electorate: Electorate::default(),
+            server: None,
+            is_starting: false,
+            last_waiting_at: None,
+            empty_data_check: EmptyDataCheckStatus::default(),
+            misreported: None,
+            server_list: None,
+            admission_status: AdmissionStatusCache::default(),
+            recovering_cluster: None,
+            fault: None,
+        };
+        inputs.set_peer_view(PeerView::default());
+        inputs
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn set_terms(&mut self, expectation: Option<FounderExpectation>) {
+        self.config.terms = expectation;
+    }
+
+    pub(crate) fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
+        self.own_entry.endpoints = endpoints;
+        self.config.zone = zone;
+    }
+
+    /// Returns this node's entry for an initial configuration.
+    pub(crate) fn own_entry(&self) -> &Founder {
+        &self.own_entry
+    }
+
+    pub(crate) fn peer_view(&self) -> &PeerView {
+        &self.peer_view
+    }
+
+    pub(crate) fn protocols(&self) -> &ProtocolCheckResults {
+        &self.protocols
+    }
+
+    pub(crate) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
+        self.protocols = protocols;
+    }
+
+    /// Replaces the view of peers and seeds. This node is removed from the peers and added to the counted servers.
+    pub(crate) fn set_peer_view(&mut self, peer_view: PeerView) {
+        self.peer_view = peer_view;
+        self.peer_view.nodes.remove(&self.own_entry.id);
+        self.electorate.clone_from(&self.peer_view.counted);
+        self.electorate.ids.insert(self.own_entry.id, self.own_entry.addr);
+    }
+
+    /// Adjusts the set of possible Paxos participants: forgotten nodes still count, while nodes declared gone and those
+    /// in `settled` do not.
+    pub(crate) fn adjust_electorate(
+        &mut self,
+        effects: &DirectiveEffects,
+        settled: &BTreeSet<NodeId>,
+        forgotten: &BTreeMap<NodeId, NodeTombstone>,
+    ) {
+        self.peer_view.adjust_electorate(
+            &mut self.electorate,
+            self.own_entry.id,
+            effects,
+            settled,
+            forgotten,
+        );
+    }
+
+    /// Returns true if the node `id` is alive according to gossip. A node whose address is now used by a newer node
+    /// counts as dead, even before the failure detector notices.
+    pub(crate) fn is_alive(&self, id: NodeId) -> bool {
+        if id == self.own_entry.id {
+            return true;
+        }
+        let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else { return false };
+        let addr = node.founder.addr;
+        let is_heir = |(other, heir): (&NodeId, &PeerViewEntry)| {
+            *other > id && heir.is_alive() && heir.founder.addr == addr
+        };
+        addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_heir)
+    }
+
+    /// Returns true if a node declared gone is alive, or if a live node uses an address declared gone.
+    pub(crate) fn is_responding(&self, gone: GoneTarget) -> bool {
+        match gone {
+            GoneTarget::Id(id) => self.is_in_view(id),
+            GoneTarget::Addr(addr) => {
+                self.peer_view.nodes.values().any(|node| node.is_alive() && node.founder.addr == addr)
+            }
+        }
+    }
+
+    /// Returns true if gossip shows the peer `id` as alive.
+    pub(crate) fn is_in_view(&self, id: NodeId) -> bool {
+        self.peer_view.nodes.get(&id).is_some_and(PeerViewEntry::is_alive)
+    }
+
+    /// Returns a node's currently advertised name and addresses, or `None` for a peer that has advertised no endpoints.
+    pub(crate) fn announced(&self, id: NodeId) -> Option<&Founder> {
+        if id == self.own_entry.id {
+            return Some(&self.own_entry);
+        }
+        let founder = self.peer_view.nodes.get(&id).map(|node| &node.founder);
+        founder.filter(|founder| !founder.endpoints.is_empty())
+    }
+
+    /// Returns a node's display name from gossip, or its id if the node is unknown.
+    pub(crate) fn name_of(&self, id: NodeId) -> String {
+        if id == self.own_entry.id {
+            return self.own_entry.name.to_string();
+        }
+        self.peer_view.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
+    }
+
+    /// Returns the cluster that the local server last reported, if it differs from this agent's cluster.
+    pub(crate) fn misreported(&self) -> Option<ClusterId> {
+        self.misreported
+    }
+
+    /// Records the cluster that the local server wrongly reported, or clears it with `None`.
+    pub(crate) fn set_misreported(&mut self, cluster_id: Option<ClusterId>) {
+        self.misreported = cluster_id;
+    }
+
+    /// Returns the local server's own voter list, if one was supplied for comparison with the agents' list.
+    pub(crate) fn server_list(&self) -> Option<&EstablishedReport> {
+        self.server_list.as_ref()
+    }
+
+    /// Stores the local server's own voter list.
+    pub(crate) fn set_server_list(&mut self, list: Option<EstablishedReport>) {
+        self.server_list = list;
+    }
+
+    /// Returns the local server's admission status in this cluster, if one was received recently.
+    pub(crate) fn admission_status(&self, id: ClusterId) -> Option<&AdmissionStatus> {
+        self.admission_status.for_cluster(id)
+    }
+
+    /// Stores an admission status received from the leader's agent.
+    pub(crate) fn set_admission_status(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
+        self.admission_status.store(from, word, now);
+    }
+
+    /// Discards the stored admission status.
+    pub(crate) fn clear_admission_status(&mut self) {
+        self.admission_status = AdmissionStatusCache::default();
+    }
+
+    /// Returns the cluster that the local server must recover as its only voter, if any.
+    pub(crate) fn recovering_cluster(&self) -> Option<ClusterId> {
+        self.recovering_cluster
+    }
+
+    /// Sets the cluster that the local server must recover as its only voter. `None` ends the recovery.
+    pub(crate) fn set_recovering_cluster(&mut self, cluster_id: Option<ClusterId>) {
+        self.recovering_cluster = cluster_id;
+    }
+
+    /// Returns the agent that sent the current admission status.
+    pub(crate) fn admission_sender(&self) -> Option<NodeId> {
+        self.admission_status.sender()
+    }
+
+    /// Discards the admission status if it has expired. Otherwise returns its expiry time.
+    pub(crate) fn expire_admission_status(&mut self, now: Instant) -> Option<Instant> {
+        self.admission_status.expire(now)
+    }
+
+    pub(crate) fn server(&self) -> Option<&ServerReport> {
+        self.server.as_ref()
+    }
+
+    pub(crate) fn set_server(&mut self, report: ServerReport) {
+        self.server = Some(report);
+    }
+
+    pub(crate) fn set_starting(&mut self, begins: bool) {
+        self.is_starting = begins;
+    }
+
+    /// Returns true if the server is repeating the start request that is already recorded. The first response was then
+    /// lost, and nothing was started.
+    pub(crate) fn is_repeated_start_request(&self, history: &StartHistory) -> bool {
+        let start = self.server.as_ref().and_then(|server| Some((&server.server_id, server.starts?)));
+        self.is_starting && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
+    }
+
+    /// Records that the local server has just shown that it is waiting to start.
+    pub(crate) fn record_waiting(&mut self, now: Instant) {
+        self.last_waiting_at = Some(now);
+    }
+
+    /// Records that the local server is no longer waiting: it was told to start, or has started.
+    pub(crate) fn end_wait(&mut self) {
+        self.last_waiting_at = None;
+    }
+
+    /// Returns true if the local server has no data and has recently shown that it is waiting to start.
+    pub(crate) fn is_empty_and_waiting(&self, now: Instant) -> bool {
+        let waits = self.last_waiting_at.is_some_and(|since| now < since + SERVER_WAITING_TTL);
+        waits && self.server.as_ref().is_some_and(|server| !server.has_state)
+    }
+
+    /// Returns the local server's state as needed to accept or refuse an operator override.
+    pub(crate) fn server_data_state(&self, now: Instant) -> LocalServerDataState {
+        LocalServerDataState {
+            holds_data: self.server_holds_data(),
+            is_empty_and_waiting: self.is_empty_and_waiting(now),
+        }
+    }
+
+    /// Returns the progress of the check that no founder's server has data.
+    pub(crate) fn empty_data_check(&self) -> &EmptyDataCheckStatus {
+        &self.empty_data_check
+    }
+
+    /// Stores the progress of the check that no founder's server has data.
+    pub(crate) fn set_empty_data_check(&mut self, looking: EmptyDataCheckStatus) {
+        self.empty_data_check = looking;
+    }
+
+    pub(crate) fn fault(&self) -> Option<&Reason> {
+        self.fault.as_ref()
+    }
+
+    /// Records that the persistent state is unreadable. A later successful write does not clear this fault.
+    pub(crate) fn set_fault(&mut self, fault: Reason) {
+        self.fault = Some(fault);
+    }
+
+    /// Records a write failure, unless the more serious fault of an unreadable record is already set.
+    pub(crate) fn set_save_failed(&mut self, why: String) {
+        if !matches!(self.fault, Some(Reason::Fault { .. } | Reason::OldRecord)) {
+            self.fault = Some(Reason::SaveFailed { why });
+        }
+    }
+
+    /// Clears a write failure. Returns true if there was one.
+    pub(crate) fn clear_save_failed(&mut self) -> bool {
+        self.fault.take_if(|fault| matches!(fault, Reason::SaveFailed { .. })).is_some()
+    }
+
+    /// Returns the settings and state with which this node currently takes part in ballots.
+    pub(crate) fn participation(&self) -> Participation<'_> {
+        let expectation = match (&self.config.terms, self.refusal()) {
+            (_, Some(refusal)) => Err(refusal),
+            (Some(expectation), None) => Ok(expectation),
+            (None, None) => Err(Refusal::NotTakingPart),
+        };
+        Participation {
+            cluster_name: &self.config.cluster_name,
+            terms: expectation,
+            founder: &self.own_entry,
+            zone: self.config.zone.as_deref(),
+            electorate: &self.electorate,
+            server_limit: self.server_limit(),
+        }
+    }
+
+    fn refusal(&self) -> Option<Refusal> {
+        if self.fault.is_some() || self.peer_view.duplicate.is_some() {
+            Some(Refusal::Fault)
+        } else if self.config.role == Role::Observer || self.config.admission != BootstrapPolicy::Found {
+            Some(Refusal::NotTakingPart)
+        } else if self.server_holds_data() {
+            Some(Refusal::ServerHoldsData)
+        } else if self.exceeded_server_limit().is_some() {
+            Some(Refusal::TooManyServers)
+        } else if self.protocols.forbid_voting(&self.electorate) {
+            Some(Refusal::NotTakingPart)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the cluster id set with `--cluster-id`, the only cluster that this agent may join.
+    pub(crate) fn pinned_cluster(&self) -> Option<ClusterId> {
+        match self.config.admission {
+            BootstrapPolicy::Only(id) => Some(id),
+            BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
+        }
+    }
+
+    pub(crate) fn server_holds_data(&self) -> bool {
+        self.server.as_ref().is_some_and(|server| server.has_state)
+    }
+
+    /// Returns true if the local server has no data and is of a kind that adds itself to the cluster when it starts.
+    pub(crate) fn is_newcomer(&self) -> bool {
+        self.config.entry == ServerJoinMethod::ByItself
+            && self.server.as_ref().is_some_and(|server| !server.has_state)
+    }
+
+    /// Returns whether the local server has reported having data.
+    pub(crate) fn attestation(&self) -> Attestation {
+        match &self.server {
+            None => Attestation::Silent,
+            Some(server) if server.has_state => Attestation::HoldsData,
+            Some(_) => Attestation::Blank,
+        }
+    }
+
+    /// Returns the maximum number of servers for which quorums still overlap, or `None` if there is no limit.
+    fn server_limit(&self) -> Option<usize> {
+        self.config.terms.as_ref()?.most_servers()
+    }
+
+    /// Returns the server limit if the number of counted servers exceeds it.
+    pub(crate) fn exceeded_server_limit(&self) -> Option<usize> {
+        self.server_limit().filter(|max| self.electorate.len() > *max)
+    }
+
+    /// Returns the servers that may cast a Paxos vote, including this one.
+    pub(crate) fn electorate(&self) -> &Electorate {
+        &self.electorate
+    }
+
+    /// Returns the live peers that have the server role.
+    pub(crate) fn alive_servers(&self) -> impl Iterator<Item = &PeerViewEntry> {
+        self.peer_view.nodes.values().filter(|node| node.role == Role::Server && node.is_alive())
+    }
+
+    /// Returns the id, name and addresses of every node known to gossip, including this one.
+    pub(crate) fn known_nodes(&self) -> Vec<&Founder> {
+        let others = self.peer_view.nodes.values().map(|node| &node.founder);
+        others.chain([&self.own_entry]).collect()
+    }
+
+    /// Returns the ids of all known peers, alive or not.
+    pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
+        self.peer_view.nodes.keys().copied().collect()
+    }
+}

@@ -1,0 +1,91 @@
+//! Defines the decision that the agent gives its local server, with the data needed to act on it.
+
+use std::net::SocketAddr;
+
+use super::reason::Reason;
+use crate::bootstrap::cluster::{
+    Voter,
+    initial_config::{ClusterId, Founder},
+};
+
+/// The instruction for the local server: wait, bootstrap, resume, join, or stop because of a conflict.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Do not start yet. This variant carries no founders or voters, so that they cannot be used by mistake.
+    Wait {
+        /// Every reason that applies.
+        reasons: Vec<Reason>,
+    },
+    /// Initialise a new cluster with exactly these founders. The founders stay the same across restarts, and the
+    /// decision applies until the cluster is established.
+    Bootstrap(Group),
+    /// The server is a member: start with the existing data, and never initialise.
+    Resume(Group),
+    /// A cluster exists: ask its voters to add this server.
+    Join(Group),
+    /// Do not start until an operator resolves a split brain or a duplicate node id.
+    Conflict(Conflict),
+}
+
+impl Decision {
+    /// Returns the cluster to bootstrap, resume or join, or `None` if the server must not start.
+    pub fn group(&self) -> Option<&Group> {
+        match self {
+            Self::Bootstrap(group) | Self::Resume(group) | Self::Join(group) => Some(group),
+            Self::Wait { .. } | Self::Conflict(_) => None,
+        }
+    }
+
+    /// Returns the reasons for a wait or a conflict. Empty for other decisions.
+    pub fn reasons(&self) -> &[Reason] {
+        match self {
+            Self::Wait { reasons } | Self::Conflict(Conflict { reasons, .. }) => reasons,
+            Self::Bootstrap(_) | Self::Resume(_) | Self::Join(_) => &[],
+        }
+    }
+}
+
+/// The cluster that a decision refers to, and the local server's role in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Group {
+    /// The cluster id.
+    pub cluster_id: ClusterId,
+    /// True if a server has reported that the cluster is running.
+    pub established: bool,
+    /// The local server's role in the cluster.
+    pub me: LocalServerRole,
+    /// The founders as listed in the initial configuration, starting with ordinal 1; empty if the cluster existed
+    /// before its agents.
+    pub founders: Vec<Founder>,
+    /// The voters, with their currently advertised names and endpoints.
+    pub voters: Vec<Voter>,
+    /// True if an operator has ordered the server to recover the cluster as its only member. Writes that only other
+    /// servers acknowledged are lost.
+    pub recovers: bool,
+    /// All members as the leader lists them, including this server and learners. Empty unless the leader's agent has
+    /// confirmed that this server is a member, and cleared once it is a voter with data.
+    pub members: Vec<Voter>,
+}
+
+/// The local server's role in a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalServerRole {
+    /// True if the server is a founder.
+    pub founder: bool,
+    /// True if the server is a voter.
+    pub voter: bool,
+    /// The server's member number, the same on every node. Founders are numbered from 1; other servers get a number on
+    /// admission, if the server numbers its members.
+    pub ordinal: Option<u16>,
+}
+
+/// A conflict that needs an operator: a split brain, or two agents with the same node id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conflict {
+    /// The active clusters with this name. A cluster that has this node as a founder comes first.
+    pub clusters: Vec<ClusterId>,
+    /// Address of another agent that uses this node's id.
+    pub duplicate: Option<SocketAddr>,
+    /// A description and a remedy for each conflict.
+    pub reasons: Vec<Reason>,
+}

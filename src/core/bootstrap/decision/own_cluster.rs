@@ -1,0 +1,159 @@
+//! Determines which cluster the local server belongs to, even if several clusters are active.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use super::{DecisionContext, inputs::DecisionInputs, rollback_guard};
+use crate::{
+    bootstrap::{
+        cluster::{
+            Cluster,
+            initial_config::{ClusterId, InitialConfig},
+        },
+        config::BootstrapPolicy,
+        operator::override_proposal,
+        replicated::{active_clusters::ActiveClusters, state::DirectiveScope},
+        storage::{record::BootstrapRecord, start_history::StartHistory},
+    },
+    node::NodeId,
+};
+
+/// Returns the cluster that this node selects as its own, or `None` if there is none or the choice is ambiguous.
+pub(crate) fn select_own_cluster(
+    saved: &BootstrapRecord,
+    situation: &DecisionInputs,
+    standing: &ActiveClusters<'_>,
+) -> Option<ClusterId> {
+    DecisionContext { saved, inputs: situation, active: standing }.select_cluster()
+}
+
+/// Returns true if an override issued at this join-only agent names only join-only servers, although another server is
+/// alive that may bootstrap or is a voter. It would create a second cluster next to that server's.
+pub(crate) fn bypasses_founders(
+    founders: &BTreeSet<NodeId>,
+    inputs: &DecisionInputs,
+    cluster: Option<&Cluster>,
+) -> bool {
+    let is_eligible = |id: &NodeId| {
+        let may_bootstrap = *id != inputs.own_entry().id && inputs.electorate().ids.contains_key(id);
+        may_bootstrap || cluster.is_some_and(|cluster| cluster.has_voter(*id))
+    };
+    inputs.config().admission != BootstrapPolicy::Found
+        && !founders.iter().any(is_eligible)
+        && inputs.alive_servers().any(|node| is_eligible(&node.founder.id))
+}
+
+impl DecisionContext<'_> {
+    /// Selects this node's cluster. With `--cluster-id`, only that cluster qualifies. Otherwise the order of preference
+    /// is the local server's own cluster, the only active cluster, and a cluster with this node as a founder whose
+    /// rivals can be ignored.
+    pub(crate) fn select_cluster(&self) -> Option<ClusterId> {
+        let clusters = &self.active.clusters;
+        if let Some(pinned) = self.inputs.pinned_cluster() {
+            return clusters.contains_key(&pinned).then_some(pinned);
+        }
+        let only = || (clusters.len() == 1).then(|| clusters.keys().next().copied()).flatten();
+        self.local_server_cluster().or_else(only).or_else(|| self.unchallenged_cluster())
+    }
+
+    /// Returns the cluster of which this node is a founder, if its only rivals are overrides by live join-only members
+    /// whose servers have not started. Older agents accept such overrides.
+    fn unchallenged_cluster(&self) -> Option<ClusterId> {
+        let Self { saved, inputs: situation, active: standing } = self;
+        let only_joins = |id| situation.is_in_view(id) && !situation.electorate().ids.contains_key(&id);
+        let is_bypass = |initial_config: &InitialConfig| {
+            initial_config.operator().is_some() && initial_config.ids().all(only_joins)
+        };
+        let mut rest = standing
+            .clusters
+            .values()
+            .filter(|it| !(it.reporters.is_empty() && it.initial_config.as_deref().is_some_and(is_bypass)));
+        let initial_config = rest.next()?.initial_config.as_deref()?;
+        (rest.next().is_none() && initial_config.founder(saved.node_id()).is_some())
+            .then(|| initial_config.id())
+    }
+
+    /// Returns true if the local server has data and nothing links that data to this cluster. Joining could discard the
+    /// data or merge two clusters.
+    pub(crate) fn holds_unidentified_data(&self, cluster: &Cluster) -> bool {
+        let Self { saved, inputs: situation, active: standing } = self;
+        let Some(server) = situation.server().filter(|it| it.has_state && it.cluster_id.is_none()) else {
+            return false;
+        };
+        let has_joined = saved.start_history(cluster.id).is_some_and(StartHistory::may_have_started)
+            || situation.admission_status(cluster.id).is_some_and(|word| word.is_listed);
+        // An agent that has lost its own state recognises a member by its server id or its endpoints.
+        let is_local = |voter| rollback_guard::agent_of(voter, cluster, situation) == Some(saved.node_id());
+        let holders = standing.holders(cluster.id, &|id| situation.is_alive(id));
+        !(has_joined || holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local))
+    }
+
+    /// Returns the active cluster that the local server belongs to. A rival cluster never displaces it.
+    ///
+    /// Clusters with a known initial configuration come first, in this order:
+    ///
+    /// 1. This node has accepted the override that creates the cluster.
+    /// 2. The local server holds its data, was told to bootstrap it, or has reported it.
+    /// 3. The cluster is established and this node is one of its founders.
+    ///
+    /// Otherwise the result is the cluster that the local server has reported.
+    fn local_server_cluster(&self) -> Option<ClusterId> {
+        let Self { saved, inputs: situation, active: standing } = self;
+        let held = situation.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);
+        let noted = saved
+            .notes
+            .as_ref()
+            .filter(|history| history.may_have_started())
+            .map(|history| history.cluster_id);
+        let reported =
+            saved.own_report().and_then(|report| report.group.as_ref()).map(|group| group.cluster_id);
+        let is_alive = |id| situation.is_alive(id);
+        let founded = standing.clusters.iter().find_map(|(id, claimed)| {
+            let is_founder = claimed.initial_config.as_ref()?.founder(saved.node_id()).is_some();
+            (is_founder && standing.cluster(*id, &is_alive)?.established).then_some(*id)
+        });
+        let is_proven = |id: &ClusterId| {
+            standing.clusters.get(id).is_some_and(|claimed| claimed.initial_config.is_some())
+        };
+        let accepted =
+            override_proposal::accepted_overrides(&saved.knowledge, saved.node_id(), &standing.directives);
+        let accepted = accepted.into_iter().map(InitialConfig::id).find(is_proven);
+        let proven = [accepted, held, noted, reported, founded].into_iter().flatten().find(is_proven);
+        proven.or(reported.filter(|id| standing.clusters.contains_key(id)))
+    }
+
+    /// Returns true if this node consents to being a founder of the cluster: it accepted the initial configuration, its
+    /// server was already told to start, or the configuration matches its own bootstrap settings. Other nodes'
+    /// signatures are not enough, because any node can sign a configuration that names others.
+    pub(crate) fn consents_to_be_founder(&self, cluster: &Cluster) -> bool {
+        let Self { saved, inputs: situation, .. } = self;
+        let is_operators =
+            cluster.founding.as_ref().is_some_and(|initial_config| initial_config.operator().is_some());
+        let proof = saved.knowledge.foundings.get(&cluster.id);
+        let expectation = proof.map(|proof| proof.terms().1);
+        let own_terms = situation.config().terms.as_ref();
+        let is_acceptable = match cluster.founding.as_ref().filter(|_| proof.is_none()) {
+            None => is_operators || expectation == own_terms,
+            // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
+            // override.
+            Some(initial_config) => {
+                saved.authority().former_ids().own().is_some_and(|own| own.cluster_id == Some(cluster.id))
+                    || is_operators && saved.words == DirectiveScope::Everywhere
+                    || own_terms
+                        .is_some_and(|expectation| expectation.expect() == initial_config.founders().len())
+            }
+        };
+        is_acceptable
+            || saved.has_accepted(cluster.id)
+            || saved.start_history(cluster.id).is_some_and(StartHistory::may_have_started)
+    }
+
+    /// Returns the address of a live agent that was migrated from a copy of this node's record. Without a gossip key
+    /// any host can claim that, so it does not hold back a server that has data.
+    pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
+        let Self { saved, inputs: situation, .. } = self;
+        let applies = saved.words == DirectiveScope::Everywhere || !situation.server_holds_data();
+        let mut claimants = saved.authority().former_ids().claimants(saved.former_id().filter(|_| applies)?);
+        let other = claimants.find(|id| *id != saved.node_id() && situation.is_alive(*id))?;
+        Some(situation.peer_view().nodes.get(&other)?.founder.addr)
+    }
+}

@@ -1,0 +1,512 @@
+//! Lists the reasons why a server must wait or needs an operator, each with a code, a description and a remedy.
+
+pub(crate) mod arguments;
+mod table_macro;
+
+use std::{fmt, net::SocketAddr};
+
+pub use self::table_macro::ReasonEntry;
+use self::{
+    arguments::{DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters},
+    table_macro::reasons,
+};
+use crate::{
+    bootstrap::{
+        cluster::{Voter, initial_config::ClusterId, server_id::ServerId},
+        paxos::ballot::Ballot,
+    },
+    node::{EndpointName, NodeId, NodeName},
+};
+
+reasons! {
+    /// Neither `--bootstrap-expect` nor `--founders` is set.
+    ExpectNotSet = "expect_not_set",
+        "no cluster is known and this agent is not configured to bootstrap one",
+        "set --bootstrap-expect on every server, or start the cluster";
+
+    /// This agent is an observer.
+    Observer = "observer",
+        "no cluster is known and an observer does not bootstrap one",
+        "start the servers";
+
+    /// The agent runs with `--join-only` and is waiting for other servers to bootstrap a cluster.
+    JoinOnly = "join_only",
+        "no cluster is known and --join-only prevents bootstrapping one",
+        "check that its members are reachable";
+
+    /// The agent runs with `--cluster-id` and is waiting to learn of that cluster.
+    OnlyCluster {
+        /// The only cluster that this agent joins.
+        cluster_id: ClusterId,
+    } = "join_only",
+        "cluster {cluster_id} (--cluster-id) has not been discovered",
+        "check that its members are reachable";
+
+    /// The agent runs with `--cluster-id`, but knows only other clusters.
+    OtherClusters {
+        /// The only cluster that this agent joins.
+        cluster_id: ClusterId,
+        /// The clusters that are known.
+        known: DisplayList<ClusterId>,
+    } = "join_only",
+        "cluster {cluster_id} (--cluster-id) has not been discovered; this agent only knows {known}",
+        "correct --cluster-id, or check that the members of the intended cluster are reachable";
+
+    /// `--founders` does not name this server.
+    NotNamed = "not_named",
+        "--founders does not name this server",
+        "start the named servers; this one joins once they have bootstrapped the cluster";
+
+    /// Fewer servers than required are alive and in direct contact.
+    TooFewServers {
+        /// Number of eligible servers, including this one.
+        have: usize,
+        /// Number of servers required.
+        need: usize,
+    } = "too_few_servers",
+        "{have} of {need} servers are alive and heard from",
+        "start the others, or check the network";
+
+    /// Servers disagree on the number of founders.
+    ExpectMismatch {
+        /// Number of founders expected here.
+        expect: usize,
+        /// Servers that expect another number.
+        others: DisplayList<OtherExpect>,
+    } = "expect_mismatch",
+        "{expect} founders are expected here, but {others}",
+        "set the same --bootstrap-expect everywhere";
+
+    /// This node accepted an initial configuration under different `--bootstrap-expect` or `--founders` settings.
+    TermsChanged {
+        /// Number of founders expected then.
+        accepted: usize,
+        /// Number of founders expected now.
+        expect: usize,
+    } = "expect_mismatch",
+        "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it \
+         now expects {expect} (or different founders)",
+        "restore the earlier setting, or discard that configuration with `chronik-agent bootstrap reset`";
+
+    /// An initial configuration names this server as a founder, but this node did not accept it and its bootstrap
+    /// settings do not match.
+    NotAccepted {
+        /// The cluster.
+        cluster_id: ClusterId,
+    } = "expect_mismatch",
+        "cluster {cluster_id} names this server as a founder, but this server has not accepted that and expects \
+         different founders",
+        "set --bootstrap-expect or --founders here to match its other founders; if that cluster is not in use, run \
+         `chronik-agent bootstrap reset --cluster {cluster_id}`";
+
+    /// The number of known servers is so high that two disjoint quorums could each bootstrap a cluster.
+    TooManyServers {
+        /// Number of known servers.
+        known: usize,
+        /// Maximum number of servers for which any two quorums overlap.
+        most: usize,
+        /// The counted servers, and the seed addresses that have not answered.
+        who: ElectorateSummary,
+    } = "too_many_servers",
+        "{known} servers are known, and with more than {most} two separate clusters could be bootstrapped (split \
+         brain): {who}",
+        "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
+         the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
+
+    /// Servers disagree on `--founders`, or some use it while others use `--bootstrap-expect`.
+    FoundersDiffer {
+        /// Servers whose setting differs from this node's.
+        others: DisplayList<NodeName>,
+    } = "expect_mismatch",
+        "some servers name the founders with --founders and others use --bootstrap-expect: {others} differ from this \
+         one",
+        "set the same --founders everywhere, or the same --bootstrap-expect";
+
+    /// A discovery provider has not answered yet, so its seed addresses are unknown.
+    UnheardProviders = "unheard_seeds",
+        "a provider of --retry-join has not answered yet, and --seed-gate is strict",
+        "see `chronik-agent discovery`, and fix or remove the provider";
+
+    /// Some seed addresses have not answered, and may belong to an existing cluster.
+    UnheardSeeds {
+        /// The addresses that have not answered.
+        addrs: DisplayList<SilentAddr>,
+    } = "unheard_seeds",
+        "no answer from {addrs}",
+        "a cluster may exist there; wait, start them, remove those that are gone from the provider, or for each of \
+         them run `chronik-agent bootstrap vouch --gone ADDR`";
+
+    /// The set of eligible servers changed recently, and must be stable for the settle time before a ballot starts.
+    Settling = "settling",
+        "the set of known servers has just changed",
+        "nothing to do";
+
+    /// A ballot is about to start.
+    AboutToAgree = "agreeing",
+        "the servers are about to agree on the founders",
+        "nothing to do";
+
+    /// A ballot is under way, and every server that it asked has answered.
+    Agreeing {
+        /// Highest ballot that was promised here.
+        ballot: Ballot,
+    } = "agreeing",
+        "the servers are agreeing on the founders in ballot {ballot}",
+        "nothing to do";
+
+    /// This node's ballot is in progress, and some servers have not answered.
+    Unanswered {
+        /// Highest ballot that was promised here.
+        ballot: Ballot,
+        /// Servers that have not answered.
+        missing: DisplayList<NodeId>,
+    } = "agreeing",
+        "the servers are agreeing on the founders in ballot {ballot}",
+        "if this persists, check {missing}, which have not answered";
+
+    /// A peer advertises a cluster, and this node is still fetching its details.
+    Learning {
+        /// The cluster.
+        cluster_id: ClusterId,
+    } = "learning",
+        "another node knows cluster {cluster_id}",
+        "nothing to do, its details are being fetched";
+
+    /// No other server is known, though there are seeds.
+    Alone = "alone",
+        "no other server is known",
+        "check the seeds and the network";
+
+    /// No other server is known, and no discovery provider lists a seed address.
+    NoSeeds = "no_seeds",
+        "no other server is known and there is no seed address to contact",
+        "set --retry-join";
+
+    /// The agent's persistent state cannot be read.
+    Fault {
+        /// The I/O or decoding error.
+        why: String,
+    } = "fault",
+        "this agent's saved state cannot be trusted ({why})",
+        "repair its state directory and restart it, or start over as a new node with `chronik-agent bootstrap reset`";
+
+    /// The persistent state is from a version in which nodes had no keys.
+    OldRecord = "old_record",
+        "this agent's saved state is from an earlier version, in which nodes had no keys, and holds a vote or a \
+         cluster that others cannot verify",
+        "start over as a new node with `chronik-agent bootstrap reset`; if the servers hold data, reset every agent \
+         first and then adopt their cluster with `chronik-agent bootstrap adopt`";
+
+    /// A change to the persistent state could not be written to disk yet.
+    SaveFailed {
+        /// The I/O error.
+        why: String,
+    } = "fault",
+        "this agent's state cannot be written to disk ({why})",
+        "fix that error; the agent retries every few seconds and does not vote until the write succeeds";
+
+    /// The local server has no data, but a server was previously started or told to initialise with this agent, so data
+    /// may have been lost.
+    ServerStateLost {
+        /// The cluster.
+        cluster_id: ClusterId,
+    } = "server_state_lost",
+        "the local server has no data, but a server was previously started with this agent in cluster {cluster_id}; \
+         its data is lost or in another directory",
+        "start it with its data, or have the other voters replace it (if their agents have --server, run \
+         `chronik-agent voters replace` with its name); never initialise it again";
+
+    /// The local server has no data although it may have been started before, and not all other founders are confirmed
+    /// to have no data. They may depend on writes that it has lost.
+    StateLostUnseen {
+        /// The cluster.
+        cluster_id: ClusterId,
+        /// Founders whose servers are not confirmed to have no data.
+        unseen: DisplayList<String>,
+        /// The founders in the initial configuration.
+        founders: Founders,
+    } = "server_state_lost",
+        "the local server has no data, but this agent previously told a server to initialise cluster {cluster_id}; \
+         its data may be lost, because the servers of {unseen} are not all confirmed to have no data",
+        "start those servers through `chronik-agent exec` so that their data is checked; if this one has lost data, \
+         or one of them is permanently gone, bootstrap again with the remaining servers, for example with \
+         `chronik-agent bootstrap override --i-will-lose-data --founders {founders}`";
+
+    /// The local server has no data, and its endpoints differ from those in the initial configuration.
+    FounderMoved {
+        /// Endpoints that have changed or been removed.
+        endpoints: DisplayList<EndpointName>,
+        /// The founders in the initial configuration.
+        founders: Founders,
+    } = "founder_moved",
+        "this server's addresses have changed since it was chosen as a founder: {endpoints}",
+        "advertise the previous addresses again, or agree on the current ones with `chronik-agent bootstrap override \
+         --founders {founders}`, as long as no founder's server has been started";
+
+    /// Another founder is checking that no founder has data, and the local server must not start meanwhile.
+    OthersLook = "settling",
+        "another founder is checking that no server has data",
+        "nothing to do";
+
+    /// The local server has not reported whether it has data, so a lost disk would go undetected.
+    ServerUnknown = "server_unknown",
+        "the server has not reported whether it holds data, so a lost disk would go undetected",
+        "start it through `chronik-agent exec --attest DIR`, or report its state with PUT /v1/server before \
+         requesting a decision";
+
+    /// The local server has data but has not reported which cluster it belongs to.
+    ServerHoldsData = "server_holds_data",
+        "the server holds data but has not reported which cluster it belongs to",
+        "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
+         with PUT /v1/server, or move the data away so that the server joins as a new member";
+
+    /// The cluster is known only from reports, and none of the reporting nodes is alive.
+    ClaimUnconfirmed {
+        /// The cluster.
+        cluster_id: ClusterId,
+        /// The nodes that reported the cluster.
+        by: DisplayList<String>,
+    } = "claim_unconfirmed",
+        "{by} reported that cluster {cluster_id} exists, and none of them is alive",
+        "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
+         id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
+
+    /// The local server reports, or holds data of, a different cluster from this agent's.
+    ServerDisagrees {
+        /// The server's cluster.
+        server: ClusterId,
+        /// The agent's cluster.
+        known: ClusterId,
+    } = "server_disagrees",
+        "the server belongs to cluster {server}, but this agent belongs to cluster {known}",
+        "give the server an empty data directory, or correct what it reports";
+
+    /// The server's data has a lower start counter than was recorded earlier, so it was restored from a backup.
+    ServerStateOld {
+        /// The start counter in the server's data.
+        shows: u64,
+        /// The highest start counter recorded for the server.
+        known: u64,
+    } = "server_state_old",
+        "the server's data has start counter {shows}, but {known} was recorded earlier: it is from a backup, and \
+         lacks the writes acknowledged since",
+        "empty its data directory, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have the \
+         other voters replace this server with the new one; if all servers were restored at once, delete \
+         .chronik-server-starts in each data directory";
+
+    /// The server's data was restored from a backup, and a driver manages the cluster's membership, so the agents can
+    /// replace it.
+    ServerBehind {
+        /// The last log index or start counter in the server's data.
+        shows: u64,
+        /// The highest value recorded for the server.
+        known: u64,
+    } = "server_state_old",
+        "the server's data ends at log index or start counter {shows}, but had reached {known} before: it is from a \
+         backup, and lacks the writes acknowledged since",
+        "empty its data directory, and have the other voters replace it (run `chronik-agent voters replace` with its \
+         name); if all servers were restored at once, recover from one of them with `chronik-agent voters recover`, \
+         or delete .chronik-server-starts in each data directory that has it";
+
+    /// The local server has data but was removed from the voters.
+    RemovedVoter {
+        /// The cluster.
+        cluster_id: ClusterId,
+    } = "removed_voter",
+        "the server holds data of cluster {cluster_id} but was removed from its voters",
+        "empty its data directory, then it joins as a new member";
+
+    /// A joining server must wait because a voter is gone and has not been replaced yet.
+    VoterToReplace {
+        /// The voter.
+        voter: String,
+    } = "voter_to_replace",
+        "voter {voter} is gone and not replaced yet",
+        "start {voter} if it is to stay; it is replaced automatically after the --replace-failed timeout, or \
+         immediately with `chronik-agent voters replace {voter}`";
+
+    /// A joining server must wait because a voter is down.
+    VoterDown {
+        /// The voter.
+        voter: String,
+    } = "voter_down",
+        "voter {voter} is down, and no other server is promoted to voter meanwhile",
+        "start {voter}, or replace it with `chronik-agent voters replace {voter}`";
+
+    /// The cluster already has the configured number of voters.
+    EnoughVoters {
+        /// Number of voters.
+        voters: u64,
+        /// The configured maximum (`--voters`).
+        most: u64,
+    } = "enough_voters",
+        "the cluster already has {voters} voters, and the target is {most}",
+        "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
+
+    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard holds it, or a
+    /// peer speaks an incompatible protocol.
+    NotAdmitted {
+        /// The reason.
+        why: String,
+        /// Its remedy.
+        remedy: String,
+    } = "not_admitted",
+        "{why}",
+        "{remedy}";
+
+    /// The local server is waiting to be admitted, and the leader's agent has sent no admission status for it.
+    NobodyAdmits = "not_admitted",
+        "the server is not among the members yet, and the leader's agent has not reported why",
+        "start a majority of the voters, each with --server set on its agent; if their agents do not use --server, \
+         admit this server with its own tool and start this agent without --server";
+
+    /// A different server is already running with this agent.
+    AnotherServer {
+        /// Id of the running server.
+        up: ServerId,
+    } = "another_server",
+        "server {up} is already running with this agent",
+        "stop it first, or give this server an agent of its own";
+
+    /// Another agent already reports a server with the same id, which suggests copied data.
+    ServerIdTaken {
+        /// The server.
+        server_id: ServerId,
+        /// The other agent.
+        by: String,
+    } = "server_id_taken",
+        "{by} is already the agent of server {server_id}",
+        "stop one of the two servers, or give this one an empty data directory: a copy of a server's data cannot be \
+         used as a second voter";
+
+    /// Servers have reported different voter lists with the same version.
+    VotersDiffer {
+        /// One list.
+        one: DisplayList<Voter>,
+        /// The other.
+        other: DisplayList<Voter>,
+    } = "voters_differ",
+        "servers report different voters for the same configuration version: {one}, and {other}",
+        "have one of them report the cluster's current voters";
+
+    /// The local server's own voter list differs from the list that the agents use.
+    MembersDiffer {
+        /// Voters that appear only in the server's list.
+        server: UnmatchedVoters,
+        /// Voters that appear only in the agents' list.
+        counting: UnmatchedVoters,
+    } = "members_differ",
+        "the server's own list of voters differs from the list that this agent uses (only in the server's list: \
+         {server}; only in the agent's list: {counting})",
+        "if this persists, restart the server, which has missed a change; if the agent's list is wrong, withdraw that \
+         report with `chronik-agent bootstrap retract` on the node that made it";
+
+    /// Operators have issued concurrent directives that contradict each other.
+    OperatorsDisagree {
+        /// The clusters that one directive keeps and another gives up.
+        clusters: DisplayList<ClusterId>,
+    } = "operators_disagree",
+        "operators have issued conflicting commands for {clusters}",
+        "choose again which cluster to keep, with `chronik-agent bootstrap resolve --keep ID`";
+
+    /// An operator has given up the cluster that the local server belongs to.
+    ClusterGivenUp {
+        /// The cluster.
+        cluster_id: ClusterId,
+    } = "cluster_given_up",
+        "an operator has abandoned cluster {cluster_id}, which this server belongs to",
+        "empty its data directory and report that it has no data, then it joins the cluster that was kept";
+
+    /// This node has accepted an operator override and is waiting for its other founders to accept it.
+    OverridePending {
+        /// The cluster that the override would create.
+        cluster_id: ClusterId,
+        /// Founders that have not accepted the override, each with its reason.
+        missing: DisplayList<String>,
+        /// Founders that have accepted the override.
+        others: Founders,
+    } = "override_pending",
+        "this server has accepted an operator's override to bootstrap cluster {cluster_id}, but other founders have \
+         not: {missing}",
+        "start those that have not answered, and fix what the others report; or continue with only those that have \
+         accepted, with `chronik-agent bootstrap override --founders {others}`, or cancel the override with \
+         `chronik-agent bootstrap reset --cluster {cluster_id}`";
+
+    /// The decision is being saved.
+    Saving = "saving",
+        "the decision is being written to disk",
+        "nothing to do";
+
+    /// Another process has or had a copy of this node's record before bootstrap completed, so this node no longer
+    /// votes.
+    KeyWasCopied = "key_was_copied",
+        "the state directory of this node was copied after it had voted, and the copy may have voted differently, so \
+         this node no longer votes",
+        "start over under a new id with `chronik-agent bootstrap reset`";
+
+    /// This node's record was rolled back: peers remember a later start than it shows.
+    RecordRolledBack = "record_rolled_back",
+        "this node's saved state is older than its peers remember and may be missing a vote, so this node no longer \
+         votes",
+        "start over under a new id with `chronik-agent bootstrap reset`";
+
+    /// Another agent runs under this node's id.
+    DuplicateId {
+        /// Address of the other agent.
+        addr: SocketAddr,
+    } = "duplicate_id",
+        "the agent at {addr} has this node's id",
+        "one state directory was copied; stop one of the two and delete its copy";
+
+    /// Split brain: two clusters have the same name.
+    TwoClusters {
+        /// This server's cluster.
+        ours: ClusterId,
+        /// The rival cluster.
+        rival: ClusterId,
+        /// The founders and reporters of this server's cluster.
+        behind_ours: DisplayList<String>,
+        /// The founders and reporters of the rival cluster.
+        behind_rival: DisplayList<String>,
+    } = "two_clusters",
+        "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",
+        "choose the cluster to keep with `chronik-agent bootstrap resolve --keep ID`; withdraw a wrong report with \
+         `chronik-agent bootstrap retract` on the node that made it";
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.sentence(), self.remedy())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_reason_has_snake_case_code_and_distinct_well_formed_texts() {
+        for entry in Reason::TABLE {
+            let snake_case = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
+            assert!(entry.code.bytes().all(snake_case), "{entry:?}");
+            for text in [entry.sentence, entry.remedy] {
+                assert!(!text.is_empty() && !text.ends_with(['.', ':', ' ']), "{entry:?}");
+            }
+        }
+        let texts: BTreeSet<_> = Reason::TABLE.iter().map(|entry| (entry.sentence, entry.remedy)).collect();
+        assert_eq!(texts.len(), Reason::TABLE.len(), "no two reasons read alike");
+    }
+
+    #[test]
+    fn displays_reason_with_fields_and_remedy() {
+        let reason = Reason::TooFewServers { have: 2, need: 3 };
+        assert_eq!(reason.code(), "too_few_servers");
+        assert_eq!(reason.remedy(), "start the others, or check the network");
+        assert_eq!(
+            reason.to_string(),
+            "2 of 3 servers are alive and heard from: start the others, or check the network"
+        );
+    }
+}

@@ -1,0 +1,241 @@
+//! Implements the rollback guard, which holds the local server back until peers have reported the progress that they
+//! remember for it.
+//!
+//! Restoring a disk snapshot reverts the agent's record together with the server's data, so only peers can reveal the
+//! rollback. The guard is kept in memory and counts only responses to requests of this process. It never opens on a
+//! timeout.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use super::{
+    DecisionOutcome,
+    inputs::DecisionInputs,
+    instruction::Decision,
+    reason::{Reason, arguments::DisplayList},
+};
+use crate::{
+    bootstrap::{
+        cluster::{Cluster, Voter, initial_config::ClusterId},
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+/// Limit on remembered responders. Voters that were dropped to stay within it are asked again.
+const MAX_ANSWERED: usize = 1_024;
+/// Limit on the backoff between requests, in retry intervals: about five seconds on a LAN.
+const MAX_RETRY_FACTOR: u32 = 16;
+
+/// Progress of the rollback check since the agent started.
+#[derive(Debug)]
+pub(crate) struct RollbackGuard {
+    /// Agents that have answered a request of this process.
+    answered: BTreeSet<NodeId>,
+    /// Clusters for which the check is complete. Later failures and membership changes do not restart it.
+    checked: BTreeSet<ClusterId>,
+    /// Checked clusters for which the peers' responses are also saved to disk, so that the decision reflects them and
+    /// the server may start.
+    open: BTreeSet<ClusterId>,
+    /// The initial configuration that the record had accepted at startup.
+    accepted_at_start: Option<ClusterId>,
+    /// The server's progress counter in the record at startup.
+    progress_at_start: Option<u64>,
+    /// Time of the next requests; `None` if there is no agent to ask.
+    retry_at: Option<Instant>,
+    /// Backoff multiplier. It doubles with each round, so that requests do not pile up at an overloaded peer.
+    retry_factor: u32,
+}
+
+/// The voters whose agents have not answered the rollback check yet.
+struct UnansweredVoters<'a> {
+    voters: Vec<&'a Voter>,
+    /// Number of those voters whose agents must answer.
+    need: usize,
+}
+
+impl RollbackGuard {
+    pub(crate) fn new(record: &BootstrapRecord) -> Self {
+        Self {
+            answered: BTreeSet::new(),
+            checked: BTreeSet::new(),
+            open: BTreeSet::new(),
+            accepted_at_start: record.accepted_id(),
+            progress_at_start: recorded_progress(record),
+            retry_at: None,
+            retry_factor: 1,
+        }
+    }
+
+    /// Records that an agent has answered a request of this process.
+    pub(crate) fn record_response(&mut self, from: NodeId) {
+        if self.answered.len() >= MAX_ANSWERED {
+            self.answered.clear();
+        }
+        self.answered.insert(from);
+    }
+
+    /// Ends the check without answers: the server is already running, or an operator has chosen its data.
+    pub(crate) fn waive(&mut self, cluster_id: ClusterId) {
+        self.checked.insert(cluster_id);
+    }
+
+    /// Records that everything learned so far is on disk.
+    pub(crate) fn mark_durable(&mut self) {
+        self.open.clone_from(&self.checked);
+    }
+
+    /// Returns true while the local server must wait for peers to answer the rollback check.
+    pub(crate) fn is_waiting(
+        &self,
+        cluster: &Cluster,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) -> bool {
+        !self.checked.contains(&cluster.id) && guard_applies(cluster, record, inputs)
+    }
+
+    /// Returns the time at which [`Self::advance`] has requests to repeat.
+    pub(crate) fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Completes the check if enough agents have answered. Otherwise returns the agents to ask now.
+    pub(crate) fn advance(
+        &mut self,
+        cluster: Option<&Cluster>,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        let retry_at = self.retry_at.take().filter(|at| now < *at);
+        let Some(cluster) = cluster.filter(|cluster| !self.checked.contains(&cluster.id)) else {
+            return Vec::new();
+        };
+        // A cluster that this process voted to create has no history from before the process started.
+        let is_new = record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
+        let missing = self.missing(cluster, record, inputs);
+        if is_new || missing.need == 0 {
+            self.checked.insert(cluster.id);
+            return Vec::new();
+        }
+        let is_needed = cluster.has_voter(record.node_id()) || guard_applies(cluster, record, inputs);
+        let agents = missing.voters.iter().filter_map(|voter| agent_of(voter, cluster, inputs));
+        let agents: Vec<NodeId> = agents.filter(|id| inputs.is_in_view(*id)).collect();
+        if !is_needed || agents.is_empty() || inputs.fault().is_some() {
+            return Vec::new();
+        }
+        if retry_at.is_some() {
+            self.retry_at = retry_at;
+            return Vec::new();
+        }
+        self.retry_factor = (2 * self.retry_factor).min(MAX_RETRY_FACTOR);
+        self.retry_at = Some(now + self.retry_factor * inputs.config().timing.retry);
+        agents
+    }
+
+    /// Replaces a decision that would start the server with `wait`, unless the guard is open.
+    pub(crate) fn restrict(
+        &self,
+        outcome: &mut DecisionOutcome,
+        saved: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) {
+        let cluster = outcome.cluster.as_ref().filter(|_| outcome.decision.group().is_some());
+        if let Some(reason) = cluster.and_then(|cluster| self.reason(cluster, saved, inputs)) {
+            outcome.decision = Decision::Wait { reasons: vec![reason] };
+            outcome.warnings.clear();
+        }
+    }
+
+    fn reason(&self, cluster: &Cluster, saved: &BootstrapRecord, inputs: &DecisionInputs) -> Option<Reason> {
+        if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
+            return Some(Reason::NotAdmitted {
+                why:
+                    "this agent's state was rolled back, and the local server has not reported its data since"
+                        .into(),
+                remedy: "start the server through `chronik-agent exec`, or report it with PUT /v1/server"
+                    .into(),
+            });
+        }
+        if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
+            return None;
+        }
+        if let Some(fault) = inputs.fault() {
+            return Some(fault.clone());
+        }
+        let UnansweredVoters { voters, need } = self.missing(cluster, saved, inputs);
+        if need == 0 {
+            return Some(Reason::Saving);
+        }
+        Some(Reason::NotAdmitted {
+            why: format!(
+                "cannot rule out that this host was reverted to a snapshot until {need} more of these voters' agents \
+                 answer ({})",
+                DisplayList(voters)
+            ),
+            remedy: "start those agents, or check the network and --retry-join; if they are permanently lost, see \
+                     \"Rollback guard\" in docs/bootstrapping.md"
+                .into(),
+        })
+    }
+
+    /// Returns the responses that the guard still needs. It needs a majority of the voters' agents, including this one.
+    /// Since that majority may itself be out of date, it also needs every live voter's agent. Equal state digests are
+    /// no substitute, because a rolled-back agent reuses report numbers.
+    fn missing<'a>(
+        &self,
+        cluster: &'a Cluster,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) -> UnansweredVoters<'a> {
+        let agents =
+            cluster.voters.iter().filter_map(|voter| Some((voter, agent_of(voter, cluster, inputs)?)));
+        let mut agents: Vec<_> = agents.filter(|(_, id)| !record.knowledge.is_gone(*id)).collect();
+        let minority = agents.len().saturating_sub(1) / 2;
+        agents.retain(|(_, id)| *id != record.node_id() && !self.answered.contains(id));
+        let mut need = agents.len().saturating_sub(minority);
+        if need == 0 {
+            agents.retain(|(_, id)| inputs.is_alive(*id));
+            need = agents.len();
+        }
+        UnansweredVoters { voters: agents.into_iter().map(|(voter, _)| voter).collect(), need }
+    }
+}
+
+/// Returns the agent that answers for a voter: its own, or a live one that has taken over its endpoints. Returns `None`
+/// if it has no agent.
+pub(crate) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs) -> Option<NodeId> {
+    // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
+    let successor = || {
+        let mut agents = inputs.known_nodes().into_iter().filter(|agent| {
+            let is_announced = |(name, address)| agent.endpoints.get(name) == Some(address);
+            !voter.endpoints.is_empty()
+                && voter.endpoints.iter().all(is_announced)
+                && inputs.is_alive(agent.id)
+        });
+        agents.find(|agent| !cluster.has_voter(agent.id)).map(|agent| agent.id)
+    };
+    // An agent that is known only by its former id has not migrated, so it has no reports to remember.
+    voter.id.filter(|id| inputs.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
+}
+
+/// Returns true if the rollback guard applies, meaning that peers' responses could show that the local server must not
+/// start.
+fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+    match inputs.server() {
+        None => recorded_progress(record).is_some(),
+        // Without a counter, `exec` still has to learn whether its server was removed.
+        Some(server) if server.has_state => server.starts.is_some() || server.once,
+        // The snapshot may predate a voter's first start. A retried start request has already passed the guard.
+        Some(_) => {
+            let is_retry = record
+                .start_history(cluster.id)
+                .is_some_and(|history| inputs.is_repeated_start_request(history));
+            cluster.has_voter(record.node_id()) && !is_retry
+        }
+    }
+}
+
+fn recorded_progress(record: &BootstrapRecord) -> Option<u64> {
+    Some(record.notes.as_ref()?.last_start.as_ref()?.number)
+}

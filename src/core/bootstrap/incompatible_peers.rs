@@ -1,0 +1,78 @@
+//! Agents of this cluster whose protocol this agent cannot speak. They may belong to a running cluster that this agent cannot learn
+//! about, so it neither proposes nor votes for an initial configuration while one is known.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::SocketAddr,
+};
+
+use super::{
+    decision::reason::{Reason, arguments::DisplayList},
+    paxos::electorate::Electorate,
+};
+
+/// The protocol of an incompatible peer, relative to this agent's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PeerProtocolMismatch {
+    Older,
+    Newer,
+}
+
+impl PeerProtocolMismatch {
+    /// Returns the action that makes the two agents compatible.
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            Self::Older => "upgrade the older agent",
+            Self::Newer => "upgrade this agent",
+        }
+    }
+}
+
+impl fmt::Display for PeerProtocolMismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Older => "older protocol version",
+            Self::Newer => "newer protocol version",
+        })
+    }
+}
+
+/// The addresses that prevent a bootstrap because of their protocol.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ProtocolCheckResults {
+    /// Peers that have shown that they are incompatible.
+    pub(crate) incompatible: BTreeMap<SocketAddr, PeerProtocolMismatch>,
+    /// Seeds whose protocol check has not finished.
+    pub(crate) unchecked: BTreeSet<SocketAddr>,
+}
+
+impl ProtocolCheckResults {
+    /// Returns true if this agent must not vote because a peer's protocol is incompatible or unchecked. An address that
+    /// an operator has declared gone is not in `electorate` and is ignored.
+    pub(super) fn forbid_voting(&self, electorate: &Electorate) -> bool {
+        self.incompatible.keys().chain(&self.unchecked).any(|addr| electorate.silent.contains(addr))
+    }
+
+    /// Returns the reason to wait that names the incompatible peers, if there are any.
+    pub(super) fn reason(&self, electorate: &Electorate) -> Option<Reason> {
+        let peers: Vec<_> =
+            self.incompatible.iter().filter(|(addr, _)| electorate.silent.contains(addr)).collect();
+        // Upgrading this agent comes first, because it changes which peers are incompatible.
+        let (_, mismatch) =
+            peers.iter().find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer).or(peers.first())?;
+        let names =
+            DisplayList(peers.iter().map(|(addr, mismatch)| format!("{addr} ({mismatch})")).collect());
+        // `Reason` is exhaustive and public, so this uses its variant for free text.
+        Some(Reason::NotAdmitted {
+            why: format!(
+                "incompatible agent at {names}; it may belong to a running cluster, so no cluster is bootstrapped"
+            ),
+            remedy: format!(
+                "{}; if that peer is gone or unrelated, remove it from the seeds or run `chronik-agent bootstrap vouch --gone \
+                 ADDR` (on every waiting agent if there is no gossip key)",
+                mismatch.remedy()
+            ),
+        })
+    }
+}

@@ -1,0 +1,452 @@
+//! Processes the bootstrap state machine's inputs: updates the record, queues messages and recomputes the decision.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use super::{
+    Bootstrap,
+    cluster::{Cluster, initial_config::ClusterId},
+    config::Config,
+    decision::{
+        DecisionOutcome, admission_status::AdmissionStatus, empty_data_check::EmptyDataRequests,
+        inputs::EmptyDataCheckStatus, own_cluster, reason::Reason,
+    },
+    incompatible_peers::ProtocolCheckResults,
+    legacy::id_replacement,
+    message::{Body, EmptyDataProbe, ReplicatedStateResponse},
+    operator::{
+        self, DataLoss, OverrideRefused, author::Author, directive::DirectiveAction, node_removal,
+        override_reply::OverrideReply,
+    },
+    paxos::{preconditions::BallotPreconditions, proposer::Proposer},
+    replicated::{
+        anti_entropy::StateSyncAction,
+        node_report::{GroupReport, ListIndex},
+        state::ReplicatedState,
+    },
+    server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef},
+    storage::{
+        server_data,
+        start_history::{EmptyServerClass, StartHistory},
+    },
+    timers::MAX_PEERS_PER_BATCH,
+};
+use crate::node::NodeId;
+
+impl Bootstrap {
+    /// Stores the results of the protocol checks. They take effect with the next input.
+    pub(crate) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
+        self.inputs.set_protocols(protocols);
+    }
+
+    /// Proposes an override: a new cluster with exactly these founders, which replaces all clusters known to this node.
+    /// Returns the new cluster id.
+    ///
+    /// The override takes effect once every founder has accepted it. It then applies to the founders, and to nodes
+    /// whose server has no data and was never told to start. Other nodes see it as a rival cluster.
+    ///
+    /// # Errors
+    /// Fails if a cluster is established, the local server is a named founder and has been started, or a founder is
+    /// unknown.
+    pub fn override_founders(
+        &mut self,
+        founders: &BTreeSet<NodeId>,
+        loss: DataLoss,
+        by: Author,
+        now: Instant,
+    ) -> Result<ClusterId, OverrideRefused> {
+        if self.inputs.fault().is_some() {
+            return Err(OverrideRefused::Fault);
+        }
+        if own_cluster::bypasses_founders(founders, &self.inputs, self.outcome.cluster.as_ref()) {
+            return Err(OverrideRefused::Nobody);
+        }
+        let certificate = operator::build_override(
+            self.paxos.record(),
+            founders,
+            &self.inputs.known_nodes(),
+            self.timers.highest_round(),
+            loss,
+            by,
+            self.inputs.server_data_state(now),
+        )?;
+        let (id, is_founder) = (certificate.id(), certificate.founder(self.paxos.me()).is_some());
+        self.paxos.store_certificate(certificate);
+        if is_founder {
+            self.paxos.update_report(|own| _ = own.consents.insert(id, OverrideReply::Accepted));
+        }
+        self.broadcast_state();
+        self.finish_input(now);
+        Ok(id)
+    }
+
+    /// Handles the local server's report. If no cluster is known, data of a named cluster introduces that cluster.
+    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
+        // A one-off report comes from a launcher that is waiting to start the server.
+        if report.once && !report.has_state {
+            self.inputs.record_waiting(now);
+        }
+        if report.has_state {
+            self.inputs.end_wait();
+        }
+        let report = server_data::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
+        self.inputs.set_server(report);
+        self.finish_input(now);
+    }
+
+    /// Like [`Self::server_attests`], but also records a `bootstrap` response to a periodic report, unless that would
+    /// consume a successful check that no founder has data.
+    pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
+        let may_initialise = !report.once && !report.has_state;
+        self.server_attests(report, now);
+        if may_initialise && self.outcome.decision.group().is_some() && !self.empty_data_check.has_passed() {
+            self.server_asks(None, now);
+        }
+    }
+
+    /// Retracts the local server's report of its cluster and voters.
+    pub fn retract(&mut self, now: Instant) {
+        self.paxos.update_report(|own| own.group = None);
+        id_replacement::retract_rival(&mut self.paxos);
+        self.inputs.set_misreported(None);
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
+    /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that
+    /// peer, because only a response to a request is trusted.
+    pub(super) fn handle_state_push(&mut self, from: NodeId, theirs: &ReplicatedState) {
+        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        if self.paxos.would_learn(theirs, cluster_name, *scope) {
+            self.request_state(from);
+        }
+    }
+
+    /// Merges a peer's response to a state request. Only a host that received the request can know its random number.
+    /// The author of a change has already broadcast it, so this node forwards it only to peers that still lack it after
+    /// a delay.
+    pub(super) fn handle_state_response(
+        &mut self,
+        from: NodeId,
+        response: &ReplicatedStateResponse,
+        now: Instant,
+    ) {
+        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        if !self.timers.complete_state_request(from, response.number) {
+            return;
+        }
+        self.rollback_guard.record_response(from);
+        if self.paxos.learn(&response.knowledge, cluster_name, *scope) {
+            self.timers.record_synced(&self.inputs.peer_ids(), now);
+        }
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        self.inputs.config()
+    }
+
+    /// Requests a peer's replicated state.
+    fn request_state(&mut self, id: NodeId) {
+        let number = self.timers.state_request_nonce(id);
+        self.outbox.push(id, Body::Ask(number));
+    }
+
+    pub(super) fn apply_established_report(
+        &mut self,
+        report: &EstablishedReport,
+    ) -> Result<(), ReportRefused> {
+        let reported = report.cluster_id;
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let is_alive = |id| self.inputs.is_alive(id);
+        let known =
+            own_cluster::select_own_cluster(record, &self.inputs, &active).or(self.inputs.pinned_cluster());
+        if let Some(known) = known.filter(|known| *known != reported) {
+            return Err(ReportRefused::OtherCluster { reported, known });
+        }
+        let cluster = match active.cluster(reported, &is_alive) {
+            Some(cluster) => cluster,
+            None if report.adopt || self.inputs.server_holds_data() => Cluster::reported(reported),
+            None => return Err(ReportRefused::Unknown(reported)),
+        };
+        let voters =
+            id_replacement::rename_voters(report, record).resolve(&cluster, &self.inputs.known_nodes())?;
+        let before =
+            record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == reported);
+        let mut group = GroupReport {
+            cluster_id: reported,
+            index: ListIndex { is_given: true, value: report.config_index.unwrap_or(0) },
+            voters,
+            heard: active
+                .voter_list_source(reported, &is_alive)
+                .filter(|heard| heard.reporter != record.node_id()),
+            generation: before.map(|before| before.generation).unwrap_or_default(),
+            highest_number: before.and_then(|before| before.highest_number).max(report.highest_number),
+        };
+        // A voter list generation set by an operator propagates through the reports of the voters that it retains.
+        let kept = active.generation(reported, record.node_id(), &is_alive).unwrap_or_default();
+        group.generation = group.generation.max(kept);
+        if report.adopt && active.clusters.contains_key(&reported) {
+            if !record.authority().may_report(reported, &is_alive) {
+                return Err(ReportRefused::NotNamed(reported));
+            }
+            group.generation = record.authority().newest_generation(reported).next(&group.voters);
+        }
+        if report.config_index.is_none() {
+            let kept = before.filter(|before| !before.index.is_given && before.has_same_voters(&group));
+            let next = || ListIndex {
+                is_given: false,
+                value: record.authority().next_agent_assigned_index(reported),
+            };
+            group.index = kept.map_or_else(next, |before| before.index);
+        }
+        let group = id_replacement::keep_voters(group, record);
+        self.inputs.set_recovering_cluster(None);
+        // A server that was told to initialise and now reports its cluster must have been started.
+        if record.start_history(reported).is_some_and(StartHistory::may_have_started) {
+            self.record_server_started(reported, false);
+        }
+        self.rollback_guard.waive(reported);
+        self.paxos.update_report(|own| own.group = Some(group));
+        self.broadcast_state();
+        Ok(())
+    }
+
+    /// Handles an admission status for the local server. It is accepted only from the agent of one of the cluster's
+    /// founders or voters.
+    pub fn hear_admittance(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
+        let is_of = |cluster: &&Cluster| cluster.id == word.cluster_id;
+        let named = self.outcome.cluster.as_ref().filter(is_of);
+        let is_named = named.is_some_and(|cluster| cluster.has_say(from));
+        if is_named && word.is_valid() {
+            self.inputs.set_admission_status(from, word, now);
+            self.finish_input(now);
+        }
+    }
+
+    /// Makes the local server the cluster's only voter, on an operator's command. Earlier voter lists are superseded,
+    /// and the decision tells the server to recover alone until it reports the cluster again.
+    ///
+    /// # Errors
+    /// Fails if this node has no authority over the voter list, or if it belongs to a different cluster.
+    pub fn recover(&mut self, cluster_id: ClusterId, now: Instant) -> Result<(), ReportRefused> {
+        let report = EstablishedReport {
+            cluster_id,
+            config_index: None,
+            voters: vec![VoterRef::Id(self.paxos.me()).into()],
+            highest_number: None,
+            adopt: true,
+        };
+        self.apply_established_report(&report)?;
+        self.inputs.set_recovering_cluster(Some(cluster_id));
+        self.finish_input(now);
+        Ok(())
+    }
+
+    /// Runs after every input: synchronises with peers, advances the ballot and recomputes the decision.
+    pub(super) fn finish_input(&mut self, now: Instant) {
+        self.timers.clear_deadline();
+        node_removal::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
+        id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
+        let active = self.paxos.record().active_clusters();
+        let state = self.paxos.replicated_state();
+        let mut settled = active.settled_ids();
+        // A forgotten node that has returned may vote again, so it must still be counted.
+        settled.retain(|id| state.retired.contains_key(id) || !self.inputs.is_in_view(*id));
+        let forgotten = state.tombstones_by_node();
+        self.inputs.adjust_electorate(&active.directives, &settled, &forgotten);
+        let knows_cluster = !active.clusters.is_empty();
+        if self.inputs.fault().is_none() {
+            self.run_anti_entropy(now);
+        }
+        self.evaluate_overrides(now);
+        self.wait_reasons = if knows_cluster {
+            Vec::new()
+        } else {
+            self.recheck_server_limit();
+            let readiness = BallotPreconditions::check(&self.inputs, &self.paxos, now);
+            let readiness =
+                id_replacement::explain_unmigrated_founders(readiness, &self.inputs, self.paxos.record());
+            let Self { inputs: situation, paxos: agreement, timers: pace, outbox, .. } = self;
+            Proposer { inputs: situation, paxos: agreement, timers: pace, outbox, now }.drive(readiness)
+        };
+        self.record_server_state(now);
+        let until = self.inputs.expire_admission_status(now);
+        self.timers.wake_at(until);
+        self.drive_empty_data_check(now);
+        self.outbox.commit(self.paxos.record());
+        self.decide();
+    }
+
+    /// Checks the local server's state and replies to the overrides that name this node as a founder.
+    fn evaluate_overrides(&mut self, now: Instant) {
+        let server = self.inputs.server_data_state(now);
+        if self.inputs.fault().is_none() && self.paxos.evaluate_overrides(server) {
+            self.broadcast_state();
+        }
+    }
+
+    /// Advances the rollback guard, then records the local server's report.
+    fn record_server_state(&mut self, now: Instant) {
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let meant = own_cluster::select_own_cluster(record, &self.inputs, &active);
+        let cluster = meant.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
+        let to_ask = self.rollback_guard.advance(cluster.as_ref(), record, &self.inputs, now);
+        let is_guarded =
+            cluster.as_ref().is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
+        self.timers.wake_at(self.rollback_guard.retry_at());
+        to_ask.into_iter().for_each(|id| self.request_state(id));
+        let is_renamed = !is_guarded && id_replacement::update_report(&mut self.paxos, &self.inputs);
+        if server_data::record_server_data(&mut self.paxos, &mut self.inputs, cluster.as_ref(), is_guarded)
+            || is_renamed
+        {
+            self.broadcast_state();
+        }
+    }
+
+    /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The next
+    /// ballot asks the acceptors again, and they refuse it if they still count too many.
+    fn recheck_server_limit(&mut self) {
+        // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any is new.
+        let (silent, mut known) =
+            (&self.inputs.peer_view().unanswered_seeds, self.ever_unanswered_seeds.iter());
+        if !silent.keys().all(|seed| known.any(|known| known == seed)) {
+            self.ever_unanswered_seeds.extend(silent.keys());
+        }
+        self.paxos.recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
+    }
+
+    /// Runs the check that no founder has data. It is needed while the local server has no data despite an earlier
+    /// start, and the cluster is not established.
+    fn drive_empty_data_check(&mut self, now: Instant) {
+        match self.empty_data_check_target(now) {
+            Some((cluster_id, founders)) => {
+                self.empty_data_check.start(cluster_id, founders, || self.timers.random_u32())
+            }
+            None => self.empty_data_check.reset(),
+        }
+        if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) =
+            (self.empty_data_check.poll_requests(now), &self.outcome.cluster)
+        {
+            let question = Body::Look(EmptyDataProbe { cluster_id: cluster.id, number, holds });
+            self.outbox.push_to_all(to, &question);
+        }
+        self.timers.wake_at(self.empty_data_check.next_deadline(now));
+        self.inputs.set_empty_data_check(EmptyDataCheckStatus {
+            has_passed: self.empty_data_check.has_passed(),
+            is_start_held: self.empty_data_check.is_start_held(now),
+            unconfirmed: if self.empty_data_check.is_running() {
+                self.empty_data_check.unconfirmed()
+            } else {
+                self.other_founders()
+            },
+        });
+    }
+
+    fn other_founders(&self) -> Vec<NodeId> {
+        let initial_config = self.outcome.cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let me = self.paxos.me();
+        initial_config
+            .map(|initial_config| initial_config.ids().filter(|id| *id != me).collect())
+            .unwrap_or_default()
+    }
+
+    fn empty_data_check_target(&self, now: Instant) -> Option<(ClusterId, BTreeSet<NodeId>)> {
+        let cluster = self.outcome.cluster.as_ref().filter(|cluster| !cluster.established)?;
+        let record = self.paxos.record();
+        let server = self.inputs.server().filter(|_| self.inputs.is_empty_and_waiting(now))?;
+        let judged = record.start_history(cluster.id)?.classify_empty_server(server);
+        let looks = judged == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
+        looks.then(|| (cluster.id, self.other_founders().into_iter().collect()))
+    }
+
+    /// Responds to another founder's no-data check, and holds back the local server if that check may be about to
+    /// succeed.
+    pub(super) fn handle_empty_data_request(&mut self, from: NodeId, probe: EmptyDataProbe, now: Instant) {
+        let Some(cluster) = &self.outcome.cluster else { return };
+        let is_ours = probe.cluster_id == cluster.id && !cluster.established;
+        if is_ours && probe.holds && cluster.has_founder(from) {
+            self.empty_data_check.record_peer_check(now);
+        }
+        let answer = EmptyDataProbe { holds: self.empty_data_check.is_running(), ..probe };
+        let is_empty = is_ours && self.inputs.is_empty_and_waiting(now);
+        self.outbox.push(from, if is_empty { Body::Blank(answer) } else { Body::NotBlank(answer) });
+    }
+
+    /// Records a response to this node's no-data check. If the responder is running its own check, holds back the local
+    /// server.
+    pub(super) fn handle_empty_data_response(
+        &mut self,
+        from: NodeId,
+        probe: EmptyDataProbe,
+        is_empty: bool,
+        now: Instant,
+    ) {
+        let Some(cluster) = &self.outcome.cluster else { return };
+        let is_empty = is_empty && probe.cluster_id == cluster.id;
+        if is_empty && probe.holds && cluster.has_founder(from) {
+            self.empty_data_check.record_peer_check(now);
+        }
+        self.empty_data_check.record_response(from, probe.number, is_empty);
+    }
+
+    /// Records that the local server has been started in this cluster. It is assumed to have data until it reports
+    /// otherwise.
+    ///
+    /// The exception is a server that joins a cluster known only from reports (`joins_claim`), which must first report
+    /// data itself. Otherwise, empty servers that joined because of a wrong report would keep that cluster active for
+    /// each other.
+    pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
+        self.rollback_guard.waive(cluster_id);
+        let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);
+        self.paxos.update_start_history(cluster_id, |history| {
+            history.record_started(number, self.inputs.is_newcomer())
+        });
+        self.inputs.end_wait();
+        if let Some(server) = self.inputs.server().filter(|_| !joins_claim).cloned() {
+            self.inputs.set_server(ServerReport { has_state: true, ..server });
+        }
+    }
+
+    pub(super) fn decide(&mut self) {
+        let unsaved = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
+        let waiting = if self.wait_reasons.is_empty() { &[unsaved][..] } else { &self.wait_reasons };
+        self.outcome = DecisionOutcome::decide(self.outbox.record(), &self.inputs, waiting);
+        if self.is_durable() {
+            self.rollback_guard.mark_durable();
+        }
+        self.rollback_guard.restrict(&mut self.outcome, self.outbox.record(), &self.inputs);
+    }
+
+    /// Stores an operator directive and broadcasts the updated state.
+    pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author, now: Instant) {
+        self.paxos.issue_directive(action, by);
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
+    /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted, founders
+    /// and voters first; anti-entropy reaches the rest.
+    pub(super) fn broadcast_state(&mut self) {
+        let mut others = self.inputs.peer_ids();
+        let cluster = self.outcome.cluster.as_ref();
+        others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
+        others.truncate(MAX_PEERS_PER_BATCH);
+        self.outbox.push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
+    }
+
+    /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
+    fn run_anti_entropy(&mut self, now: Instant) {
+        let ours = self.paxos.replicated_state().digest(self.inputs.config().words);
+        let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
+        for id in self.timers.select_sync_peers(differences.keys().copied(), now) {
+            let difference = differences[&id];
+            if difference.should_push() {
+                self.outbox.push(id, Body::state_push(self.paxos.replicated_state()));
+            }
+            if difference.should_pull() {
+                self.request_state(id);
+            }
+        }
+    }
+}

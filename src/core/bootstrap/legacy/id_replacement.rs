@@ -1,0 +1,129 @@
+//! Replaces former ids in this node's configuration and report as other nodes migrate.
+
+use std::collections::BTreeSet;
+
+use super::former_ids::FormerIds;
+use crate::{
+    bootstrap::{
+        cluster::founder_expectation::FounderExpectation,
+        decision::{
+            inputs::DecisionInputs,
+            reason::{Reason, arguments::DisplayList},
+        },
+        paxos::{instance::PaxosInstance, preconditions::BallotPreconditions},
+        replicated::node_report::{GroupReport, Report},
+        server_report::{EstablishedReport, VoterRef},
+        storage::record::BootstrapRecord,
+    },
+    node::{NodeId, Role},
+};
+
+/// Replaces the former ids in `--founders` whose nodes are known. A new ballot needs every named founder, so none starts before all
+/// are known, and by then their reports have revealed any cluster that they created earlier.
+pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
+    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
+    let ids = record.authority().former_ids();
+    let renamed: BTreeSet<NodeId> = named.ids().iter().map(|id| ids.successor(*id)).collect();
+    // A list that names one node twice must not turn into a shorter one with a smaller quorum.
+    if renamed.len() == named.ids().len() {
+        inputs.set_terms(renamed.try_into().ok().map(FounderExpectation::Named));
+    }
+}
+
+/// Adds a reason that names the founders that have not migrated. Until they have, nodes' founder lists differ even if
+/// they are configured correctly.
+pub(in crate::bootstrap) fn explain_unmigrated_founders(
+    mut readiness: BallotPreconditions,
+    inputs: &DecisionInputs,
+    record: &BootstrapRecord,
+) -> BallotPreconditions {
+    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return readiness };
+    let missing: Vec<NodeId> = named.ids().iter().copied().filter(|id| id.is_legacy()).collect();
+    if !missing.is_empty() && record.former_id().is_some() {
+        readiness
+            .reasons
+            .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
+        readiness.reasons.push(Reason::NotAdmitted {
+            why: format!(
+                "--founders lists former ids for which no single upgraded agent is known ({})",
+                DisplayList(missing)
+            ),
+            remedy: "upgrade and start those agents, each with its own state directory".into(),
+        });
+    }
+    readiness
+}
+
+/// Returns a server's report with former ids replaced by new ones.
+pub(in crate::bootstrap) fn rename_voters(
+    report: &EstablishedReport,
+    record: &BootstrapRecord,
+) -> EstablishedReport {
+    let (ids, mut report) = (record.authority().former_ids(), report.clone());
+    for voter in &mut report.voters {
+        if let VoterRef::Id(id) = &mut voter.voter {
+            *id = ids.successor(*id);
+        }
+    }
+    report
+}
+
+/// Keeps a migrated node's previous voter list if its server reports an empty one. There may be no other copy of that list.
+pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRecord) -> GroupReport {
+    let before = record.own_report().and_then(|own| own.group.as_ref());
+    match before.filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some()) {
+        Some(before) if group.voters.is_empty() => {
+            GroupReport { voters: before.voters.clone(), index: before.index, ..group }
+        }
+        _ => group,
+    }
+}
+
+/// Updates this node's report, and returns true if it has changed.
+///
+/// A list is published again with new ids, for agents that cannot translate. A list that is not replicated cannot be refuted, so it is
+/// dropped once another node has reported one.
+pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &DecisionInputs) -> bool {
+    let record = paxos.record();
+    let ids = record.authority().former_ids();
+    let Some(own) = record.own_report().filter(|_| inputs.fault().is_none()) else { return false };
+    let was_local = ids.own().is_some_and(|origin| origin.is_local);
+    let is_local = was_local && inputs.config().role == Role::Observer;
+    let group = match &own.group {
+        Some(group) if is_local => is_listed_elsewhere(group, ids).then_some(None),
+        Some(group) => with_current_ids(group, ids).map(Some),
+        None => None,
+    };
+    if group.is_none() && is_local == was_local {
+        return false;
+    }
+    let group = group.unwrap_or_else(|| own.group.clone());
+    let report = Report { number: own.number + 1, group, ..own.clone() };
+    paxos.store_report(report, |origin| origin.is_local = is_local);
+    true
+}
+
+/// Withdraws the rival cluster that this node knew before the migration.
+pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
+    let record = paxos.record();
+    let has_rival = record.authority().former_ids().own().is_some_and(|origin| origin.rival.is_some());
+    if let Some(own) = record.own_report().filter(|_| has_rival) {
+        paxos.store_report(Report { number: own.number + 1, ..own.clone() }, |origin| origin.rival = None);
+    }
+}
+
+fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
+    let others = ids.knowledge.reports.iter().filter(|(reporter, _)| **reporter != ids.me);
+    let mut lists = others.filter_map(|(_, report)| report.group.as_ref());
+    lists.any(|other| other.cluster_id == group.cluster_id && !other.voters.is_empty())
+}
+
+/// Returns the voter list with former ids replaced by new ones, or `None` if nothing changes.
+fn with_current_ids(group: &GroupReport, ids: FormerIds<'_>) -> Option<GroupReport> {
+    let has_successor = |id: NodeId| ids.successor(id) != id;
+    group.voters.iter().any(|voter| voter.id.is_some_and(has_successor)).then(|| {
+        let mut group = group.clone();
+        group.voters.iter_mut().for_each(|voter| voter.id = voter.id.map(|id| ids.successor(id)));
+        group
+    })
+}

@@ -1,0 +1,359 @@
+//! Decodes messages while limiting the cost of signature verification.
+//!
+//! Verifying signatures is the most expensive part of handling a message, and an attacker can put thousands in one.
+//! Only the entries of a peer's replicated state that are new to this node are verified, up to a limit per message. The
+//! remainder is requested again later.
+
+use minicbor::{Decode, Decoder, decode::Error};
+
+use super::{Body, Message, ReplicatedStateResponse};
+use crate::{
+    bootstrap::{
+        cbor,
+        cluster::{founder_expectation::MOST_FOUNDERS, initial_config::InitialConfig},
+        operator::directive::Directive,
+        paxos::certificate::Certificate,
+        replicated::{
+            node_report::Report,
+            state::{DirectiveScope, ReplicatedState, Retirement},
+        },
+        storage::record::BootstrapRecord,
+    },
+    node::{ClusterName, NodeId},
+    signing::{self, Signed, Statement},
+};
+
+/// Maximum number of signed entries to verify in an unsolicited state push. One new entry is enough to trigger a
+/// request to the sender.
+const MAX_VERIFIED_PER_PUSH: usize = 4;
+/// Maximum number of signed entries to verify in the response to a state request.
+const MAX_VERIFIED_PER_RESPONSE: usize = 128;
+
+/// A CBOR item that has not been decoded yet.
+struct RawCborItem<'b>(&'b [u8]);
+
+impl<'b, C> Decode<'b, C> for RawCborItem<'b> {
+    fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<Self, Error> {
+        let begin = d.position();
+        d.skip()?;
+        Ok(Self(&d.input()[begin..d.position()]))
+    }
+}
+
+/// A [`Message`] whose body has not been decoded yet.
+#[derive(Decode)]
+#[cbor(map)]
+struct RawBootstrapMessage<'b> {
+    #[cbor(n(0), with = "cbor::text")]
+    cluster_name: ClusterName,
+    #[b(1)]
+    body: RawCborItem<'b>,
+}
+
+/// The variants of [`Body`] that carry replicated state, with that state not yet decoded.
+#[derive(Decode)]
+enum RawStateBody<'b> {
+    #[n(7)]
+    Known(#[b(0)] RawCborItem<'b>),
+    #[n(12)]
+    Answer(#[b(0)] RawStateResponse<'b>),
+}
+
+/// An [`ReplicatedStateResponse`] whose replicated state has not been decoded yet.
+#[derive(Decode)]
+#[cbor(map)]
+struct RawStateResponse<'b> {
+    #[n(0)]
+    number: u64,
+    #[b(1)]
+    knowledge: RawCborItem<'b>,
+}
+
+/// A [`Certificate`] whose signed acceptances have not been decoded or verified yet.
+#[derive(Decode)]
+#[cbor(map)]
+struct RawCertificate<'b> {
+    #[n(0)]
+    founding: InitialConfig,
+    #[b(1)]
+    acceptances: RawCborItem<'b>,
+}
+
+impl Message {
+    /// Decodes a message, keeping only the replicated state that is missing from `record`. An unsolicited push is read
+    /// only if `can_ask` says that the sender can be sent a request. A response is read only if `is_awaited` recognises
+    /// its request number.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a valid message.
+    pub(crate) fn decode_and_verify(
+        bytes: &[u8],
+        record: &BootstrapRecord,
+        can_ask: bool,
+        is_awaited: impl FnOnce(u64) -> bool,
+    ) -> Result<Self, Error> {
+        let RawBootstrapMessage { cluster_name, body: RawCborItem(body) } = minicbor::decode(bytes)?;
+        let body = match minicbor::decode(body) {
+            Ok(RawStateBody::Known(known)) if can_ask => {
+                Body::Known(Box::new(verify_new_entries(&known, record, MAX_VERIFIED_PER_PUSH)?))
+            }
+            Ok(RawStateBody::Answer(RawStateResponse { number, knowledge })) if is_awaited(number) => {
+                Body::Answer(Box::new(ReplicatedStateResponse {
+                    number,
+                    knowledge: verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?,
+                }))
+            }
+            Ok(RawStateBody::Known(_) | RawStateBody::Answer(_)) => Body::Known(Box::default()),
+            Err(error) if error.is_unknown_variant() => minicbor::decode(body)?,
+            Err(error) => return Err(error),
+        };
+        Ok(Self { cluster_name, body })
+    }
+}
+
+/// Verifies and returns up to `max` entries of a peer's replicated state that are new to this node.
+fn verify_new_entries(
+    told: &RawCborItem<'_>,
+    record: &BootstrapRecord,
+    max: usize,
+) -> Result<ReplicatedState, Error> {
+    let known = &record.knowledge;
+    let (mut news, mut left) = (ReplicatedState::default(), max);
+    let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
+    let mut lists = Decoder::new(told.0);
+    for part in lists.map_iter()? {
+        let (kind, RawCborItem(list)): (u32, _) = part?;
+        match kind {
+            0 => {
+                for proof in Decoder::new(list).array_iter()? {
+                    let RawCborItem(bytes) = proof?;
+                    let RawCertificate { founding: initial_config, acceptances } = minicbor::decode(bytes)?;
+                    let count = Decoder::new(acceptances.0).array()?;
+                    let is_sound = count.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
+                    if record.wants_initial_config(initial_config.id()) && is_sound && left > 0 {
+                        left -= 1;
+                        let proof: Certificate = minicbor::decode(bytes)?;
+                        news.foundings.insert(proof.id(), proof);
+                    }
+                }
+            }
+            1 => {
+                let is_lost =
+                    |from, report: &Report| from == record.node_id() && record.is_behind_own_report(report);
+                let wanted =
+                    |from, report: &Report| known.wants_report(from, report.number) || is_lost(from, report);
+                let mut reports = verify_statements(list, &mut left, wanted)?;
+                if left == 0 && reserved > 0 {
+                    // The rollback guard relies on a response including this node's own report.
+                    reports.extend(verify_statements(list, &mut reserved, is_lost)?);
+                }
+                news.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
+            }
+            2 => {
+                let wanted = |from, _: &Retirement| known.wants_retirement(from);
+                let retired = verify_statements(list, &mut left, wanted)?;
+                news.retired = retired.into_iter().map(|retired| (retired.signer(), retired)).collect();
+            }
+            3 if record.words == DirectiveScope::Everywhere => {
+                let directives = verify_statements(list, &mut left, |_, directive: &Directive| {
+                    known.wants_directive(directive.id())
+                })?;
+                news.words = directives.into_iter().map(|directive| (directive.id(), directive)).collect();
+            }
+            _ => {}
+        }
+    }
+    Ok(news)
+}
+
+/// Verifies and returns the signed statements in `list` whose unverified content passes `wanted`. Each one uses up one
+/// unit of the budget `left`; the rest are skipped.
+fn verify_statements<T: Statement>(
+    list: &[u8],
+    left: &mut usize,
+    wanted: impl Fn(NodeId, &T) -> bool,
+) -> Result<Vec<Signed<T>>, Error> {
+    let mut verified = Vec::new();
+    for statement in Decoder::new(list).array_iter()? {
+        let RawCborItem(bytes) = statement?;
+        let (from, content) = signing::decode_unverified(bytes)?;
+        if *left > 0 && wanted(from, &content) {
+            *left -= 1;
+            verified.push(minicbor::decode(bytes)?);
+        }
+    }
+    Ok(verified)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
+
+    use super::*;
+    use crate::bootstrap::{
+        cluster::founder_expectation::FounderExpectation,
+        fixture::{acceptance, certify, founder, id, key, name, signed},
+        operator::{author::Author, directive::DirectiveAction},
+        paxos::ballot::Ballot,
+        storage::record::AcceptedProposal,
+    };
+
+    fn record() -> BootstrapRecord {
+        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
+    }
+
+    fn founding(round: u64) -> InitialConfig {
+        InitialConfig::new(&name(), Ballot { round, node: id(1) }, vec![founder(1)], None)
+    }
+
+    /// Returns replicated state with one entry of each kind, plus a second report.
+    fn sample_state() -> ReplicatedState {
+        let initial_config = founding(1);
+        let by = Author::default();
+        let directive = Directive {
+            said: DirectiveAction::GoneId(id(9)),
+            node: id(3),
+            number: 1,
+            seen: [].into(),
+            by: by.clone(),
+        };
+        let report = |number| Report { number, ..Report::default() };
+        ReplicatedState {
+            foundings: [(initial_config.id(), certify(&initial_config))].into(),
+            reports: [1, 2].map(|by| (id(by), signed(by, report(7)))).into(),
+            retired: [(id(4), signed(4, Retirement { id: id(4), by }))].into(),
+            words: [(directive.id(), signed(3, directive))].into(),
+        }
+    }
+
+    fn decode_state(body: Body, record: &BootstrapRecord, can_ask: bool) -> ReplicatedState {
+        let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
+        let message = Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5).unwrap();
+        assert_eq!(message.cluster_name, name());
+        if let Body::Answer(response) = message.body {
+            return response.knowledge;
+        }
+        let Body::Known(known) = message.body else { panic!("{message:?}") };
+        *known
+    }
+
+    fn state_response(number: u64, state: ReplicatedState) -> Body {
+        Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state }))
+    }
+
+    #[test]
+    fn decodes_only_new_entries_of_requested_state() {
+        let mut record = record();
+        assert_eq!(decode_state(state_response(5, sample_state()), &record, true), sample_state());
+        assert_eq!(
+            decode_state(state_response(6, sample_state()), &record, true),
+            ReplicatedState::default(),
+            "nobody has asked that"
+        );
+        let said = Body::state_push(&sample_state());
+        assert_ne!(decode_state(said.clone(), &record, true), ReplicatedState::default());
+        assert_eq!(decode_state(said, &record, false), ReplicatedState::default(), "it cannot be asked");
+        record.knowledge = sample_state();
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true),
+            ReplicatedState::default()
+        );
+        let mut later = sample_state();
+        later.reports.insert(id(2), signed(2, Report { number: 8, ..Report::default() }));
+        assert_eq!(
+            decode_state(state_response(5, later), &record, true).reports.into_keys().collect::<Vec<_>>(),
+            [id(2)]
+        );
+        record.knowledge = ReplicatedState::default();
+        record.words = DirectiveScope::Here;
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true),
+            ReplicatedState { words: [].into(), ..sample_state() }
+        );
+    }
+
+    /// A message without replicated state is decoded unchanged, and malformed bytes are rejected.
+    #[test]
+    fn state_request_round_trips_and_malformed_bytes_are_rejected() {
+        let message = Message { cluster_name: name(), body: Body::Ask(7) };
+        let bytes = minicbor::to_vec(&message).unwrap();
+        assert_eq!(Message::decode_and_verify(&bytes, &record(), true, |_| true).unwrap(), message);
+        for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
+            assert!(Message::decode_and_verify(bytes, &record(), true, |_| true).is_err());
+        }
+    }
+
+    #[test]
+    fn limits_signatures_verified_per_message() {
+        let report = |by: usize| (id(by), signed(by, Report { number: 1, ..Report::default() }));
+        let many = ReplicatedState { reports: (0..200).map(report).collect(), ..ReplicatedState::default() };
+        let record = record();
+        assert_eq!(decode_state(Body::state_push(&many), &record, true).reports.len(), MAX_VERIFIED_PER_PUSH);
+        assert_eq!(
+            decode_state(state_response(5, many), &record, true).reports.len(),
+            MAX_VERIFIED_PER_RESPONSE
+        );
+        let initial_config = founding(1);
+        let expectation = FounderExpectation::Count(NonZeroU16::MIN);
+        let accepted = (0..=2 * MOST_FOUNDERS)
+            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
+        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), proof)].into();
+        let told = decode_state(
+            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            &record,
+            true,
+        );
+        assert_eq!(told, ReplicatedState::default(), "no proof needs so many");
+        let accepted = (0..2 * MOST_FOUNDERS)
+            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
+        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), proof)].into();
+        let told = decode_state(
+            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            &record,
+            true,
+        );
+        assert_eq!(told.foundings.len(), 1);
+        let certificates = (1..=9)
+            .map(founding)
+            .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+            .collect();
+        let many = ReplicatedState { foundings: certificates, ..ReplicatedState::default() };
+        assert_eq!(
+            decode_state(Body::state_push(&many), &record, true).foundings.len(),
+            MAX_VERIFIED_PER_PUSH
+        );
+    }
+
+    /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
+    #[test]
+    fn unsolicited_response_is_skipped_regardless_of_field_order() {
+        let mut bytes = Vec::new();
+        let mut e = minicbor::Encoder::new(&mut bytes);
+        e.map(2).unwrap().u8(0).unwrap().str("test").unwrap().u8(1).unwrap();
+        e.array(2).unwrap().u8(12).unwrap().array(1).unwrap().map(2).unwrap();
+        e.u8(1).unwrap().encode(sample_state()).unwrap().u8(0).unwrap().u8(6).unwrap();
+        let Message { body, .. } =
+            Message::decode_and_verify(&bytes, &record(), true, |number| number == 5).unwrap();
+        assert_eq!(body, Body::Known(Box::default()), "nobody has asked that");
+    }
+
+    #[test]
+    fn own_accepted_config_is_exempt_from_size_limit() {
+        let mut record = record();
+        record.knowledge.foundings = (2..18)
+            .map(founding)
+            .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+            .collect();
+        let (ballot, expectation) = (founding(1).ballot(), FounderExpectation::Count(NonZeroU16::MIN));
+        assert_eq!(decode_state(state_response(5, sample_state()), &record, true).foundings.len(), 0);
+        record.accepted = Some(AcceptedProposal { ballot, terms: expectation, founding: founding(1) });
+        let told = decode_state(state_response(5, sample_state()), &record, true);
+        assert_eq!(
+            record.missing_certificate(&told, &name()).map(|proof| proof.id()),
+            Some(founding(1).id())
+        );
+        assert!(record.missing_certificate(&told, &"other".parse().unwrap()).is_none());
+    }
+}

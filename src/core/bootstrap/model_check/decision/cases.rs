@@ -1,0 +1,343 @@
+//! Runs the decision model check on each instance, checks the final outcomes, and verifies that each mutant is
+//! detected.
+//!
+//! The state counts are compared with an independent reference model of the same rules, written in another language. If
+//! the check that all founders are empty is one atomic step, as in that model, the states before the write and their
+//! outcomes match exactly. For `EEE` there are 340, 609 and 853 such states with zero, one and two lost disks.
+//!
+//! After the write there are fewer states here, because the production code combines steps that the reference model
+//! separates: learning that the cluster is established cancels the check, reporting it records a start, and `exec` does
+//! not act on a decision that has since changed. In production each founder queries every other founder separately in
+//! two rounds, which adds states but preserves the properties.
+//!
+//! The reference model has one extra rule: a server that never reports itself is told to bootstrap only once. The
+//! production code repeats the decision, with the remark `server_unknown`.
+//! `disk_loss_of_server_that_never_reports_is_undetectable` shows the cost.
+
+use std::collections::BTreeMap;
+
+use super::{
+    adapter::{Agent, ModelDecisionKind, appears_empty},
+    final_outcomes::{FinalOutcomeClass, classify_outcomes},
+    search::{DecisionExplorer, Write},
+    state::{FounderModelState, Instance, Kind, ModelRecipient, Mutant},
+    transitions,
+};
+
+/// Explores an instance, and panics with a trace if a property is violated.
+fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
+    let mut instance = Instance::of(kinds);
+    change(&mut instance);
+    let mut explorer = DecisionExplorer::new(instance);
+    if let Err(broken) = explorer.search() {
+        panic!("{kinds}: {broken}");
+    }
+    explorer
+}
+
+/// Explores an instance that is expected to be unsafe, and panics if no property is violated.
+fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
+    let instance = Instance { mutant, atomic_check: at_once, ..Instance::of(kinds) };
+    let mut explorer = DecisionExplorer::new(instance);
+    let broken = explorer.search().expect_err("it was not caught");
+    println!("{kinds} without {mutant:?}, after {} states: {broken}", explorer.visited.len());
+}
+
+/// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
+type OutcomeStateCount = ((usize, usize), usize);
+
+/// Counts the states by their best and worst final outcome, including only the outcomes that match `is_meant`.
+fn count_outcomes(
+    explorer: &mut DecisionExplorer,
+    is_meant: impl Fn(&FinalOutcomeClass) -> bool,
+) -> BTreeMap<(usize, usize), usize> {
+    let mut counted = BTreeMap::new();
+    for (end, (count, _)) in classify_outcomes(explorer) {
+        if is_meant(&end) {
+            *counted.entry((end.best, end.worst)).or_default() += count;
+        }
+    }
+    counted
+}
+
+fn before_the_write(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
+    move |end| end.write == Write::None && end.lost == lost
+}
+
+/// Checks each safe kind of server on its own, with both the atomic and the two-round check for empty founders. Also
+/// checks `exec` over two Raft terms.
+#[test]
+fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
+    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
+        for at_once in [true, false] {
+            let explorer = search(kinds, |instance| instance.atomic_check = at_once);
+            println!("{kinds}, look at once {at_once}: {} states", explorer.visited.len());
+        }
+    }
+    let explorer = search("EEE", |instance| instance.terms = 2);
+    println!("EEE, two terms: {} states", explorer.visited.len());
+}
+
+#[test]
+fn mixed_kinds_lose_no_write_and_elect_one_leader_per_term() {
+    for kinds in ["EEp", "Epk", "EPP"] {
+        println!("{kinds}: {} states", search(kinds, |_| {}).visited.len());
+    }
+}
+
+#[test]
+fn all_kind_combinations_are_safe_over_two_terms() {
+    for kinds in
+        ["EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk", "pPP"]
+            .into_iter()
+            .chain(["pPk", "pkk", "PPP", "PPk", "Pkk", "kkk"])
+    {
+        println!("{kinds}: {} states", search(kinds, |instance| instance.terms = 2).visited.len());
+    }
+}
+
+#[test]
+fn outcomes_before_first_write_match_reference_model() {
+    let figures: [(&str, bool, [[OutcomeStateCount; 5]; 3]); 3] = [
+        (
+            "EEE",
+            true,
+            [
+                [((1, 1), 18), ((2, 2), 90), ((3, 1), 0), ((3, 2), 0), ((3, 3), 232)],
+                [((1, 1), 68), ((2, 2), 303), ((3, 1), 4), ((3, 2), 3), ((3, 3), 231)],
+                [((1, 1), 123), ((2, 2), 365), ((3, 1), 12), ((3, 2), 3), ((3, 3), 350)],
+            ],
+        ),
+        (
+            "ppp",
+            true,
+            [
+                [((1, 1), 21), ((2, 2), 158), ((3, 1), 0), ((3, 2), 0), ((3, 3), 545)],
+                [((1, 1), 95), ((2, 2), 567), ((3, 1), 6), ((3, 2), 6), ((3, 3), 493)],
+                [((1, 1), 165), ((2, 2), 641), ((3, 1), 18), ((3, 2), 6), ((3, 3), 629)],
+            ],
+        ),
+        (
+            "ppp",
+            false,
+            [
+                [((1, 1), 147), ((2, 2), 560), ((3, 1), 0), ((3, 2), 28), ((3, 3), 710)],
+                [((1, 1), 435), ((2, 2), 1130), ((3, 1), 24), ((3, 2), 38), ((3, 3), 676)],
+                [((1, 1), 643), ((2, 2), 1408), ((3, 1), 44), ((3, 2), 60), ((3, 3), 982)],
+            ],
+        ),
+    ];
+    for (kinds, at_once, expected) in figures {
+        let mut explorer = search(kinds, |instance| instance.atomic_check = at_once);
+        for (lost, expected) in (0..).zip(expected) {
+            let expected: BTreeMap<_, _> = expected.into_iter().filter(|(_, count)| *count > 0).collect();
+            let found = count_outcomes(&mut explorer, before_the_write(lost));
+            assert_eq!(found, expected, "{kinds}, {lost} disks lost, look at once {at_once}");
+        }
+    }
+}
+
+/// If no disk is lost and every waiting server is visible, all founders can retry a failed first start in every
+/// interleaving.
+#[test]
+fn no_race_strands_server_unless_disk_is_lost() {
+    for kinds in ["EEE", "ppp", "kkk"] {
+        let mut explorer = search(kinds, |instance| instance.atomic_check = true);
+        let found = count_outcomes(&mut explorer, |end| end.lost == 0);
+        assert!(found.keys().all(|(best, worst)| best == worst), "{kinds}: {found:?}");
+        let best = found[&(3, 3)];
+        let mut unseen =
+            search("ppp", |instance| (instance.atomic_check, instance.pollers_seen) = (true, false));
+        if kinds == "ppp" {
+            let found = count_outcomes(&mut unseen, |end| end.lost == 0);
+            assert!(
+                found[&(3, 3)] < best,
+                "w: a poller that waits and is not seen is left behind: {found:?}"
+            );
+        }
+    }
+    let mut explorer =
+        search("EEE", |instance| (instance.atomic_check, instance.holds_starts) = (false, false));
+    let hasty = count_outcomes(&mut explorer, |end| end.lost == 0);
+    assert!(hasty.contains_key(&(3, 1)), "f: started while others look, one is left alone: {hasty:?}");
+}
+
+#[test]
+fn anonymous_reads_lose_no_write_and_strand_no_founder() {
+    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
+        let explorer = search(kinds, |instance| instance.readers = true);
+        println!("{kinds} with readers: {} states", explorer.visited.len());
+        assert_eq!(stranded(&explorer), None, "{kinds}");
+    }
+}
+
+/// Returns a founder whose empty server may bootstrap before an anonymous read but not after it, if there is one.
+fn stranded(explorer: &DecisionExplorer) -> Option<FounderModelState> {
+    let instance = &explorer.instance;
+    let may_initialise = |founder: &FounderModelState| {
+        let founder = FounderModelState { empty_check: None, disk: None, ..*founder };
+        Agent::with_waiting_server(0, instance.kinds[0], &founder).decision() == ModelDecisionKind::Bootstrap
+    };
+    let founders = (0..explorer.founders()).map(|number| *explorer.founder(number));
+    founders.filter(may_initialise).find(|founder| {
+        let mut steps = transitions::steps(0, founder, instance).into_iter();
+        steps.any(|step| step.label == transitions::READ && !may_initialise(&step.next))
+    })
+}
+
+#[test]
+fn catches_anonymous_read_counted_as_start() {
+    for kinds in ["EEE", "ppp"] {
+        let explorer = search(kinds, |instance| {
+            (instance.readers, instance.atomic_check, instance.mutant) =
+                (true, true, Some(Mutant::ReadClaims));
+        });
+        assert_eq!(stranded(&explorer), Some(FounderModelState::NEW), "{kinds}");
+    }
+}
+
+#[test]
+fn catches_anonymous_read_that_hides_start() {
+    for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
+        let instance = Instance { mutant: Some(mutant), readers: true, ..Instance::of("ppp") };
+        let broken = DecisionExplorer::new(instance).search().expect_err("it was not caught");
+        println!("{mutant:?}: {broken}");
+    }
+}
+
+#[test]
+fn catches_unrecorded_heartbeat_response() {
+    assert_violation_found("HHH", Some(Mutant::IgnoresHeartbeat), false);
+}
+
+#[test]
+fn catches_empty_start_on_decision_made_before_data_loss() {
+    assert_violation_found("EEE", Some(Mutant::StartsAfterDataLoss), false);
+    assert_violation_found("ppp", Some(Mutant::StartsAfterDataLoss), false);
+}
+
+#[test]
+fn catches_single_round_empty_data_check() {
+    assert_violation_found("EEE", Some(Mutant::OneRound), false);
+}
+
+#[test]
+fn catches_reused_empty_data_check() {
+    assert_violation_found("EEE", Some(Mutant::ReusesEmptyCheck), true);
+}
+
+#[test]
+fn catches_decision_returned_before_it_is_persisted() {
+    assert_violation_found("ppp", Some(Mutant::PersistsDecisionLate), false);
+}
+
+#[test]
+fn catches_server_started_before_start_is_persisted() {
+    assert_violation_found("EEE", Some(Mutant::PersistsStartLate), false);
+}
+
+#[test]
+fn catches_reported_data_that_is_not_persisted() {
+    assert_violation_found("kkk", Some(Mutant::IgnoresData), false);
+}
+
+#[test]
+fn catches_unchecked_server_assumed_empty() {
+    assert_violation_found("EEE", Some(Mutant::AssumesUncheckedIsEmpty), false);
+}
+
+#[test]
+fn catches_empty_data_check_of_only_one_peer() {
+    assert_violation_found("EEE", Some(Mutant::ChecksOnePeer), true);
+}
+
+#[test]
+fn catches_empty_response_after_cluster_is_established() {
+    assert_violation_found("EEE", Some(Mutant::ReportsEmptyAfterEstablished), true);
+}
+
+#[test]
+fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
+    assert_violation_found("EEE", Some(Mutant::BootstrapsAfterEstablished), true);
+}
+
+#[test]
+fn server_id_that_survives_data_loss_is_unsafe() {
+    assert_violation_found("KKK", None, false);
+}
+
+/// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
+#[test]
+fn disk_loss_before_first_report_is_undetectable() {
+    assert_violation_found("LLL", None, false);
+}
+
+#[test]
+fn disk_loss_of_server_that_never_reports_is_undetectable() {
+    assert_violation_found("UUU", None, false);
+}
+
+/// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
+#[test]
+fn equivalent_start_histories_have_same_transitions() {
+    for kinds in ["EEE", "ppp", "PPP", "kkk", "KKK"] {
+        let explorer = search_ignoring_violations(kinds);
+        let instance = explorer.instance;
+        let dirty: Vec<FounderModelState> =
+            (0..explorer.founders()).map(|number| *explorer.founder(number)).collect();
+        for founder in dirty.into_iter().filter(|founder| founder.started) {
+            let same = [
+                FounderModelState { started: false, recipient: ModelRecipient::Former, ..founder },
+                FounderModelState { started: false, recipient: ModelRecipient::Anybody, ..founder },
+                FounderModelState { recipient: ModelRecipient::This, ..founder },
+            ];
+            for other in same.into_iter().filter(|other| instance.kinds[0] != Kind::Exec || other.started) {
+                let plain = |founder: &FounderModelState| {
+                    let steps = transitions::steps(0, founder, &instance).into_iter();
+                    let mut next: Vec<_> = steps
+                        .map(|step| (step.next.normalized(), step.label, step.loses_data))
+                        .filter(|(next, ..)| *next != founder.normalized())
+                        .collect();
+                    next.sort_unstable();
+                    next
+                };
+                assert_eq!(plain(&founder), plain(&other), "{founder:?} and {other:?}");
+                let seen = |founder: &FounderModelState| appears_empty(0, instance.kinds[0], founder, true);
+                assert_eq!(seen(&founder), seen(&other));
+            }
+        }
+    }
+}
+
+/// Explores an instance, ignoring any property violation.
+fn search_ignoring_violations(kinds: &str) -> DecisionExplorer {
+    let mut explorer = DecisionExplorer::new(Instance::of(kinds));
+    explorer.search().ok();
+    explorer
+}
+
+/// Translating a founder's model state into a state machine and back gives the same state.
+#[test]
+fn model_state_round_trips_through_state_machine() {
+    for kinds in ["EEE", "PPP", "kkk", "UUU"] {
+        let explorer = search_ignoring_violations(kinds);
+        for number in 0..explorer.founders() {
+            let founder = *explorer.founder(number);
+            let waits = founder.empty_check.is_some() && founder.disk.is_none();
+            let agent = if waits {
+                Agent::with_waiting_server(1, explorer.instance.kinds[1], &founder)
+            } else {
+                Agent::restarted(1, &founder)
+            };
+            let read = agent.to_model_state(&founder);
+            let own = |founder: FounderModelState| FounderModelState {
+                empty_check: founder.empty_check.map(|look| super::state::ModelEmptyCheckProgress {
+                    confirmed: look.confirmed & !2,
+                    ..look
+                }),
+                ..founder
+            };
+            assert_eq!(own(read), own(founder));
+        }
+    }
+}

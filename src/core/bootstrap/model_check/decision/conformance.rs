@@ -1,0 +1,91 @@
+//! Checks that the founder's model state captures everything that affects the production state machine.
+//!
+//! Every input sequence is applied to one long-lived machine, and to machines rebuilt from the model state before each
+//! input. Both must give the same responses and reach the same state.
+
+use super::{
+    adapter::{Agent, ModelDecisionKind},
+    state::{FounderModelState, Kind},
+};
+
+/// An input that the model check applies to a founder's agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Input {
+    RequestEmpty,
+    RequestWithData,
+    StartEmpty,
+    StartWithData,
+    PeerIsEmpty(usize),
+    LearnEstablished,
+    Restart,
+}
+
+const INPUTS: [Input; 8] = [
+    Input::RequestEmpty,
+    Input::RequestWithData,
+    Input::StartEmpty,
+    Input::StartWithData,
+    Input::PeerIsEmpty(1),
+    Input::PeerIsEmpty(2),
+    Input::LearnEstablished,
+    Input::Restart,
+];
+
+/// Number of inputs in each sequence.
+const SEQUENCE_LENGTH: u32 = 4;
+
+impl Input {
+    fn apply(self, agent: &mut Agent, kind: Kind) -> Option<ModelDecisionKind> {
+        let has_data = matches!(self, Self::RequestWithData | Self::StartWithData);
+        match self {
+            Self::RequestEmpty | Self::RequestWithData => {
+                agent.attest(kind, has_data);
+                Some(if kind == Kind::Exec { agent.decision() } else { agent.request_decision(true) })
+            }
+            Self::StartEmpty | Self::StartWithData => Some(agent.report_starting(has_data)),
+            Self::PeerIsEmpty(other) => {
+                agent.receive_empty_response(other);
+                None
+            }
+            Self::LearnEstablished => {
+                agent.learn_established(1);
+                None
+            }
+            Self::Restart => {
+                agent.restart();
+                None
+            }
+        }
+    }
+}
+
+/// Builds an agent from a model state. If a check that all founders are empty is in progress, its server is waiting to
+/// start.
+fn build_agent(kind: Kind, of: &FounderModelState) -> Agent {
+    if of.empty_check.is_some() { Agent::with_waiting_server(0, kind, of) } else { Agent::restarted(0, of) }
+}
+
+#[test]
+fn long_lived_machine_matches_one_rebuilt_from_model_state() {
+    for kind in [Kind::Exec, Kind::Polls] {
+        for start in [FounderModelState::NEW, FounderModelState { started: true, ..FounderModelState::NEW }] {
+            for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
+                let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
+                let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
+                let (mut lives, mut small) = (build_agent(kind, &start), start);
+                for (at, input) in inputs.iter().enumerate() {
+                    let mut anew = build_agent(kind, &small);
+                    let answers = [&mut lives, &mut anew].map(|agent| input.apply(agent, kind));
+                    assert_eq!(answers[0], answers[1], "{kind:?}, {start:?}: {:?}", &inputs[..=at]);
+                    small = anew.to_model_state(&small);
+                    assert_eq!(
+                        lives.to_model_state(&start),
+                        small,
+                        "{kind:?}, {start:?}: {:?}",
+                        &inputs[..=at]
+                    );
+                }
+            }
+        }
+    }
+}

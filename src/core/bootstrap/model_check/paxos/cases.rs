@@ -1,0 +1,221 @@
+//! Runs the Paxos model check on each instance, and verifies that each mutant is detected.
+
+use std::time::Instant;
+
+use super::{
+    explore,
+    model::{Instance, Mutant},
+};
+use crate::bootstrap::{cluster::founder_expectation::FounderExpectation, fixture::id};
+
+/// The possible assignments of two ballots (`TWO_BALLOTS`) and three ballots (`THREE_BALLOTS`) to proposers, up to renaming.
+const TWO_BALLOTS: [&[usize]; 2] = [&[0, 0], &[0, 1]];
+const THREE_BALLOTS: [&[usize]; 5] = [&[0, 0, 0], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1], &[0, 1, 2]];
+
+/// The protocol variant to explore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PaxosVariant {
+    /// A ballot completes only if all the proposed founders accept.
+    Strict,
+    /// Any quorum may complete a ballot.
+    Relaxed,
+    /// Like `Relaxed`, and servers also learn the chosen configuration.
+    Learning,
+    /// Like `Relaxed`, and a server may also lose its votes, detect this, and stop voting.
+    Forgetting,
+}
+
+fn count(n: u16) -> FounderExpectation {
+    FounderExpectation::Count(n.try_into().unwrap())
+}
+
+/// Explores an instance for every assignment of ballots, and panics with a trace if an invariant is violated.
+fn assert_safe(
+    servers: usize,
+    expectation: &FounderExpectation,
+    ballots: &[&'static [usize]],
+    rules: PaxosVariant,
+) {
+    let mut states = 0;
+    #[expect(clippy::disallowed_methods, reason = "the figure that is printed; nothing depends on it")]
+    let start = Instant::now();
+    for owners in ballots {
+        let (relaxed, learning) = (rules != PaxosVariant::Strict, rules == PaxosVariant::Learning);
+        let (forgets, expectation) = (rules == PaxosVariant::Forgetting, expectation.clone());
+        let instance = Instance {
+            servers,
+            terms: expectation,
+            proposers: owners,
+            relaxed,
+            learning,
+            loses_votes: forgets,
+            mutant: None,
+        };
+        let explored = explore(&instance);
+        states += explored.states;
+        assert_eq!(explored.violation, None);
+    }
+    let seconds = start.elapsed().as_secs_f64();
+    println!("{servers} servers, {expectation:?}, {rules:?}: {states} states, {seconds:.1} s");
+}
+
+/// Explores an instance that is expected to be unsafe, and panics if no invariant is violated.
+fn assert_violation_found(
+    servers: usize,
+    expectation: &FounderExpectation,
+    ballots: &[&'static [usize]],
+    rules: PaxosVariant,
+    mutant: Option<Mutant>,
+) {
+    let found = ballots.iter().find_map(|owners| {
+        let expectation = expectation.clone();
+        let relaxed = rules != PaxosVariant::Strict;
+        let explored = explore(&Instance {
+            servers,
+            terms: expectation,
+            proposers: owners,
+            relaxed,
+            learning: false,
+            loses_votes: false,
+            mutant,
+        });
+        explored.violation.map(|trace| (owners, explored.states, trace))
+    });
+    let (owners, states, trace) = found.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
+    println!("{mutant:?} caught in {owners:?} after {states} states:\n{trace}\n");
+}
+
+#[test]
+fn three_servers_expecting_two_agree_in_three_ballots() {
+    assert_safe(3, &count(2), &THREE_BALLOTS, PaxosVariant::Relaxed);
+}
+
+#[test]
+fn three_servers_expecting_two_agree_and_learn_in_two_ballots() {
+    assert_safe(3, &count(2), &TWO_BALLOTS, PaxosVariant::Learning);
+}
+
+/// A server that has lost its votes must stop voting. [`Mutant::WipedDisk`] shows what happens otherwise.
+#[test]
+#[ignore = "5.8 million states: a minute or two with --release"]
+fn servers_that_abstain_after_losing_votes_agree_in_three_ballots() {
+    assert_safe(3, &count(2), &THREE_BALLOTS, PaxosVariant::Forgetting);
+}
+
+#[test]
+fn servers_that_abstain_after_losing_votes_agree_in_two_ballots() {
+    assert_safe(3, &count(2), &TWO_BALLOTS, PaxosVariant::Forgetting);
+}
+
+#[test]
+fn four_servers_expecting_three_agree_in_two_ballots() {
+    assert_safe(4, &count(3), &TWO_BALLOTS, PaxosVariant::Relaxed);
+}
+
+#[test]
+#[ignore = "6.6 million states: a minute or two with --release"]
+fn five_servers_expecting_three_agree_in_two_ballots() {
+    assert_safe(5, &count(3), &TWO_BALLOTS, PaxosVariant::Relaxed);
+}
+
+#[test]
+fn three_named_servers_agree_in_three_ballots() {
+    let named = (0..3).map(id).collect::<std::collections::BTreeSet<_>>();
+    assert_safe(
+        3,
+        &FounderExpectation::Named(named.try_into().unwrap()),
+        &THREE_BALLOTS,
+        PaxosVariant::Relaxed,
+    );
+}
+
+#[test]
+fn strict_configs_of_four_servers_never_overlap_in_two_ballots() {
+    assert_safe(4, &count(2), &TWO_BALLOTS, PaxosVariant::Strict);
+}
+
+#[test]
+#[ignore = "1.2 million states: half a minute with --release"]
+fn strict_configs_of_four_servers_never_overlap_in_three_ballots() {
+    assert_safe(4, &count(2), &THREE_BALLOTS, PaxosVariant::Strict);
+}
+
+#[test]
+#[ignore = "1.7 million states: a minute with --release"]
+fn strict_configs_of_six_servers_never_overlap_in_two_ballots() {
+    assert_safe(6, &count(3), &TWO_BALLOTS, PaxosVariant::Strict);
+}
+
+#[test]
+fn catches_reply_before_fsync() {
+    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::ReplyBeforeFsync));
+}
+
+#[test]
+fn catches_prepare_sent_before_fsync() {
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::PrepareBeforeFsync),
+    );
+}
+
+#[test]
+fn catches_undersized_quorum() {
+    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::SmallQuorum));
+}
+
+#[test]
+fn catches_promise_that_omits_accepted_value() {
+    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::OmitAccepted));
+}
+
+#[test]
+fn catches_proposer_that_ignores_accepted_value() {
+    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::OwnValue));
+}
+
+#[test]
+fn catches_accept_below_promised_ballot() {
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::AcceptBelowPromise),
+    );
+}
+
+#[test]
+fn catches_wiped_disk_that_keeps_node_id() {
+    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::WipedDisk));
+}
+
+#[test]
+fn excess_servers_cause_split_brain_without_server_limit() {
+    assert_violation_found(4, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, None);
+}
+
+#[test]
+fn catches_adopting_config_without_promises_from_its_founders() {
+    assert_violation_found(
+        4,
+        &count(2),
+        &[&[0, 1, 2]],
+        PaxosVariant::Strict,
+        Some(Mutant::TakeOverWithoutFounders),
+    );
+}
+
+#[test]
+fn catches_choosing_founders_that_have_not_promised() {
+    assert_violation_found(
+        4,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Strict,
+        Some(Mutant::FoundersFromOutside),
+    );
+}

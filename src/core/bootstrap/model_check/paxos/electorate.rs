@@ -1,0 +1,467 @@
+//! Model check of the limit on participating servers. It runs the production Paxos code with four servers, of which at
+//! most three may take part.
+//!
+//! Servers `a`, `b` and `c` have `--bootstrap-expect 2`. At some point `j` appears: either it restarts without
+//! `--join-only`, or it is `a` after a reset. Until then no server counts it. A server may learn of others at any time,
+//! which matters only when it acts, so the model lets it learn then. `a` and `c` each run one ballot. A request may be
+//! sent at any time and any number of times, and its response may be lost.
+//!
+//! Two disjoint initial configurations are possible if the servers that complete each one do not jointly know of a
+//! fourth server. This is the documented assumption. The invariant is violated if there are two, although one
+//! configuration's acceptors (when they accepted) and its proposer (when it concluded) jointly counted more than three
+//! servers.
+#![expect(
+    clippy::disallowed_types,
+    reason = "no order shows: the search visits states in the order of its queue"
+)]
+
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    hash::BuildHasherDefault,
+};
+
+use super::{Interner, model::FastHasher, subsets_of_size};
+use crate::{
+    bootstrap::{
+        cluster::{founder_expectation::FounderExpectation, initial_config::InitialConfig},
+        fixture::{founder, id, key, name},
+        message::{Body, Refusal},
+        paxos::{
+            acceptor::Participation, electorate::Electorate, instance::PaxosInstance, round::PaxosRound,
+        },
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+const SERVERS: usize = 4;
+const SERVER_LIMIT: usize = 3;
+/// Index of the server that is initially join-only.
+const JOINER: usize = 3;
+/// Indices of the servers that run a ballot.
+const PROPOSERS: [usize; 2] = [0, 2];
+
+/// A deliberately introduced bug that the model check must detect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutant {
+    /// Ballots do not carry the set of servers that their proposer counts.
+    OmitsElectorate,
+    /// An acceptor votes even though it counts servers that the proposer does not know about.
+    VotesDespiteUnknownServers,
+    /// A proposer uses only the servers that it counted at the start of its ballot.
+    FreezesElectorate,
+    /// A server that was reset counts only under its new id, not also under its old one.
+    ResetDropsOldId,
+}
+
+/// A bit set of the four servers.
+type ServerBitSet = u8;
+
+type VisitedElectorateStates = HashSet<World, BuildHasherDefault<FastHasher>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct World {
+    servers: [u16; SERVERS],
+    has_joined: bool,
+    /// For each ballot: `known` is the set of servers that its acceptors and proposer counted, and `founded` its
+    /// founders once it has concluded.
+    known: [ServerBitSet; 2],
+    founded: [ServerBitSet; 2],
+}
+
+struct ElectorateModel {
+    rounds: [u64; 2],
+    mutant: Option<Mutant>,
+    /// True if the joining server is `a` with a new id after a reset, in which case the old `a` stops when it appears.
+    is_reset: bool,
+    states: Interner<PaxosInstance>,
+    /// Caches of the results of a proposer's local steps and of request-response exchanges.
+    steps: HashMap<(u16, usize, ServerBitSet, ProposerAction), Vec<ProposerStepResult>>,
+    exchanges: HashMap<ExchangeCacheKey, PaxosExchangeResult>,
+}
+
+/// A local step of a proposer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum ProposerAction {
+    Begin(u64),
+    Propose,
+    Conclude,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ProposerStepResult {
+    state: u16,
+    accepts: bool,
+    concludes: Option<ServerBitSet>,
+}
+
+/// Cache key for an exchange: the states and indices of the proposer and acceptor, the servers that each counts, and
+/// whether the joining server may vote.
+type ExchangeCacheKey = ([u16; 2], [usize; 2], [ServerBitSet; 2], bool);
+
+/// Result of one request: the proposer's state if the response arrives and if it is lost, and the acceptor's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct PaxosExchangeResult {
+    proposer: [u16; 2],
+    other: u16,
+    accepts: bool,
+}
+
+fn servers(of: ServerBitSet) -> impl Iterator<Item = usize> {
+    (0..SERVERS).filter(move |server| of & (1 << server) != 0)
+}
+
+fn electorate_from_bits(of: ServerBitSet) -> Electorate {
+    Electorate {
+        ids: servers(of).map(|server| (id(server), founder(server).addr)).collect(),
+        ..Electorate::default()
+    }
+}
+
+fn terms() -> FounderExpectation {
+    FounderExpectation::Count(2.try_into().unwrap())
+}
+
+fn ballot_of(proposer: usize) -> usize {
+    PROPOSERS.iter().position(|other| *other == proposer).unwrap()
+}
+
+/// Result of one model check.
+#[derive(Debug)]
+struct ElectorateCheckResult {
+    states: usize,
+    /// Number of states with two disjoint initial configurations.
+    split_brains: usize,
+    violation: Option<World>,
+}
+
+impl ElectorateModel {
+    fn search(rounds: [u64; 2], is_reset: bool, mutant: Option<Mutant>) -> ElectorateCheckResult {
+        let mut guard = Self {
+            rounds,
+            mutant,
+            is_reset,
+            states: Interner::new(),
+            steps: HashMap::new(),
+            exchanges: HashMap::new(),
+        };
+        let servers: [u16; SERVERS] = std::array::from_fn(|server| {
+            guard.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
+        });
+        let start = World { servers, has_joined: false, known: [0; 2], founded: [0; 2] };
+        let (mut seen, mut queue) = (VisitedElectorateStates::from_iter([start]), VecDeque::from([start]));
+        let mut doubles = 0;
+        while let Some(world) = queue.pop_front() {
+            if world.founded.iter().all(|founders| *founders != 0) {
+                let is_double = world.founded[0] & world.founded[1] == 0;
+                doubles += usize::from(is_double);
+                if is_double && world.known.iter().any(|known| known.count_ones() as usize > SERVER_LIMIT) {
+                    return ElectorateCheckResult {
+                        states: seen.len(),
+                        split_brains: doubles,
+                        violation: Some(world),
+                    };
+                }
+                continue;
+            }
+            for next in guard.next(&world) {
+                if seen.insert(next) {
+                    queue.push_back(next);
+                }
+            }
+        }
+        ElectorateCheckResult { states: seen.len(), split_brains: doubles, violation: None }
+    }
+
+    fn next(&mut self, world: &World) -> Vec<World> {
+        let mut next = Vec::new();
+        if !world.has_joined {
+            next.push(World { has_joined: true, ..*world });
+        }
+        let is_there = |server: usize| !(self.is_reset && server == 0 && world.has_joined);
+        let there: Vec<usize> = (0..SERVERS).filter(|server| is_there(*server)).collect();
+        for by in PROPOSERS.into_iter().filter(|by| there.contains(by)) {
+            for counts in possible_electorates(world, by) {
+                for deed in [
+                    ProposerAction::Begin(self.rounds[ballot_of(by)]),
+                    ProposerAction::Propose,
+                    ProposerAction::Conclude,
+                ] {
+                    for outcome in self.step(world.servers[by], by, counts, deed) {
+                        let mut after = *world;
+                        after.servers[by] = outcome.state;
+                        if outcome.accepts || outcome.concludes.is_some() {
+                            after.known[ballot_of(by)] |= counts;
+                        }
+                        if let Some(founders) = outcome.concludes {
+                            after.founded[ballot_of(by)] = founders;
+                        }
+                        next.push(after);
+                    }
+                }
+                for other in there.iter().copied().filter(|other| *other != by) {
+                    self.ask(world, [by, other], counts, &mut next);
+                }
+            }
+        }
+        next
+    }
+
+    /// Adds the transitions in which the proposer sends a request to another server, and the response arrives or is
+    /// lost.
+    fn ask(&mut self, world: &World, pair: [usize; 2], counts: ServerBitSet, next: &mut Vec<World>) {
+        let [by, other] = pair;
+        for theirs in possible_electorates(world, other) {
+            let states = pair.map(|server| world.servers[server]);
+            let Some(exchanged) = self.exchange(states, pair, [counts, theirs], world.has_joined) else {
+                return;
+            };
+            for proposer in exchanged.proposer {
+                let mut after = *world;
+                (after.servers[by], after.servers[other]) = (proposer, exchanged.other);
+                if after.servers == world.servers {
+                    continue;
+                }
+                if exchanged.accepts {
+                    after.known[ballot_of(by)] |= theirs;
+                }
+                next.push(after);
+            }
+        }
+    }
+
+    /// Runs `act` on the production Paxos state machine of a server that counts the servers in `counts`.
+    fn run<R>(
+        &self,
+        state: u16,
+        server: usize,
+        mut counts: Electorate,
+        has_joined: bool,
+        act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R,
+    ) -> (PaxosInstance, R) {
+        let mut paxos = self.states.values[usize::from(state)].clone();
+        let (me, name, expectation) = (founder(server), name(), terms());
+        if self.mutant == Some(Mutant::ResetDropsOldId) && counts.ids.contains_key(&id(JOINER)) {
+            counts.ids.remove(&id(0)).filter(|_| server != 0);
+            counts.ids.insert(me.id, me.addr);
+        }
+        let takes_part = if server == JOINER && !has_joined {
+            Err(Refusal::NotTakingPart)
+        } else if counts.len() > SERVER_LIMIT {
+            Err(Refusal::TooManyServers)
+        } else {
+            Ok(&expectation)
+        };
+        let part = Participation {
+            cluster_name: &name,
+            terms: takes_part,
+            founder: &me,
+            zone: None,
+            electorate: &counts,
+            server_limit: Some(SERVER_LIMIT),
+        };
+        let result = act(&mut paxos, &part);
+        (paxos, result)
+    }
+
+    fn exchange(
+        &mut self,
+        states: [u16; 2],
+        pair: [usize; 2],
+        counts: [ServerBitSet; 2],
+        has_joined: bool,
+    ) -> Option<PaxosExchangeResult> {
+        let key = (states, pair, counts, has_joined);
+        if let Some(exchanged) = self.exchanges.get(&key) {
+            return Some(*exchanged);
+        }
+        let [by, other] = pair;
+        let round = self.states.values[usize::from(states[0])].round()?.clone();
+        if !round.is_preparing() && !round.should_send_accept(id(other)) {
+            return None;
+        }
+        let mut question = round.current_request(&terms());
+        let mut carried = round.prepare(&terms()).counted;
+        if self.mutant == Some(Mutant::OmitsElectorate) {
+            // The acceptor then relies only on its own count.
+            carried = electorate_from_bits(counts[1]);
+        }
+        if let Body::Prepare(prepare) = &mut question {
+            prepare.counted = carried.clone();
+        } else if let Body::Accept(accept) = &mut question {
+            accept.counted = carried.clone();
+        }
+        let mut theirs = electorate_from_bits(counts[1]);
+        if self.mutant == Some(Mutant::VotesDespiteUnknownServers)
+            && carried.union(&theirs).len() <= SERVER_LIMIT
+        {
+            theirs.ids.retain(|server, _| carried.ids.contains_key(server) || *server == id(other));
+        }
+        let (answered, answer) = self
+            .run(states[1], other, theirs, has_joined, |paxos, part| paxos.receive(id(by), &question, part));
+        let accepts = matches!(answer, Some(Body::Accepted(_)));
+        // A response that announces a chosen configuration only ends the ballot, so treat it as lost.
+        let answer = answer.filter(|answer| !matches!(answer, Body::Known(_)));
+        let mine = self.proposer_electorate(&round, counts[0]);
+        let (told, ()) = self.run(states[0], by, mine, has_joined, |paxos, part| {
+            if let Some(answer) = &answer {
+                paxos.receive(id(other), answer, part);
+            }
+        });
+        let proposer = [self.states.intern(told), states[0]];
+        let exchanged = PaxosExchangeResult { proposer, other: self.states.intern(answered), accepts };
+        self.exchanges.insert(key, exchanged);
+        Some(exchanged)
+    }
+
+    /// Returns the servers that a proposer counts against the limit during its ballot.
+    fn proposer_electorate(&self, round: &PaxosRound, counts: ServerBitSet) -> Electorate {
+        if self.mutant == Some(Mutant::FreezesElectorate) {
+            round.prepare(&terms()).counted
+        } else {
+            electorate_from_bits(counts)
+        }
+    }
+
+    fn step(
+        &mut self,
+        state: u16,
+        by: usize,
+        counts: ServerBitSet,
+        deed: ProposerAction,
+    ) -> Vec<ProposerStepResult> {
+        let key = (state, by, counts, deed);
+        if let Some(outcomes) = self.steps.get(&key) {
+            return outcomes.clone();
+        }
+        let before = self.states.values[usize::from(state)].clone();
+        let mine = before.round().map_or_else(
+            || electorate_from_bits(counts),
+            |campaign| self.proposer_electorate(campaign, counts),
+        );
+        let mut outcomes = Vec::new();
+        match deed {
+            ProposerAction::Begin(round) => {
+                let promised = before.record().promised;
+                let is_first = before.round().is_none()
+                    && promised.is_none_or(|promised| promised.round < round && promised.node != id(by));
+                let (after, ballot) =
+                    self.run(state, by, mine, true, |paxos, part| paxos.start_round(round - 1, part));
+                if is_first && ballot.is_some_and(|ballot| ballot.round == round) {
+                    let state = self.states.intern(after);
+                    outcomes.push(ProposerStepResult { state, accepts: false, concludes: None });
+                }
+            }
+            ProposerAction::Propose => {
+                let promised: Vec<NodeId> = before
+                    .clone()
+                    .round_mut()
+                    .and_then(|campaign| {
+                        campaign.promises_mut().map(|promises| promises.keys().copied().collect())
+                    })
+                    .unwrap_or_default();
+                for choice in subsets_of_size(&promised, 2) {
+                    let entries: Vec<_> =
+                        (0..SERVERS).map(founder).filter(|founder| choice.contains(&founder.id)).collect();
+                    let (after, done) = self.run(state, by, mine.clone(), true, |paxos, part| {
+                        paxos.propose(part, |_| Some(entries))
+                    });
+                    if done {
+                        let accepts = after.record().accepted != before.record().accepted;
+                        outcomes.push(ProposerStepResult {
+                            state: self.states.intern(after),
+                            accepts,
+                            concludes: None,
+                        });
+                    }
+                }
+            }
+            ProposerAction::Conclude => {
+                let (after, done) =
+                    self.run(state, by, mine, true, |paxos, part| paxos.conclude(part).is_some());
+                if done {
+                    let concludes =
+                        after.replicated_state().foundings.values().next().map(|founding| mask(founding));
+                    outcomes.push(ProposerStepResult {
+                        state: self.states.intern(after),
+                        accepts: false,
+                        concludes,
+                    });
+                }
+            }
+        }
+        self.steps.insert(key, outcomes.clone());
+        outcomes
+    }
+}
+
+/// Returns every set of servers that `server` may count in this state. A set may be smaller than an earlier one,
+/// because safety does not depend on remembering servers.
+fn possible_electorates(world: &World, server: usize) -> impl Iterator<Item = ServerBitSet> {
+    let all: ServerBitSet = if world.has_joined { 15 } else { 15 & !(1 << JOINER) };
+    let me = 1 << server;
+    (0..16).filter(move |counts| counts & me != 0 && counts & !(all | me) == 0)
+}
+
+fn mask(initial_config: &InitialConfig) -> ServerBitSet {
+    (0..SERVERS)
+        .filter(|server| initial_config.founder(id(*server)).is_some())
+        .map(|server| 1 << server)
+        .sum()
+}
+
+/// Returns the assignments of rounds to the two ballots. Without a reset, `a` and `c` are symmetric and one order
+/// suffices.
+fn round_orders(is_reset: bool) -> Vec<[u64; 2]> {
+    if is_reset { vec![[1, 2], [2, 1]] } else { vec![[1, 2]] }
+}
+
+fn assert_safe(is_reset: bool) {
+    for rounds in round_orders(is_reset) {
+        let ElectorateCheckResult { states, split_brains: doubles, violation: broken } =
+            ElectorateModel::search(rounds, is_reset, None);
+        println!("{rounds:?}: {states} states, {doubles} with two foundings of servers that knew too little");
+        assert_eq!(broken, None);
+        assert!(
+            doubles > 0,
+            "islands that know nothing of each other found twice, or the search sees nothing"
+        );
+    }
+}
+
+fn assert_mutant_caught(is_reset: bool, mutant: Mutant) {
+    let found = round_orders(is_reset)
+        .into_iter()
+        .find_map(|rounds| ElectorateModel::search(rounds, is_reset, Some(mutant)).violation);
+    println!("{mutant:?}: {:?}", found.expect("it was not caught"));
+}
+
+#[test]
+fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
+    assert_safe(false);
+}
+
+#[test]
+fn server_limit_stays_safe_when_reset_adds_node_id() {
+    assert_safe(true);
+}
+
+#[test]
+fn catches_ballot_without_electorate() {
+    assert_mutant_caught(false, Mutant::OmitsElectorate);
+}
+
+#[test]
+fn catches_vote_for_proposer_with_incomplete_electorate() {
+    assert_mutant_caught(false, Mutant::VotesDespiteUnknownServers);
+}
+
+#[test]
+fn catches_proposer_that_counts_servers_only_at_ballot_start() {
+    assert_mutant_caught(false, Mutant::FreezesElectorate);
+}
+
+#[test]
+fn catches_reset_that_drops_old_id_from_electorate() {
+    assert_mutant_caught(true, Mutant::ResetDropsOldId);
+}

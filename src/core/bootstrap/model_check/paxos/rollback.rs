@@ -1,0 +1,248 @@
+//! Model check of the rollback guard: voter 0 restarts from a snapshot, and its inputs arrive in any order.
+//!
+//! A witness is a peer that remembers progress made after the snapshot. Safety: if every majority contains a witness, or gossip
+//! shows one alive, the server is never told to start. Liveness: without a witness, a majority's answers let it start. Peers only
+//! merge and serve replicated state, which agents without the guard do too.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::harness::{Node, bootstrapped_state, find_violation, live_peer};
+use crate::bootstrap::{
+    BootstrapRecord, DirectiveScope, PeerView, ReplicatedState, ServerReport,
+    fixture::{config, id, key, name},
+    storage::server_data,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutant {
+    OpensOnTimeout,
+    CountsReplayedAnswer,
+    OneAnswerSuffices,
+    IgnoresLiveVoters,
+    OpensBeforeSaving,
+    PublishesWhileWaiting,
+    RepublishesOldProgress,
+    IgnoresReusedNumber,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Attest,
+    HourPasses,
+    Answer(usize),
+    ReplayedAnswer,
+    PeersSync,
+    Restart,
+    RevertAgain,
+}
+
+/// The moment at which the snapshot was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Snapshot {
+    BeforeFirstStart,
+    BeforeFirstReport,
+    WhileRunning,
+}
+
+struct Model {
+    taken: Snapshot,
+    snapshot: BootstrapRecord,
+    peers: Vec<ReplicatedState>,
+    has_witness: bool,
+    /// True if gossip shows all peers alive.
+    are_live: bool,
+    mutant: Option<Mutant>,
+}
+
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct State {
+    peers: Vec<ReplicatedState>,
+    answered: BTreeSet<usize>,
+    is_attested: bool,
+    has_reverted: bool,
+}
+
+fn server(progress: u64) -> ServerReport {
+    ServerReport::running("s".to_owned().try_into().unwrap(), None, Some(progress))
+}
+
+impl Model {
+    /// Builds the model. `remembered` gives, for each peer, the number of reports that it received after the snapshot.
+    fn new(taken: Snapshot, remembered: &[usize], are_live: bool, mutant: Option<Mutant>) -> Self {
+        let state = bootstrapped_state(0..=remembered.len());
+        let mut node =
+            Node::start(config(0), BootstrapRecord { knowledge: state, ..BootstrapRecord::blank(key(0)) });
+        node.machine.rollback_guard.waive(node.machine.cluster().unwrap().id);
+        let history = [(taken == Snapshot::WhileRunning).then_some(10), Some(20), Some(30)].map(|progress| {
+            progress.into_iter().for_each(|at| node.machine.server_attests(server(at), node.now));
+            node.save();
+            node.disk.clone()
+        });
+        let peers = remembered.iter().map(|count| history[*count].knowledge.clone()).collect();
+        let has_witness = remembered.iter().any(|count| *count > 0);
+        Self { taken, snapshot: history[0].clone(), peers, has_witness, are_live, mutant }
+    }
+
+    fn violation(&self) -> Option<Vec<Step>> {
+        use Step::*;
+        let mut steps: Vec<_> = (1..=self.peers.len()).map(Answer).chain([Attest]).collect();
+        // Larger clusters differ only in how answers are counted, so the other steps are explored with up to three voters.
+        if self.peers.len() <= 2 {
+            steps.extend([HourPasses, ReplayedAnswer, PeersSync, Restart]);
+            // An empty server withdraws its published progress, so a second rollback to an empty snapshot is not detectable.
+            let is_detectable = self.has_witness && self.taken != Snapshot::BeforeFirstStart;
+            steps.extend(is_detectable.then_some(RevertAgain));
+        }
+        find_violation(&steps, |trace| self.run(trace))
+    }
+
+    fn start(&self, disk: &BootstrapRecord, state: &mut State) -> Node {
+        (state.answered, state.is_attested) = (BTreeSet::new(), false);
+        let mut node = Node::start(config(0), disk.clone());
+        if self.are_live && self.mutant != Some(Mutant::IgnoresLiveVoters) {
+            let peers = (1..).zip(&state.peers);
+            let nodes = peers
+                .map(|(peer, knows)| (id(peer), live_peer(peer, knows.digest(DirectiveScope::Everywhere))));
+            node.machine
+                .handle_sightings(PeerView { nodes: nodes.collect(), ..PeerView::default() }, node.now);
+        }
+        node
+    }
+
+    fn run(&self, trace: &[Step]) -> Option<(State, BootstrapRecord, bool)> {
+        let mut state = State { peers: self.peers.clone(), ..State::default() };
+        let mut node = self.start(&self.snapshot, &mut state);
+        let starts = |node: &Node| node.machine.decision().group().is_some();
+        for step in trace {
+            self.step(*step, &mut node, &mut state);
+            self.mutate(*step, &mut node);
+            let starts_unsaved = starts(&node);
+            node.save();
+            let has_majority = state.answered.len() >= self.peers.len().div_ceil(2);
+            let is_wrong = if self.has_witness {
+                starts_unsaved || starts(&node)
+            } else {
+                starts(&node) != has_majority
+            };
+            if state.is_attested && is_wrong {
+                return None;
+            }
+        }
+        Some((state, node.disk.clone(), starts(&node)))
+    }
+
+    fn step(&self, step: Step, node: &mut Node, state: &mut State) {
+        match step {
+            Step::Attest => {
+                state.is_attested = true;
+                // The data is ahead of the record in the same snapshot, because progress is saved only periodically.
+                for report in [server(11), server(12)] {
+                    let is_empty = self.taken == Snapshot::BeforeFirstStart;
+                    let report = if is_empty { ServerReport::blank(report.server_id) } else { report };
+                    node.machine.server_attests(report, node.now);
+                    self.mutate(step, node);
+                }
+            }
+            Step::HourPasses => {
+                node.now += Duration::from_secs(3_600);
+                node.machine.handle_timeout(node.now);
+            }
+            Step::Answer(peer) => {
+                let mut knows = state.peers[peer - 1].clone();
+                if self.mutant == Some(Mutant::IgnoresReusedNumber) {
+                    knows
+                        .reports
+                        .retain(|_, report| report.number > node.disk.knowledge.last_report_number(id(0)));
+                }
+                state.answered.insert(peer);
+                node.receive(peer, &knows, true);
+            }
+            Step::ReplayedAnswer => {
+                node.receive(1, &self.snapshot.knowledge, self.mutant == Some(Mutant::CountsReplayedAnswer));
+            }
+            Step::PeersSync => {
+                for (peer, knows) in (1..).zip(&mut state.peers) {
+                    knows.merge(&node.disk.knowledge, &name(), id(peer), DirectiveScope::Everywhere);
+                }
+            }
+            Step::RevertAgain if !state.has_reverted => {
+                state.has_reverted = true;
+                *node = self.start(&self.snapshot, state);
+            }
+            Step::Restart | Step::RevertAgain => *node = self.start(&node.disk, state),
+        }
+    }
+
+    fn mutate(&self, step: Step, node: &mut Node) {
+        let Some(mutant) = self.mutant else { return };
+        let machine = &mut node.machine;
+        let cluster = machine.cluster().unwrap().clone();
+        match (mutant, step) {
+            (Mutant::OpensOnTimeout, Step::HourPasses) | (Mutant::OneAnswerSuffices, Step::Answer(_)) => {
+                machine.rollback_guard.waive(cluster.id);
+            }
+            (Mutant::OpensBeforeSaving, _) => machine.rollback_guard.mark_durable(),
+            (Mutant::PublishesWhileWaiting, _) => {
+                server_data::record_server_data(
+                    &mut machine.paxos,
+                    &mut machine.inputs,
+                    Some(&cluster),
+                    false,
+                );
+            }
+            (Mutant::RepublishesOldProgress, Step::Answer(_)) => {
+                machine
+                    .paxos
+                    .update_report(|own| own.holds.clone_from(&self.snapshot.own_report().unwrap().holds));
+            }
+            _ => return,
+        }
+        machine.finish_input(node.now);
+    }
+}
+
+fn assert_safe(remembered: &[usize], are_live: bool) {
+    for taken in [Snapshot::BeforeFirstStart, Snapshot::BeforeFirstReport, Snapshot::WhileRunning] {
+        let trace = Model::new(taken, remembered, are_live, None).violation();
+        assert!(trace.is_none(), "{taken:?}, {remembered:?}: {trace:?}");
+    }
+}
+
+#[test]
+fn rolled_back_voter_of_three_never_starts() {
+    assert_safe(&[1, 2], false);
+}
+
+#[test]
+fn rolled_back_voter_of_five_never_starts() {
+    assert_safe(&[0, 1, 1, 1], false);
+}
+
+#[test]
+fn one_live_witness_reveals_rollback() {
+    assert_safe(&[0, 2], true);
+}
+
+#[test]
+fn intact_voter_starts_exactly_when_majority_has_responded() {
+    (0..=4).for_each(|peers| assert_safe(&vec![0; peers], false));
+}
+
+#[test]
+fn each_mutant_is_caught() {
+    use {Mutant::*, Snapshot::*};
+    for (mutant, taken, remembered) in [
+        (OpensOnTimeout, WhileRunning, &[1, 2][..]),
+        (OpensOnTimeout, BeforeFirstStart, &[1, 2]),
+        (CountsReplayedAnswer, WhileRunning, &[1, 2]),
+        (OneAnswerSuffices, WhileRunning, &[0, 1, 1, 1]),
+        (IgnoresLiveVoters, WhileRunning, &[0, 2]),
+        (OpensBeforeSaving, WhileRunning, &[1, 2]),
+        (PublishesWhileWaiting, WhileRunning, &[1, 2]),
+        (RepublishesOldProgress, WhileRunning, &[1, 2]),
+        (IgnoresReusedNumber, BeforeFirstReport, &[1, 2]),
+    ] {
+        let trace = Model::new(taken, remembered, mutant == IgnoresLiveVoters, Some(mutant)).violation();
+        println!("{mutant:?}: {:?}", trace.unwrap_or_else(|| panic!("{mutant:?} was not caught")));
+    }
+}

@@ -1,0 +1,36 @@
+//! Identifies the author of an operator directive. The name and the time are informational and affect no decision.
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::{bootstrap::cbor, node::PersonName};
+
+/// The person who issued an operator directive, and when.
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct Author {
+    /// The name given in the request, which is not authenticated; `None` if there was none.
+    #[n(0)]
+    pub by: Option<AuthorName>,
+    /// Unix time in milliseconds, by the clock of the node where the directive was issued.
+    #[n(1)]
+    pub at_ms: u64,
+}
+
+/// The name of the person who issued an operator directive.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(transparent)]
+#[cbor(transparent)]
+pub struct AuthorName(#[cbor(n(0), with = "cbor::text")] pub PersonName);
+
+impl std::fmt::Display for Author {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.by {
+            Some(AuthorName(name)) => name.fmt(f),
+            None => f.write_str("somebody"),
+        }
+    }
+}

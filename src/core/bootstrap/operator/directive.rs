@@ -1,0 +1,319 @@
+//! Stores operator directives as a grow-only set. A directive applies unless a causally later one supersedes it, so the
+//! result is independent of clocks and delivery order.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::SocketAddr,
+};
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{author::Author, tombstone::NodeTombstone};
+use crate::{
+    bootstrap::{
+        cbor,
+        cluster::{id_hash, initial_config::ClusterId},
+    },
+    node::NodeId,
+    signing::{Domain, Signed, Statement},
+};
+
+/// The id of an operator directive: a digest of its whole content.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct DirectiveId(#[n(0)] ClusterId);
+
+impl DirectiveId {
+    /// Returns the id as bytes.
+    pub(crate) fn as_bytes(&self) -> &[u8; 16] {
+        self.0.as_bytes()
+    }
+}
+
+impl fmt::Debug for DirectiveId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Serialize for DirectiveId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for DirectiveId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        ClusterId::deserialize(deserializer).map(Self)
+    }
+}
+
+/// An operator directive, with its origin and causal history.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct Directive {
+    /// The action that the directive orders.
+    #[n(0)]
+    pub said: DirectiveAction,
+    /// The node where the directive was issued.
+    #[cbor(n(1), with = "cbor::node_id")]
+    pub node: NodeId,
+    /// Sequence number among the directives issued at that node.
+    #[n(2)]
+    pub number: u64,
+    /// The directives that the node already knew, which causally precede this one.
+    #[n(3)]
+    pub seen: BTreeSet<DirectiveId>,
+    /// The person who issued the directive.
+    #[n(4)]
+    pub by: Author,
+}
+
+/// An operator directive as shown in the status, without its causal history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirectiveSummary {
+    /// The action that the directive orders.
+    pub said: DirectiveAction,
+    /// The node where the directive was issued.
+    pub node: NodeId,
+    /// The person who issued the directive.
+    pub by: Author,
+}
+
+/// The action that an operator directive orders.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(rename_all = "snake_case")]
+pub enum DirectiveAction {
+    /// Resolves a split brain by keeping one cluster and giving up the others.
+    #[n(0)]
+    Keep {
+        /// The cluster to keep.
+        #[n(0)]
+        kept: ClusterId,
+        /// The clusters to give up.
+        #[n(1)]
+        given_up: BTreeSet<ClusterId>,
+    },
+    /// Retires this cluster.
+    #[n(1)]
+    Over(#[n(0)] ClusterId),
+    /// Declares this node permanently gone, so that it no longer counts towards the server limit.
+    #[n(2)]
+    GoneId(#[cbor(n(0), with = "cbor::node_id")] NodeId),
+    /// Declares the agent at this address permanently gone, so that it no longer counts towards the server limit.
+    #[n(3)]
+    GoneAddr(#[cbor(n(0), with = "cbor::text")] SocketAddr),
+    /// Hides this node from every view until it proves that it is alive.
+    #[n(4)]
+    Forgotten(#[n(0)] NodeTombstone),
+}
+
+impl Statement for Directive {
+    const DOMAIN: Domain = Domain::Word;
+}
+
+impl fmt::Display for DirectiveAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Keep { kept, .. } => {
+                write!(f, "cluster {kept} is kept, and other clusters with the same name are abandoned")
+            }
+            Self::Over(id) => write!(f, "cluster {id} is retired"),
+            Self::GoneId(id) => write!(f, "{id} is permanently gone and is no longer counted"),
+            Self::GoneAddr(addr) => write!(f, "{addr} is permanently gone and is no longer counted"),
+            Self::Forgotten(forgotten) => write!(f, "{} is forgotten", forgotten.id),
+        }
+    }
+}
+
+impl Directive {
+    /// Logs the directive. Each node does so once, when it first stores it.
+    pub(crate) fn log(&self) {
+        tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
+    }
+
+    /// Computes the directive's id from its content.
+    pub fn id(&self) -> DirectiveId {
+        let bytes = minicbor::to_vec(self).expect("writing to a vector cannot fail");
+        DirectiveId(id_hash::truncate_digest(Sha256::new_with_prefix(bytes)).into())
+    }
+}
+
+/// A node or an address that an operator declares permanently gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GoneTarget {
+    /// A node.
+    Id(NodeId),
+    /// A seed address listed by a discovery provider.
+    Addr(SocketAddr),
+}
+
+impl GoneTarget {
+    /// Returns the directive that declares this node or address gone.
+    pub(crate) fn to_action(self) -> DirectiveAction {
+        match self {
+            Self::Id(id) => DirectiveAction::GoneId(id),
+            Self::Addr(addr) => DirectiveAction::GoneAddr(addr),
+        }
+    }
+}
+
+impl fmt::Display for GoneTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Id(id) => id.fmt(f),
+            Self::Addr(addr) => addr.fmt(f),
+        }
+    }
+}
+
+/// Returns the directives to show in the status. `forget` directives are omitted, because forgotten nodes should stay
+/// hidden and there may be many.
+pub(crate) fn summarize_directives(
+    directive_ids: &BTreeMap<DirectiveId, Signed<Directive>>,
+) -> impl Iterator<Item = DirectiveSummary> {
+    let shown =
+        directive_ids.values().filter(|directive| !matches!(directive.said, DirectiveAction::Forgotten(_)));
+    shown.map(|directive| DirectiveSummary {
+        said: directive.said.clone(),
+        node: directive.node,
+        by: directive.by.clone(),
+    })
+}
+
+/// The combined effect of all operator directives that have not been superseded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DirectiveEffects {
+    /// Clusters that an operator has given up or retired.
+    pub(crate) retired_clusters: BTreeSet<ClusterId>,
+    /// Clusters that one directive keeps and a concurrent one gives up.
+    pub(crate) disputed_clusters: BTreeSet<ClusterId>,
+    /// Nodes declared permanently gone.
+    pub(crate) gone_nodes: BTreeSet<NodeId>,
+    /// Addresses declared permanently gone.
+    pub(crate) gone_addrs: BTreeSet<SocketAddr>,
+}
+
+impl DirectiveEffects {
+    /// Computes the combined effect of a set of directives.
+    pub(crate) fn compute(directive_ids: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
+        let is_overruled = |id: &DirectiveId, directive: &Directive| {
+            directive_ids.values().any(|later| {
+                later.seen.contains(id)
+                    && later.said.is_about_clusters() == directive.said.is_about_clusters()
+            })
+        };
+        let standing = directive_ids
+            .iter()
+            .filter(|(id, directive)| !directive.said.is_about_clusters() || !is_overruled(id, directive));
+        let (mut kept, mut ended, mut effects) = (BTreeSet::new(), BTreeSet::new(), Self::default());
+        for (_, directive) in standing {
+            match &directive.said {
+                DirectiveAction::Keep { kept: id, given_up } => {
+                    kept.insert(*id);
+                    ended.extend(given_up);
+                }
+                DirectiveAction::Over(id) => _ = ended.insert(*id),
+                DirectiveAction::GoneId(id) => _ = effects.gone_nodes.insert(*id),
+                DirectiveAction::GoneAddr(addr) => _ = effects.gone_addrs.insert(*addr),
+                DirectiveAction::Forgotten(_) => {}
+            }
+        }
+        // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
+        let all = directive_ids.values().filter_map(|directive| match &directive.said {
+            DirectiveAction::Over(id) => Some(*id),
+            DirectiveAction::Keep { .. }
+            | DirectiveAction::GoneId(_)
+            | DirectiveAction::GoneAddr(_)
+            | DirectiveAction::Forgotten(_) => None,
+        });
+        ended.extend(all.filter(|id| !kept.contains(id)));
+        effects.disputed_clusters = kept.intersection(&ended).copied().collect();
+        effects.retired_clusters = ended;
+        effects
+    }
+}
+
+impl DirectiveAction {
+    /// Returns the node or address that this directive declares permanently gone, if any.
+    pub fn gone(&self) -> Option<GoneTarget> {
+        match self {
+            Self::GoneId(id) => Some(GoneTarget::Id(*id)),
+            Self::GoneAddr(addr) => Some(GoneTarget::Addr(*addr)),
+            Self::Keep { .. } | Self::Over(_) | Self::Forgotten(_) => None,
+        }
+    }
+
+    fn is_about_clusters(&self) -> bool {
+        matches!(self, Self::Keep { .. } | Self::Over(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::{id, signed};
+
+    fn keep(kept: u8, other: u8, node: usize, seen: &[&Directive]) -> Directive {
+        let action = DirectiveAction::Keep { kept: [kept; 16].into(), given_up: [[other; 16].into()].into() };
+        let seen = seen.iter().map(|directive| directive.id()).collect();
+        Directive { said: action, node: id(node), number: 1, seen, by: Author::default() }
+    }
+
+    fn weigh(directives: &[&Directive]) -> DirectiveEffects {
+        let signed = |directive: &&Directive| (directive.id(), signed(0, (*directive).clone()));
+        DirectiveEffects::compute(&directives.iter().map(signed).collect())
+    }
+
+    /// Directives form a set, so delivery order is irrelevant. Two concurrent, contradictory directives are disputed
+    /// until a third one supersedes both.
+    #[test]
+    fn concurrent_directives_conflict_until_later_one_supersedes_both() {
+        let (k, l): (ClusterId, ClusterId) = ([1; 16].into(), [2; 16].into());
+        let first = keep(1, 2, 0, &[]);
+        assert_eq!(weigh(&[&first]).retired_clusters, [l].into());
+        let unseen = keep(2, 1, 1, &[]);
+        assert_eq!(weigh(&[&first, &unseen]).disputed_clusters, [k, l].into());
+        let later = keep(2, 1, 1, &[&first]);
+        let effects = weigh(&[&first, &later]);
+        assert_eq!((effects.retired_clusters, effects.disputed_clusters), ([k].into(), BTreeSet::new()));
+        let third = keep(1, 2, 2, &[&first, &unseen]);
+        let effects = weigh(&[&first, &unseen, &third]);
+        assert_eq!((effects.retired_clusters, effects.disputed_clusters), ([l].into(), BTreeSet::new()));
+    }
+
+    /// A directive that declares a node gone is not superseded by later directives about other nodes or about clusters.
+    #[test]
+    fn gone_directive_is_never_superseded() {
+        let directive = |action, number, seen: &[&Directive]| {
+            let seen = seen.iter().map(|directive| directive.id()).collect();
+            Directive { said: action, node: id(1), number, seen, by: Author::default() }
+        };
+        let first = directive(DirectiveAction::GoneId(id(2)), 1, &[]);
+        let second = directive(DirectiveAction::GoneId(id(3)), 2, &[&first]);
+        let third = directive(DirectiveAction::Over([1; 16].into()), 3, &[&first, &second]);
+        let directive_ids =
+            [first, second, third].map(|directive| (directive.id(), signed(1, directive))).into();
+        let effects = DirectiveEffects::compute(&directive_ids);
+        assert_eq!(effects.gone_nodes, [id(2), id(3)].into());
+        assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
+    }
+
+    #[test]
+    fn retired_cluster_stays_retired_unless_explicitly_kept() {
+        let over = Directive { said: DirectiveAction::Over([1; 16].into()), ..keep(0, 0, 1, &[]) };
+        for (kept, ended) in [(1, vec![[2; 16].into()]), (3, vec![[1; 16].into(), [2; 16].into()])] {
+            let later = keep(kept, 2, 1, &[&over]);
+            let directive_ids =
+                [over.clone(), later].map(|directive| (directive.id(), signed(1, directive))).into();
+            assert_eq!(
+                DirectiveEffects::compute(&directive_ids).retired_clusters.into_iter().collect::<Vec<_>>(),
+                ended
+            );
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Validates the operator commands about departed nodes (`vouch --gone` and `forget`) against this node's view.
+
+use std::net::SocketAddr;
+
+use super::{
+    VouchRefused,
+    directive::{DirectiveAction, GoneTarget},
+    tombstone::{ForgetRefused, LastNodeGeneration, NodeTombstone},
+};
+use crate::{
+    bootstrap::{
+        decision::inputs::DecisionInputs, paxos::instance::PaxosInstance, replicated::state::DirectiveScope,
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+/// Builds the directive that declares a node or address permanently gone.
+///
+/// # Errors
+/// Fails if the node is alive, or if the node or address does not count towards the server limit.
+pub(crate) fn build_gone_directive(
+    gone: GoneTarget,
+    inputs: &DecisionInputs,
+) -> Result<DirectiveAction, VouchRefused> {
+    let electorate = inputs.electorate();
+    let is_meant =
+        |(id, at): &(&NodeId, &SocketAddr)| gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at);
+    let mut ids = electorate.ids.iter().filter(is_meant).map(|(id, _)| *id).peekable();
+    let is_silent = matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
+    if ids.peek().is_none() && !is_silent {
+        return Err(VouchRefused::NotCounted(gone));
+    }
+    if ids.any(|id| inputs.is_alive(id)) {
+        return Err(VouchRefused::Alive(gone));
+    }
+    Ok(gone.to_action())
+}
+
+/// Builds the directive that forgets the node `id`.
+///
+/// # Errors
+/// Fails if `id` is this node, is alive or is unknown.
+pub(crate) fn build_tombstone(
+    id: NodeId,
+    last: Option<LastNodeGeneration>,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Result<NodeTombstone, ForgetRefused> {
+    let ids = record.authority().former_ids();
+    let id = ids.successor(id);
+    if id == record.node_id() {
+        return Err(ForgetRefused::Myself(id));
+    }
+    if inputs.is_in_view(id) {
+        return Err(ForgetRefused::Alive(inputs.name_of(id)));
+    }
+    let is_founder =
+        || ids.uncertified_configs().values().any(|initial_config| initial_config.founder(id).is_some());
+    if last.is_none() && !record.knowledge.mentions(id) && !is_founder() {
+        return Err(ForgetRefused::Unknown(id));
+    }
+    let counts = inputs.electorate().ids.contains_key(&id);
+    Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
+}
+
+/// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a new report.
+pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
+    if inputs.config().words == DirectiveScope::Here {
+        let forgotten = paxos.replicated_state().tombstones_by_node();
+        forgotten.into_keys().filter(|id| inputs.is_in_view(*id)).for_each(|id| paxos.remove_tombstones(id));
+    }
+}

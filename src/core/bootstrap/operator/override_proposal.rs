@@ -1,0 +1,93 @@
+//! Tracks operator overrides: initial configurations chosen by an operator instead of by Paxos. An override takes
+//! effect only after each of its founders has checked its local server and accepted it. Founders publish their replies
+//! in their reports.
+
+use std::collections::BTreeMap;
+
+use super::{directive::DirectiveEffects, override_reply::OverrideReply};
+use crate::{
+    bootstrap::{
+        cluster::initial_config::{ClusterId, InitialConfig},
+        paxos::certificate::Certificate,
+        replicated::state::ReplicatedState,
+    },
+    node::NodeId,
+};
+
+/// An operator override and its progress, as shown in the status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OverrideProposal {
+    /// The initial configuration that the operator proposed.
+    pub founding: InitialConfig,
+    /// The founders that have not accepted the override, each with its reply, if any.
+    pub missing: BTreeMap<NodeId, Option<OverrideReply>>,
+}
+
+fn reply_of<'a>(
+    state: &'a ReplicatedState,
+    initial_config: &InitialConfig,
+    id: NodeId,
+) -> Option<&'a OverrideReply> {
+    state.reports.get(&id).and_then(|report| report.consents.get(&initial_config.id()))
+}
+
+/// Returns true if the founder `id` has accepted this operator override.
+pub(crate) fn has_accepted(state: &ReplicatedState, initial_config: &InitialConfig, id: NodeId) -> bool {
+    reply_of(state, initial_config, id) == Some(&OverrideReply::Accepted)
+}
+
+/// Returns true if an initial configuration can take effect: it was chosen by Paxos, or it is an override that all its
+/// founders have accepted.
+pub(crate) fn is_complete(state: &ReplicatedState, initial_config: &InitialConfig) -> bool {
+    initial_config.operator().is_none()
+        || initial_config.ids().all(|id| has_accepted(state, initial_config, id))
+}
+
+/// Returns all known operator overrides, whether or not their founders have accepted them.
+pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = OverrideProposal> {
+    let all = state.foundings.values().filter(|founding| founding.operator().is_some());
+    all.map(|founding| {
+        let missing = founding.ids().filter(|id| !has_accepted(state, founding, *id));
+        let missing = missing.map(|id| (id, reply_of(state, founding, id).cloned())).collect();
+        OverrideProposal { founding: founding.founding().clone(), missing }
+    })
+}
+
+/// Returns the overrides that this node has accepted and that are still current. An override is not current if an
+/// operator has given it up, or if it is replaced by another override that this node, or all of that override's
+/// founders, accepted.
+pub(crate) fn accepted_overrides<'a>(
+    state: &'a ReplicatedState,
+    me: NodeId,
+    effects: &DirectiveEffects,
+) -> Vec<&'a InitialConfig> {
+    let is_ended = |initial_config: &InitialConfig| {
+        effects.retired_clusters.contains(&initial_config.id())
+            && !effects.disputed_clusters.contains(&initial_config.id())
+    };
+    let operators = || {
+        state.foundings.values().map(Certificate::founding).filter(|initial_config| !is_ended(initial_config))
+    };
+    let names = |other: &InitialConfig, id: ClusterId| {
+        other.operator().is_some_and(|operator| operator.overrides.contains(&id))
+    };
+    let is_named = |initial_config: &InitialConfig| {
+        operators().any(|other| {
+            names(other, initial_config.id()) && (has_accepted(state, other, me) || is_complete(state, other))
+        })
+    };
+    operators()
+        .filter(|initial_config| has_accepted(state, initial_config, me) && !is_named(initial_config))
+        .collect()
+}
+
+/// Returns an override that this node has accepted but that is still waiting for other founders.
+pub(crate) fn pending_override<'a>(
+    state: &'a ReplicatedState,
+    me: NodeId,
+    effects: &DirectiveEffects,
+) -> Option<&'a InitialConfig> {
+    accepted_overrides(state, me, effects)
+        .into_iter()
+        .find(|initial_config| !is_complete(state, initial_config))
+}

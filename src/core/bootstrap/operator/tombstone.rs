@@ -1,0 +1,69 @@
+//! Defines the `forget` directive, a tombstone that hides a failed or departed node from every view until it proves
+//! that it is alive.
+
+use std::net::SocketAddr;
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    bootstrap::cbor,
+    node::{Epoch, NodeId},
+};
+
+/// A tombstone for a node that an operator has forgotten. A later generation of the node, or a report with a different
+/// sequence number, shows that the node is back.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct NodeTombstone {
+    /// Id of the forgotten node.
+    #[cbor(n(0), with = "cbor::node_id")]
+    pub id: NodeId,
+    /// The node's last generation; `None` if it was not a gossip member and was known only from the replicated state.
+    #[n(1)]
+    pub last: Option<LastNodeGeneration>,
+    /// Sequence number of the node's last report; 0 if it made none.
+    #[n(2)]
+    pub report: u64,
+    /// True if the node counted towards the server limit, meaning that it may have cast a Paxos vote.
+    #[n(3)]
+    pub counts: bool,
+}
+
+/// The last known generation and address of a node.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct LastNodeGeneration {
+    /// The node's epoch, which increases with each start of its agent.
+    #[cbor(n(0), with = "cbor::epoch")]
+    pub epoch: Epoch,
+    /// Number of times in that epoch that the node started a new generation after being declared failed.
+    #[n(1)]
+    pub bump: u16,
+    /// The node's gossip address.
+    #[cbor(n(2), with = "cbor::text")]
+    pub addr: SocketAddr,
+}
+
+/// The reason why a `forget` command was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ForgetRefused {
+    /// The node is alive.
+    #[error("{0} is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry")]
+    Alive(String),
+    /// The node is this agent.
+    #[error(
+        "{0} is this agent, which is running: to remove it, run `chronik-agent leave`, and then forget it on another \
+         agent"
+    )]
+    Myself(NodeId),
+    /// The node is unknown.
+    #[error("no node {0} is known here: `chronik-agent members` lists the known nodes")]
+    Unknown(NodeId),
+}

@@ -1,0 +1,181 @@
+//! Implements the Paxos acceptor. Every promise and accept is saved to disk before the response is sent.
+
+use super::{ballot::Ballot, certificate::Acceptance, electorate::Electorate};
+use crate::{
+    bootstrap::{
+        cluster::{
+            founder_expectation::FounderExpectation,
+            initial_config::{Founder, InitialConfig},
+        },
+        message::{Accept, AcceptedBefore, Body, Nack, Prepare, Promise, Refusal},
+        replicated::state::ReplicatedState,
+        storage::record::{AcceptedProposal, BootstrapRecord},
+    },
+    node::ClusterName,
+};
+
+/// The local settings and state that determine how this node takes part in a ballot.
+#[derive(Debug, Clone)]
+pub(crate) struct Participation<'a> {
+    /// Name of the cluster that this node is configured for.
+    pub(crate) cluster_name: &'a ClusterName,
+    /// This node's bootstrap settings, or the reason why it currently refuses all ballots.
+    pub(crate) terms: Result<&'a FounderExpectation, Refusal>,
+    /// This node's entry for an initial configuration.
+    pub(crate) founder: &'a Founder,
+    /// This node's zone, such as a data centre.
+    pub(crate) zone: Option<&'a str>,
+    /// The servers that this node counts as possible Paxos participants, including itself.
+    pub(crate) electorate: &'a Electorate,
+    /// Maximum number of participants for which quorums still overlap; `None` if there is no limit.
+    pub(crate) server_limit: Option<usize>,
+}
+
+impl BootstrapRecord {
+    /// Handles a `Prepare` (Paxos phase 1) and returns the response.
+    ///
+    /// A repeated `Prepare` for the promised ballot is promised again, because the first response may have been lost.
+    /// This is safe: the new promise includes anything accepted since.
+    pub(crate) fn handle_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
+        if self.knows_cluster() {
+            return Body::state_push(&self.knowledge);
+        }
+        if let Err(refusal) = self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part) {
+            return self.nack(prepare.ballot, refusal, part);
+        }
+        self.promised = Some(prepare.ballot);
+        Body::Promise(Box::new(self.promise(prepare.ballot, part)))
+    }
+
+    /// Builds the promise for `ballot`, which the caller must already have stored in the record.
+    fn promise(&self, ballot: Ballot, part: &Participation<'_>) -> Promise {
+        Promise {
+            ballot,
+            accepted: self.binding_accept().map(|accepted| AcceptedBefore {
+                ballot: accepted.ballot,
+                founding: accepted.founding.clone(),
+            }),
+            founder: part.founder.clone(),
+            zone: part.zone.map(str::to_owned),
+        }
+    }
+
+    /// Handles an `Accept` (Paxos phase 2) and returns the response.
+    pub(crate) fn handle_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
+        if self.knows_cluster() {
+            return Body::state_push(&self.knowledge);
+        }
+        let allowed = self
+            .check_ballot(accept.ballot, &accept.terms, &accept.counted, part)
+            .and_then(|()| check_proposed_config(accept, part));
+        if let Err(refusal) = allowed {
+            return self.nack(accept.ballot, refusal, part);
+        }
+        self.promised = Some(accept.ballot);
+        self.accepted = Some(AcceptedProposal {
+            ballot: accept.ballot,
+            terms: accept.terms.clone(),
+            founding: accept.founding.clone(),
+        });
+        let Accept { ballot, terms: expectation, founding: initial_config, .. } = accept;
+        Body::Accepted(
+            Acceptance::sign(&self.key, part.cluster_name, *ballot, expectation, initial_config).into(),
+        )
+    }
+
+    /// Returns the configuration that this node last accepted, unless its cluster is retired, which voids the vote.
+    /// This assumes that no cluster is active, so that any certified configuration belongs to a retired cluster.
+    pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
+        let ReplicatedState { foundings: certificates, retired, .. } = &self.knowledge;
+        let is_over = |initial_config: &InitialConfig| {
+            certificates.contains_key(&initial_config.id())
+                || initial_config.ids().all(|id| retired.contains_key(&id))
+        };
+        self.accepted
+            .as_ref()
+            .filter(|accepted| !is_over(&accepted.founding) && !self.is_superseded(accepted))
+    }
+
+    /// Returns true if a vote from before the migration no longer binds: its outcome is known, or the founders were
+    /// named and all have migrated. A vote on a list of former ids cannot be completed, but a named founder that
+    /// decided it would have reported so.
+    fn is_superseded(
+        &self,
+        AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,
+    ) -> bool {
+        let ids = self.authority().former_ids();
+        let have_migrated = || initial_config.ids().all(|id| ids.claimants(id).next().is_some());
+        initial_config.is_legacy()
+            && (ids.uncertified_configs().contains_key(&initial_config.id())
+                || matches!(expectation, FounderExpectation::Named(_)) && have_migrated())
+    }
+
+    /// Checks the conditions common to both Paxos phases: this node takes part, the bootstrap settings match, no higher
+    /// ballot was promised, and the servers counted by proposer and acceptor together are within the server limit.
+    fn check_ballot(
+        &self,
+        ballot: Ballot,
+        expectation: &FounderExpectation,
+        electorate: &Electorate,
+        part: &Participation<'_>,
+    ) -> Result<(), Refusal> {
+        let mine = part.terms?;
+        // Another record with this key may have voted, so this one must not vote, even after a restart.
+        if self.doubt.is_some() {
+            return Err(Refusal::Fault);
+        }
+        // While an accepted override waits for its other founders, this node votes for no other configuration.
+        if self.pending_override().is_some() {
+            return Err(Refusal::NotTakingPart);
+        }
+        let accepted_on_others = self.binding_accept().is_some_and(|accepted| accepted.terms != *mine);
+        if mine != expectation || accepted_on_others {
+            return Err(Refusal::OtherTerms);
+        }
+        if !mine.counts(self.node_id()) {
+            return Err(Refusal::NotTakingPart);
+        }
+        if self.promised.is_some_and(|promised| promised > ballot) {
+            return Err(Refusal::Promised);
+        }
+        if !ballot.is_within_round_limit(self.promised) {
+            return Err(Refusal::TooFar);
+        }
+        let Some(max) = part.server_limit else { return Ok(()) };
+        let both = electorate.union(part.electorate);
+        if both.len() > max {
+            return Err(Refusal::TooManyServers);
+        }
+        // The proposer must count this server and every server counted here. Otherwise it has not checked them against
+        // the server limit together with those that other acceptors count.
+        if !electorate.ids.contains_key(&self.node_id()) || both.len() > electorate.len() {
+            return Err(Refusal::NotCounted);
+        }
+        Ok(())
+    }
+
+    fn nack(&self, ballot: Ballot, refusal: Refusal, part: &Participation<'_>) -> Body {
+        let is_about_number = matches!(refusal, Refusal::TooManyServers | Refusal::NotCounted);
+        let electorate = is_about_number.then(|| part.electorate.clone());
+        Body::Nack(Nack { ballot, promised: self.promised, refusal, counted: electorate })
+    }
+}
+
+fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
+    let initial_config: &InitialConfig = &accept.founding;
+    let genuine = initial_config.is_genuine(part.cluster_name)
+        && initial_config.operator().is_none()
+        && initial_config.ballot() <= accept.ballot
+        && initial_config.matches_expectation(&accept.terms);
+    if !genuine {
+        return Err(Refusal::NotGenuine);
+    }
+    // A configuration carried over from an earlier ballot may already be chosen, and may list this server's old
+    // addresses. Rejecting it would leave the other nodes with a configuration that they can neither complete nor drop.
+    let is_new = initial_config.ballot() == accept.ballot;
+    let listed = initial_config.founder(part.founder.id);
+    if is_new && listed.is_some_and(|listed| listed != part.founder) {
+        return Err(Refusal::NotMyEntry);
+    }
+    Ok(())
+}

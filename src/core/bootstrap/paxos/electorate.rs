@@ -1,0 +1,105 @@
+//! Tracks the servers that may cast a Paxos vote. Every ballot carries the proposer's set, so nodes that know different
+//! servers can detect that together they exceed the server limit.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use minicbor::{Decode, Encode};
+
+use crate::{bootstrap::cbor, node::NodeId};
+
+/// Maximum number of entries decoded per list from a peer. It is far above any server limit.
+const MAX_ENTRIES: u64 = 4_096;
+
+/// The servers that may cast, or may have cast, a Paxos vote.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Electorate {
+    /// Servers with a known node id, each with its agent's address.
+    pub ids: BTreeMap<NodeId, SocketAddr>,
+    /// Seed addresses that a discovery provider lists but that have never answered.
+    pub silent: BTreeSet<SocketAddr>,
+}
+
+impl Electorate {
+    /// Returns the number of distinct servers. An unanswered address that belongs to a known server is not counted
+    /// twice.
+    pub fn len(&self) -> usize {
+        let known: BTreeSet<&SocketAddr> = self.ids.values().collect();
+        self.ids.len() + self.silent.iter().filter(|addr| !known.contains(addr)).count()
+    }
+
+    /// Returns true if no server is counted.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Adds the servers in `other` to this set.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.ids.iter().for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
+        self.silent.extend(&other.silent);
+    }
+
+    /// Returns the union of both sets.
+    pub(crate) fn union(&self, other: &Self) -> Self {
+        let mut both = self.clone();
+        both.merge(other);
+        both
+    }
+}
+
+/// Encoded as a two-element array: a map from id to address, and a list of unanswered addresses.
+impl<C> Encode<C> for Electorate {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut minicbor::Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.array(2)?.map(self.ids.len() as u64)?;
+        for (id, addr) in &self.ids {
+            cbor::node_id::encode(id, e, context)?;
+            cbor::text::encode(addr, e, context)?;
+        }
+        e.array(self.silent.len() as u64)?;
+        self.silent.iter().try_for_each(|addr| cbor::text::encode(addr, e, context))
+    }
+}
+
+impl<'b, C> Decode<'b, C> for Electorate {
+    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+        let bounded = |length: Option<u64>| {
+            length
+                .filter(|length| *length <= MAX_ENTRIES)
+                .ok_or_else(|| minicbor::decode::Error::message("a list without a length, or too long"))
+        };
+        if d.array()? != Some(2) {
+            return Err(minicbor::decode::Error::message("not a pair of ids and addresses"));
+        }
+        let mut electorate = Self::default();
+        for _ in 0..bounded(d.map()?)? {
+            let id = cbor::node_id::decode(d, context)?;
+            electorate.ids.insert(id, cbor::text::decode(d, context)?);
+        }
+        for _ in 0..bounded(d.array()?)? {
+            electorate.silent.insert(cbor::text::decode(d, context)?);
+        }
+        Ok(electorate)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::id;
+
+    #[test]
+    fn seed_address_of_known_server_is_counted_once() {
+        let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 7946));
+        let ours = Electorate { ids: [(id(0), addr(1))].into(), silent: [addr(2)].into() };
+        let theirs = Electorate { ids: [(id(1), addr(2))].into(), silent: [addr(1), addr(3)].into() };
+        assert_eq!((ours.len(), theirs.len(), ours.union(&theirs).len()), (2, 3, 3));
+        let bytes = minicbor::to_vec(&theirs).unwrap();
+        assert_eq!(minicbor::decode::<Electorate>(&bytes).unwrap(), theirs);
+    }
+}

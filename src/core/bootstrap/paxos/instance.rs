@@ -1,0 +1,402 @@
+//! Combines the Paxos acceptor, proposer and learner over one record, without any timers. The model checker explores
+//! this code; the surrounding modules only decide *when* to send requests.
+//!
+//! A change to the record takes effect here immediately, but is visible to peers only once it is saved: the caller
+//! holds back every message until then (see [`crate::bootstrap::storage::outbox`]).
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use super::{
+    acceptor::Participation,
+    ballot::Ballot,
+    certificate::Certificate,
+    electorate::Electorate,
+    round::{PaxosRound, Promises},
+};
+use crate::{
+    bootstrap::{
+        cluster::{
+            Cluster,
+            founder_expectation::FounderExpectation,
+            initial_config::{ClusterId, Founder},
+        },
+        legacy::report_fields::MigrationOrigin,
+        message::{Body, Nack, Refusal, ReplicatedStateResponse},
+        operator::{
+            self, LocalServerDataState,
+            author::Author,
+            directive::{Directive, DirectiveAction, DirectiveId},
+            override_proposal::{self, OverrideProposal},
+            override_reply::OverrideReply,
+        },
+        replicated::{
+            node_report::Report,
+            state::{DirectiveScope, ReplicatedState},
+        },
+        storage::{record::BootstrapRecord, start_history::StartHistory, untrusted_record::UntrustedRecord},
+    },
+    node::{ClusterName, NodeId},
+    signing::Signed,
+};
+
+/// One node's Paxos state: its persistent record and the ballot that it is running, if any.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct PaxosInstance {
+    record: BootstrapRecord,
+    round: Option<PaxosRound>,
+    /// The counted servers that exceeded the server limit and so ended the last ballot.
+    oversized_electorate: Option<Electorate>,
+}
+
+impl PaxosInstance {
+    /// Creates the Paxos state from a record, which is all that survives a restart.
+    pub(crate) fn new(record: BootstrapRecord) -> Self {
+        Self { record, round: None, oversized_electorate: None }
+    }
+
+    /// Returns this node's id.
+    pub(crate) fn me(&self) -> NodeId {
+        self.record.node_id()
+    }
+
+    /// Returns the current record, including unsaved changes.
+    pub(crate) fn record(&self) -> &BootstrapRecord {
+        &self.record
+    }
+
+    /// Returns the ballot that this node is running, if any.
+    pub(crate) fn round(&self) -> Option<&PaxosRound> {
+        self.round.as_ref()
+    }
+
+    /// Returns the replicated state, including unsaved changes.
+    pub(crate) fn replicated_state(&self) -> &ReplicatedState {
+        &self.record.knowledge
+    }
+
+    /// Returns the counted servers if the last ballot ended because they exceeded the server limit.
+    pub(crate) fn oversized_electorate(&self) -> Option<&Electorate> {
+        self.oversized_electorate.as_ref()
+    }
+
+    /// Clears the last too-many-servers refusal if it depended on addresses among `seeds` that this node no longer
+    /// counts.
+    pub(crate) fn recheck_server_limit(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
+        self.oversized_electorate.take_if(|refused| {
+            refused.silent.retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
+            refused.merge(part.electorate);
+            part.server_limit.is_some_and(|max| refused.len() <= max)
+        });
+    }
+
+    /// Handles a Paxos message or a state request, and returns the response if one is needed.
+    pub(crate) fn receive(&mut self, from: NodeId, body: &Body, part: &Participation<'_>) -> Option<Body> {
+        let answer = match body {
+            Body::Prepare(prepare) if prepare.ballot.node == from => {
+                Some(self.record.handle_prepare(prepare, part))
+            }
+            Body::Accept(accept) if accept.ballot.node == from => {
+                Some(self.record.handle_accept(accept, part))
+            }
+            Body::Prepare(_) | Body::Accept(_) => None,
+            Body::Promise(promise) => {
+                self.record_vote(part, |round, expectation| {
+                    round.add_promise(from, (**promise).clone(), expectation)
+                });
+                None
+            }
+            // An acceptance is signed, so it does not matter which node delivered it.
+            Body::Accepted(acceptance) => {
+                self.record_vote(part, |round, expectation| {
+                    round.add_accepted((**acceptance).clone(), part.cluster_name, expectation);
+                });
+                None
+            }
+            Body::Nack(nack) => {
+                let refused = nack.refusal == Refusal::Promised;
+                let higher = nack.promised.is_some_and(|promised| promised > nack.ballot);
+                self.round.take_if(|round| round.ballot() == nack.ballot && refused && higher);
+                self.extend_electorate_from_nack(nack, part);
+                None
+            }
+            // [`Self::learn`] handles replicated state, and the no-data check is not part of Paxos.
+            Body::Known(_) | Body::Answer(_) | Body::Look(_) | Body::Blank(_) | Body::NotBlank(_) => None,
+            Body::Ask(number) => Some(Body::Answer(Box::new(ReplicatedStateResponse {
+                number: *number,
+                knowledge: self.replicated_state().clone(),
+            }))),
+        };
+        self.drop_round_if_preempted();
+        answer
+    }
+
+    fn record_vote(
+        &mut self,
+        part: &Participation<'_>,
+        add: impl FnOnce(&mut PaxosRound, &FounderExpectation),
+    ) {
+        self.extend_electorate_from_local(part);
+        if let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) {
+            add(round, expectation);
+        }
+    }
+
+    /// Adds the servers listed in a `Nack` to the ballot's participant set. The ballot ends if the set exceeds the
+    /// server limit; otherwise the request is retried with the larger set.
+    fn extend_electorate_from_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
+        let is_of_it = self.round.as_ref().is_some_and(|round| round.ballot() == nack.ballot);
+        if let Some(electorate) = nack.counted.as_ref().filter(|_| is_of_it) {
+            self.extend_electorate(electorate, part);
+        }
+    }
+
+    /// Adds the servers that this node has discovered since the ballot began to its participant set.
+    fn extend_electorate_from_local(&mut self, part: &Participation<'_>) {
+        self.extend_electorate(part.electorate, part);
+    }
+
+    fn extend_electorate(&mut self, electorate: &Electorate, part: &Participation<'_>) {
+        let Some(round) = &mut self.round else { return };
+        let all = round.extend_electorate(electorate);
+        if part.server_limit.is_some_and(|max| all.len() > max) {
+            self.oversized_electorate = Some(all.clone());
+            self.round = None;
+        }
+    }
+
+    /// Returns true if a peer's state has entries that this node lacks, including a newer version of this node's own
+    /// report.
+    pub(crate) fn would_learn(
+        &self,
+        theirs: &ReplicatedState,
+        name: &ClusterName,
+        scope: DirectiveScope,
+    ) -> bool {
+        let is_later =
+            theirs.reports.get(&self.me()).is_some_and(|mine| self.record.is_behind_own_report(mine));
+        let is_missed = self.record.missing_certificate(theirs, name).is_some();
+        is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), scope)
+    }
+
+    /// Merges a peer's replicated state, and returns true if it contained anything new.
+    pub(crate) fn learn(
+        &mut self,
+        theirs: &ReplicatedState,
+        name: &ClusterName,
+        scope: DirectiveScope,
+    ) -> bool {
+        let me = self.me();
+        let mut news = self.record.knowledge.merge(theirs, name, me, scope);
+        if let Some(founding) = self.record.missing_certificate(theirs, name) {
+            self.record.knowledge.foundings.insert(founding.id(), founding.clone());
+            news = true;
+        }
+        // The peer has a report from this node that the record lacks, so the record was rolled back.
+        if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_within_limits())
+            && self.record.is_behind_own_report(mine)
+        {
+            let mut content = self.record.own_report().cloned().unwrap_or_default();
+            // Accepting an override is irrevocable, so restore those acceptances.
+            let accepted = mine.consents.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted);
+            content.consents.extend(accepted.map(|(id, reply)| (*id, reply.clone())));
+            if let Some(remembered) = &mine.holds {
+                content.holds = Some(self.record.restore_progress(remembered));
+            }
+            let report = Report { number: mine.number + 1, ..content };
+            self.record.store_report(name, report, |origin| origin.is_local = false);
+            news = true;
+        }
+        // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
+        if self.replicated_state().is_forgotten(me) {
+            let report = self.record.own_report().cloned().unwrap_or_default();
+            let report = Report { number: report.number + 1, ..report };
+            self.record.store_report(name, report, |origin| origin.is_local = false);
+        }
+        self.drop_round_if_preempted();
+        news
+    }
+
+    /// Removes all `forget` directives for the node.
+    pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
+        self.record.knowledge.remove_tombstones(id);
+    }
+
+    /// Applies `change` to this node's report about its local server.
+    pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
+        self.record.update_report(change);
+        self.drop_round_if_preempted();
+    }
+
+    /// Replaces this node's report, and applies `change` to the migration details in it.
+    pub(crate) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut MigrationOrigin)) {
+        if let Some(name) = self.record.cluster_name.clone() {
+            self.record.store_report(&name, report, change);
+        }
+    }
+
+    /// Applies `change` to the local server's start history in this cluster.
+    pub(crate) fn update_start_history(
+        &mut self,
+        cluster_id: ClusterId,
+        change: impl FnOnce(&mut StartHistory),
+    ) {
+        change(self.record.start_history_mut(cluster_id));
+    }
+
+    /// Records in the start history that this node is a voter of `cluster`, by the initial configuration or a reported
+    /// list. Does nothing for `None`.
+    pub(crate) fn record_listed_as_voter(&mut self, cluster: Option<&Cluster>) {
+        if let Some(cluster) = cluster {
+            let history = self.record.start_history_mut(cluster.id);
+            history.named = true;
+            history.newcomer &= !cluster.established;
+        }
+    }
+
+    /// Evaluates the overrides that name this node as a founder and that it has not accepted yet, given the local
+    /// `server`'s state. Returns true if any reply has changed.
+    pub(crate) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
+        let offers: Vec<OverrideProposal> =
+            override_proposal::list_proposals(self.replicated_state()).collect();
+        let mut news = false;
+        for OverrideProposal { founding: initial_config, missing } in offers {
+            let Some(said) = missing.get(&self.me()) else { continue };
+            let reply = operator::reply_to_override(&self.record, &initial_config, server);
+            if said.as_ref() != Some(&reply) {
+                self.update_report(|own| _ = own.consents.insert(initial_config.id(), reply));
+                news = true;
+            }
+        }
+        news
+    }
+
+    /// Signs and stores an operator directive issued at this node.
+    pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
+        let Some(name) = &self.record.cluster_name else { return };
+        let (key, me) = (&self.record.key, self.record.key.id());
+        let ReplicatedState { words: directive_ids, .. } = &mut self.record.knowledge;
+        let seen: BTreeSet<DirectiveId> = directive_ids.keys().copied().collect();
+        let own =
+            directive_ids.values().filter(|directive| directive.node == me).map(|directive| directive.number);
+        let number = own.max().unwrap_or(0) + 1;
+        let directive = Directive { said: action, node: me, number, seen, by };
+        directive.log();
+        directive_ids.insert(directive.id(), Signed::new(key, name, directive));
+        self.drop_round_if_preempted();
+    }
+
+    /// Ends this node's ballot if the node has promised a higher one, knows an active cluster or has accepted an
+    /// override.
+    fn drop_round_if_preempted(&mut self) {
+        let promised = self.record.promised;
+        let known =
+            self.round.is_some() && (self.record.knows_cluster() || self.record.pending_override().is_some());
+        self.round.take_if(|round| known || promised > Some(round.ballot()));
+    }
+
+    /// Marks the record as copied or rolled back, which stops this node from voting until it gets a new key. Has no
+    /// effect if an active cluster's initial configuration is already known.
+    pub(crate) fn distrust_record(&mut self, distrust: UntrustedRecord) {
+        let is_founded =
+            self.record.active_clusters().clusters.values().any(|claimed| claimed.initial_config.is_some());
+        if !is_founded {
+            self.record.doubt = self.record.doubt.max(Some(distrust));
+            self.round = None;
+        }
+    }
+
+    /// Abandons the current ballot.
+    pub(crate) fn abandon_round(&mut self) {
+        self.round = None;
+    }
+
+    /// Starts a ballot with a round above both the last promise and `seen`. The node first records its own promise, so
+    /// that it never runs the same ballot twice.
+    pub(crate) fn start_round(&mut self, seen: u64, part: &Participation<'_>) -> Option<Ballot> {
+        let expectation = part.terms.ok()?;
+        let promised = self.record.promised.map_or(0, |promised| promised.round);
+        let round = promised.max(seen).checked_add(1)?;
+        let ballot = Ballot { round, node: self.me() };
+        let mut campaign = PaxosRound::new(ballot, part.electorate.clone());
+        self.oversized_electorate = None;
+        let answer = self.record.handle_prepare(&campaign.prepare(expectation), part);
+        let Body::Promise(promise) = answer else {
+            return None;
+        };
+        campaign.add_promise(self.me(), *promise, expectation);
+        self.round = Some(campaign);
+        Some(ballot)
+    }
+
+    /// Enters phase 2 if there are enough promises, and casts this node's own accept vote. Returns true if phase 2 was
+    /// entered.
+    pub(crate) fn propose(
+        &mut self,
+        part: &Participation<'_>,
+        choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
+    ) -> bool {
+        self.extend_electorate_from_local(part);
+        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
+            return false;
+        };
+        if !round.propose(part.cluster_name, expectation, choose) {
+            return false;
+        }
+        self.cast_own_accept(part);
+        true
+    }
+
+    /// Lets any quorum complete the ballot from now on.
+    pub(crate) fn relax(&mut self, part: &Participation<'_>) {
+        self.extend_electorate_from_local(part);
+        if let Some(round) = &mut self.round {
+            round.relax();
+        }
+        self.cast_own_accept(part);
+    }
+
+    fn cast_own_accept(&mut self, part: &Participation<'_>) {
+        let me = self.me();
+        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
+            return;
+        };
+        if !round.should_send_accept(me) || round.has_responded(me) {
+            return;
+        }
+        if let Some(accept) = round.accept(expectation)
+            && let Body::Accepted(acceptance) = self.record.handle_accept(&accept, part)
+        {
+            round.add_accepted(*acceptance, part.cluster_name, expectation);
+        }
+    }
+
+    /// Stores the initial configuration once enough servers have accepted it, and returns the updated replicated state.
+    pub(crate) fn conclude(&mut self, part: &Participation<'_>) -> Option<&ReplicatedState> {
+        let expectation = part.terms.ok()?;
+        self.extend_electorate_from_local(part);
+        let certificate = self.round.as_ref()?.chosen(expectation)?;
+        self.store_certificate(certificate);
+        Some(self.replicated_state())
+    }
+
+    /// Stores a certified initial configuration and ends the current ballot.
+    pub(crate) fn store_certificate(&mut self, certificate: Certificate) {
+        self.record.knowledge.foundings.insert(certificate.id(), certificate);
+        self.round = None;
+    }
+}
+
+/// Test-only access that lets the model checker inject rule violations.
+#[cfg(test)]
+impl PaxosInstance {
+    pub(crate) fn record_mut(&mut self) -> &mut BootstrapRecord {
+        &mut self.record
+    }
+
+    pub(crate) fn round_mut(&mut self) -> Option<&mut PaxosRound> {
+        self.round.as_mut()
+    }
+}
+
+#[cfg(test)]
+mod tests;

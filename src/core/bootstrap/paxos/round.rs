@@ -1,0 +1,325 @@
+//! Holds the proposer's state for one Paxos ballot. It is not persisted, so a ballot never continues after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    ballot::Ballot,
+    certificate::{Acceptance, Certificate},
+    electorate::Electorate,
+};
+use crate::{
+    bootstrap::{
+        cluster::{
+            founder_expectation::FounderExpectation,
+            initial_config::{Founder, InitialConfig},
+        },
+        message::{Accept, AcceptedBefore, Body, Prepare, Promise},
+    },
+    node::{ClusterName, NodeId},
+    signing::Signed,
+};
+
+/// The valid promises received, keyed by acceptor.
+pub(crate) type Promises = BTreeMap<NodeId, Promise>;
+
+/// The state of a ballot that this node is running.
+///
+/// A *strict* ballot needs every proposed founder in both phases, so two chosen configurations can never share a
+/// member, however many servers exist. A *relaxed* ballot needs only a quorum, which is safe as long as any two quorums
+/// overlap.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct PaxosRound {
+    ballot: Ballot,
+    /// The possible participants, as counted by this node and by the acceptors that responded.
+    electorate: Electorate,
+    is_relaxed: bool,
+    phase: BallotPhase,
+}
+
+/// The phase of a ballot.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum BallotPhase {
+    /// Phase 1: collecting promises.
+    Preparing(Promises),
+    /// Phase 2: collecting accepts for a configuration, which can no longer change in this ballot.
+    Accepting { founding: InitialConfig, accepted: BTreeMap<NodeId, Signed<Acceptance>> },
+}
+
+impl PaxosRound {
+    pub(crate) fn new(ballot: Ballot, counted: Electorate) -> Self {
+        Self {
+            ballot,
+            electorate: counted,
+            is_relaxed: false,
+            phase: BallotPhase::Preparing(Promises::new()),
+        }
+    }
+
+    /// Adds servers to the ballot's participant set, which later requests carry, and returns the merged set.
+    pub(crate) fn extend_electorate(&mut self, electorate: &Electorate) -> &Electorate {
+        self.electorate.merge(electorate);
+        &self.electorate
+    }
+
+    pub(crate) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    /// Returns true if any quorum may complete the ballot, without every founder.
+    pub(crate) fn is_relaxed(&self) -> bool {
+        self.is_relaxed
+    }
+
+    /// Lets any quorum complete the ballot from now on.
+    pub(crate) fn relax(&mut self) {
+        self.is_relaxed = true;
+    }
+
+    /// Builds the phase 1 request.
+    pub(crate) fn prepare(&self, expectation: &FounderExpectation) -> Prepare {
+        Prepare { ballot: self.ballot, terms: expectation.clone(), counted: self.electorate.clone() }
+    }
+
+    /// Builds the phase 2 request, or returns `None` during phase 1.
+    pub(crate) fn accept(&self, expectation: &FounderExpectation) -> Option<Accept> {
+        match &self.phase {
+            BallotPhase::Preparing(_) => None,
+            BallotPhase::Accepting { founding: initial_config, .. } => {
+                let (expectation, initial_config, electorate) =
+                    (expectation.clone(), initial_config.clone(), self.electorate.clone());
+                Some(Accept {
+                    ballot: self.ballot,
+                    terms: expectation,
+                    founding: initial_config,
+                    counted: electorate,
+                })
+            }
+        }
+    }
+
+    /// Builds the request for the current phase.
+    pub(crate) fn current_request(&self, expectation: &FounderExpectation) -> Body {
+        match self.accept(expectation) {
+            Some(accept) => Body::Accept(Box::new(accept)),
+            None => Body::Prepare(self.prepare(expectation)),
+        }
+    }
+
+    /// Records a valid promise for this ballot. Promises that arrive after phase 1 are ignored.
+    pub(crate) fn add_promise(&mut self, from: NodeId, promise: Promise, expectation: &FounderExpectation) {
+        if let BallotPhase::Preparing(promises) = &mut self.phase
+            && promise.ballot == self.ballot
+            && promise.founder.id == from
+            && is_eligible_acceptor(expectation, &self.electorate, from)
+        {
+            promises.insert(from, promise);
+        }
+    }
+
+    /// Records a signed acceptance if it matches this ballot and its configuration.
+    pub(crate) fn add_accepted(
+        &mut self,
+        acceptance: Signed<Acceptance>,
+        cluster_name: &ClusterName,
+        expectation: &FounderExpectation,
+    ) {
+        let from = acceptance.signer();
+        if let BallotPhase::Accepting { accepted, founding: initial_config } = &mut self.phase
+            && acceptance.cluster() == cluster_name
+            && acceptance.ballot == self.ballot
+            && acceptance.terms == *expectation
+            && acceptance.digest == initial_config.digest(cluster_name)
+            && is_eligible_acceptor(expectation, &self.electorate, from)
+        {
+            accepted.insert(from, acceptance);
+        }
+    }
+
+    /// Returns true if the server `id` has promised (in phase 1) or accepted (in phase 2).
+    pub(crate) fn has_responded(&self, id: NodeId) -> bool {
+        match &self.phase {
+            BallotPhase::Preparing(promises) => promises.contains_key(&id),
+            BallotPhase::Accepting { accepted, .. } => accepted.contains_key(&id),
+        }
+    }
+
+    /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive`, and all
+    /// required founders, alive or not.
+    pub(crate) fn pending_acceptors(
+        &self,
+        expectation: &FounderExpectation,
+        alive: impl Iterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let asked = |id: &NodeId| {
+            expectation.counts(*id)
+                && (matches!(self.phase, BallotPhase::Preparing(_)) || self.should_send_accept(*id))
+        };
+        let founders = self.missing_founders(expectation);
+        let targets = alive.filter(asked).chain(founders);
+        targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
+    }
+
+    /// Returns the founders that have not responded and that a strict ballot needs. Empty until a quorum has promised,
+    /// because relaxing the ballot would not help before then.
+    pub(crate) fn missing_founders(&self, expectation: &FounderExpectation) -> BTreeSet<NodeId> {
+        let needed: BTreeSet<NodeId> = match &self.phase {
+            BallotPhase::Preparing(_) if !self.can_propose(expectation) => BTreeSet::new(),
+            BallotPhase::Preparing(promises) => match (highest_accepted(promises), expectation) {
+                (Some(accepted), _) => accepted.founding.ids().collect(),
+                (None, FounderExpectation::Named(named)) => named.ids().clone(),
+                (None, FounderExpectation::Count(_)) => BTreeSet::new(),
+            },
+            BallotPhase::Accepting { founding: initial_config, .. } => initial_config.ids().collect(),
+        };
+        needed.into_iter().filter(|id| !self.has_responded(*id)).collect()
+    }
+
+    /// Returns true if the ballot is in phase 1 and a quorum has promised.
+    pub(crate) fn can_propose(&self, expectation: &FounderExpectation) -> bool {
+        matches!(&self.phase, BallotPhase::Preparing(promises) if promises.len() >= expectation.quorum())
+    }
+
+    /// Selects the configuration and enters phase 2 if there are enough promises. Returns true if it did.
+    ///
+    /// As Paxos requires, it proposes the accepted configuration with the highest ballot among **all** promises
+    /// received. Only if there is none does `choose` compose a new one from the servers that promised.
+    pub(crate) fn propose(
+        &mut self,
+        cluster_name: &ClusterName,
+        expectation: &FounderExpectation,
+        choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
+    ) -> bool {
+        let BallotPhase::Preparing(promises) = &self.phase else {
+            return false;
+        };
+        if !self.can_propose(expectation) {
+            return false;
+        }
+        let initial_config = match highest_accepted(promises) {
+            Some(accepted) => Some(accepted.founding.clone()),
+            None => {
+                choose(promises).map(|founders| InitialConfig::new(cluster_name, self.ballot, founders, None))
+            }
+        };
+        let Some(initial_config) = initial_config else { return false };
+        let all_promised = initial_config.ids().all(|id| promises.contains_key(&id));
+        if !(self.is_relaxed || all_promised) || !initial_config.matches_expectation(expectation) {
+            return false;
+        }
+        self.phase = BallotPhase::Accepting { founding: initial_config, accepted: BTreeMap::new() };
+        true
+    }
+
+    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders.
+    pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
+        match &self.phase {
+            BallotPhase::Preparing(_) => false,
+            BallotPhase::Accepting { founding: initial_config, .. } => {
+                self.is_relaxed || initial_config.founder(id).is_some()
+            }
+        }
+    }
+
+    /// Returns the certificate for the configuration once enough servers have accepted it.
+    pub(crate) fn chosen(&self, expectation: &FounderExpectation) -> Option<Certificate> {
+        let BallotPhase::Accepting { founding: initial_config, accepted } = &self.phase else {
+            return None;
+        };
+        let all = initial_config.ids().all(|id| accepted.contains_key(&id));
+        let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
+        let is_chosen = all || quorum;
+        let proof =
+            is_chosen.then(|| Certificate::new(initial_config.clone(), accepted.values().cloned()))?;
+        proof
+            .inspect_err(|error| {
+                tracing::error!(%error, "the chosen initial configuration has no valid \
+            certificate")
+            })
+            .ok()
+    }
+}
+
+/// Test-only access for the model checker, which tests whether a set of accepts is sufficient and injects rule
+/// violations.
+#[cfg(test)]
+impl PaxosRound {
+    pub(crate) fn accepting(
+        ballot: Ballot,
+        is_relaxed: bool,
+        initial_config: InitialConfig,
+        accepted: BTreeMap<NodeId, Signed<Acceptance>>,
+    ) -> Self {
+        let counted = Electorate::default();
+        Self {
+            ballot,
+            electorate: counted,
+            is_relaxed,
+            phase: BallotPhase::Accepting { founding: initial_config, accepted },
+        }
+    }
+
+    pub(crate) fn promises_mut(&mut self) -> Option<&mut Promises> {
+        match &mut self.phase {
+            BallotPhase::Preparing(promises) => Some(promises),
+            BallotPhase::Accepting { .. } => None,
+        }
+    }
+
+    pub(crate) fn is_preparing(&self) -> bool {
+        matches!(self.phase, BallotPhase::Preparing(_))
+    }
+
+    pub(crate) fn make_strict(&mut self) {
+        self.is_relaxed = false;
+    }
+}
+
+/// Returns true if a vote from `from` is valid: it is named in `--founders` or, with `--bootstrap-expect`, is a counted
+/// participant.
+fn is_eligible_acceptor(expectation: &FounderExpectation, electorate: &Electorate, from: NodeId) -> bool {
+    expectation.counts(from) && (expectation.most_servers().is_none() || electorate.ids.contains_key(&from))
+}
+
+/// Returns the previously accepted configuration with the highest ballot among the promises.
+fn highest_accepted(promises: &Promises) -> Option<&AcceptedBefore> {
+    promises.values().filter_map(|promise| promise.accepted.as_ref()).max_by_key(|accepted| accepted.ballot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::{acceptance, electorate_of, founder, id, name};
+
+    fn named() -> FounderExpectation {
+        FounderExpectation::Named((0..3).map(id).collect::<BTreeSet<_>>().try_into().unwrap())
+    }
+
+    #[test]
+    fn strict_ballot_needs_all_founders_and_relaxed_ballot_needs_quorum() {
+        let ballot = Ballot { round: 1, node: id(0) };
+        let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
+        let accepted = |server| (id(server), acceptance(server, ballot, &named(), &initial_config));
+        for (is_relaxed, servers, is_chosen) in
+            [(false, 2, false), (false, 3, true), (true, 1, false), (true, 2, true)]
+        {
+            let accepted = (0..servers).map(accepted).collect();
+            let campaign = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
+            assert_eq!(campaign.chosen(&named()).is_some(), is_chosen, "relaxed: {is_relaxed}, {servers}");
+        }
+    }
+
+    #[test]
+    fn named_founder_is_reported_missing_only_after_quorum_promises() {
+        let ballot = Ballot { round: 1, node: id(0) };
+        let mut campaign = PaxosRound::new(ballot, electorate_of(3));
+        for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
+            let promise = Promise { ballot, accepted: None, founder: founder(server), zone: None };
+            campaign.add_promise(id(server), promise, &named());
+            assert_eq!(campaign.missing_founders(&named()), missing);
+            assert_eq!(campaign.can_propose(&named()), server == 1);
+        }
+        assert!(!campaign.is_relaxed());
+        campaign.relax();
+        assert!(campaign.is_relaxed());
+    }
+}

@@ -1,0 +1,126 @@
+//! Holds the view of peers and seed addresses that gossip and the discovery providers supply to the bootstrap protocol.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Instant,
+};
+
+use super::{
+    cluster::initial_config::{ClusterId, Founder},
+    operator::{directive::DirectiveEffects, tombstone::NodeTombstone},
+    paxos::electorate::Electorate,
+};
+use crate::node::{NodeId, Role};
+
+/// A snapshot of the peers and seed addresses known to gossip and the discovery providers. It replaces the previous
+/// snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerView {
+    /// The other nodes.
+    pub nodes: BTreeMap<NodeId, PeerViewEntry>,
+    /// The other servers that may cast a Paxos vote: alive, failed or departed, or known only as a seed address.
+    pub counted: Electorate,
+    /// Number of addresses that the providers list, without this node's own.
+    pub seeds: usize,
+    /// Seed addresses that have not answered.
+    pub unanswered_seeds: BTreeMap<SocketAddr, SeedListing>,
+    /// True while some discovery provider has never answered, so that its addresses are unknown.
+    pub unheard_providers: bool,
+    /// Address of another agent that uses this node's id.
+    pub duplicate: Option<SocketAddr>,
+}
+
+impl PeerView {
+    /// Adds to `electorate` the forgotten nodes that still count, and removes those that are declared gone or whose votes are settled.
+    pub(super) fn adjust_electorate(
+        &self,
+        electorate: &mut Electorate,
+        me: NodeId,
+        effects: &DirectiveEffects,
+        settled: &BTreeSet<NodeId>,
+        forgotten: &BTreeMap<NodeId, NodeTombstone>,
+    ) {
+        let Electorate { ids, silent } = electorate;
+        for NodeTombstone { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
+            let is_member = self.nodes.contains_key(id);
+            // Another node at the same address has replaced the forgotten one: see `PeerView::counted`.
+            let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
+            if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
+                ids.insert(*id, addr);
+            }
+        }
+        let answers = |id: &NodeId| self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
+        ids.retain(|id, addr| {
+            let is_gone =
+                (effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr)) && !answers(id);
+            *id == me || !(is_gone || settled.contains(id))
+        });
+        silent.retain(|addr| !effects.gone_addrs.contains(addr));
+    }
+}
+
+/// The origin of a seed address: since when it has been listed, and by which discovery providers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SeedListing {
+    /// Time since which the address has been listed.
+    pub since: Instant,
+    /// Names of the providers that list the address, for display. Shared because thousands of these entries are cloned
+    /// every second.
+    pub by: Arc<BTreeSet<Arc<str>>>,
+}
+
+/// Another node, as gossip knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerViewEntry {
+    /// The peer's entry for an initial configuration.
+    pub founder: Founder,
+    /// Its zone, such as a data centre.
+    pub zone: Option<String>,
+    /// The peer's role: a server's agent or an observer.
+    pub role: Role,
+    /// The peer's liveness, and whether it is in direct contact.
+    pub contact: Contact,
+    /// The number of founders that the peer expects, if it advertises one.
+    pub expect: Option<u16>,
+    /// Digest of the peer's `--founders` list, if it has one: see [`FounderExpectation::named_digest`].
+    ///
+    /// [`FounderExpectation::named_digest`]: super::Terms::named_digest
+    pub named: Option<u64>,
+    /// The cluster id that the peer advertises.
+    pub cluster_id: Option<ClusterId>,
+    /// The peer's latest statement on whether its server has data.
+    pub attestation: Attestation,
+    /// Digest of the peer's replicated state; `None` if that state is empty.
+    pub knowledge: Option<u64>,
+}
+
+/// The liveness of a peer, and whether this node has heard from it directly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contact {
+    /// The node failed or left.
+    Remembered,
+    /// Other nodes report that the node is alive.
+    Reported,
+    /// The node was recently heard from directly.
+    Direct,
+}
+
+/// A server's statement on whether it has data, as published in gossip.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attestation {
+    /// The server has not reported yet.
+    Silent,
+    /// The server has no data.
+    Blank,
+    /// The server has data.
+    HoldsData,
+}
+
+impl PeerViewEntry {
+    /// Returns true if the peer is alive, by direct contact or according to other nodes.
+    pub(super) fn is_alive(&self) -> bool {
+        self.contact > Contact::Remembered
+    }
+}

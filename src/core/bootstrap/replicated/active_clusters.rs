@@ -1,0 +1,283 @@
+//! Computes the active clusters (those not retired, given up or overridden) from the replicated state. Nothing is
+//! cached, so a retraction takes effect immediately.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use super::{
+    node_report::{ReportRef, VoterListGeneration},
+    report_authority::{IsAlive, ReportAuthority},
+    state::{DirectiveScope, ReplicatedState},
+};
+use crate::{
+    bootstrap::{
+        cluster::{
+            Cluster, Voter,
+            initial_config::{ClusterId, InitialConfig},
+            server_id::ServerId,
+        },
+        legacy::report_fields::MigrationOrigin,
+        operator::{
+            directive::{DirectiveAction, DirectiveEffects},
+            override_proposal,
+            tombstone::NodeTombstone,
+        },
+        paxos::certificate::Certificate,
+    },
+    node::NodeId,
+};
+
+/// The active clusters with this agent's cluster name. More than one means a split brain.
+#[derive(Debug)]
+pub(crate) struct ActiveClusters<'a> {
+    pub(crate) authority: ReportAuthority<'a>,
+    /// Each active cluster, with the evidence that it exists.
+    pub(crate) clusters: BTreeMap<ClusterId, ClusterEvidence<'a>>,
+    /// The combined effect of the operator directives.
+    pub(crate) directives: DirectiveEffects,
+}
+
+/// The evidence that an active cluster exists.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterEvidence<'a> {
+    /// The initial configuration; `None` if the cluster is known only from reports.
+    pub(crate) initial_config: Option<Cow<'a, InitialConfig>>,
+    /// The nodes whose servers report the cluster.
+    pub(crate) reporters: BTreeSet<NodeId>,
+}
+
+impl ReplicatedState {
+    /// Returns true if an operator has forgotten the node and it has published no report since.
+    pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
+        let said = self.last_report_number(id);
+        self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == said)
+    }
+
+    /// Returns true if the node is retired or forgotten, so that its reports are ignored.
+    pub(crate) fn is_gone(&self, id: NodeId) -> bool {
+        self.retired.contains_key(&id) || self.is_forgotten(id)
+    }
+
+    /// Returns the sequence number of a node's latest report, or 0 if it has none.
+    pub(crate) fn last_report_number(&self, id: NodeId) -> u64 {
+        self.reports.get(&id).map_or(0, |report| report.number)
+    }
+
+    /// Returns true if the node has a report, or is listed as a founder or a voter.
+    pub(crate) fn mentions(&self, id: NodeId) -> bool {
+        let groups = self.reports.values().filter_map(|report| report.group.as_ref());
+        let mut voters = groups.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
+        let founds = self.foundings.values().any(|founding| founding.founder(id).is_some());
+        self.reports.contains_key(&id) || founds || voters.any(|voter| voter == id)
+    }
+
+    /// Returns the nodes that operators have forgotten, each with the latest generation that a `forget` directive
+    /// named.
+    pub(crate) fn tombstones_by_node(&self) -> BTreeMap<NodeId, NodeTombstone> {
+        let mut forgotten: BTreeMap<NodeId, NodeTombstone> = BTreeMap::new();
+        for said in self.tombstones() {
+            let known = forgotten.entry(said.id).or_insert(*said);
+            known.counts |= said.counts;
+            known.last = known.last.max(said.last);
+        }
+        forgotten
+    }
+
+    /// Removes all `forget` directives for the node.
+    pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
+        self.words.retain(|_, directive| !matches!(&directive.said, DirectiveAction::Forgotten(forgotten) if forgotten.id == id));
+    }
+
+    fn tombstones(&self) -> impl Iterator<Item = &NodeTombstone> {
+        self.words.values().filter_map(|directive| match &directive.said {
+            DirectiveAction::Forgotten(forgotten) => Some(forgotten),
+            DirectiveAction::Keep { .. }
+            | DirectiveAction::Over(_)
+            | DirectiveAction::GoneId(_)
+            | DirectiveAction::GoneAddr(_) => None,
+        })
+    }
+}
+
+impl<'a> ActiveClusters<'a> {
+    /// Computes the active clusters. `held` is the local server's own cluster, which an override cannot replace unless
+    /// this node has accepted it.
+    pub(crate) fn compute(reading: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
+        let state = reading.knowledge;
+        let effects = DirectiveEffects::compute(&state.words);
+        let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
+        let complete = |founding: &&Certificate| override_proposal::is_complete(state, founding);
+        for founding in state.foundings.values().filter(complete) {
+            clusters.entry(founding.id()).or_default().initial_config =
+                Some(reading.former_ids().with_current_ids(founding));
+        }
+        for (id, initial_config) in reading.former_ids().uncertified_configs() {
+            clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
+        }
+        for (reporter, report) in state.reports.iter().filter(|(reporter, _)| !state.is_gone(**reporter)) {
+            for id in report
+                .claimed_clusters()
+                .chain(MigrationOrigin::of(report).into_iter().flat_map(MigrationOrigin::claimed_clusters))
+            {
+                clusters.entry(id).or_default().reporters.insert(*reporter);
+            }
+        }
+        // A cluster stays active if the directive that gives it up is contradicted by another.
+        let is_ended =
+            |id: &ClusterId| effects.retired_clusters.contains(id) && !effects.disputed_clusters.contains(id);
+        clusters.retain(|id, claimed| {
+            let initial_config = claimed.initial_config.as_deref();
+            let is_over =
+                initial_config.is_some_and(|initial_config| are_all_voters_gone(reading, initial_config));
+            !is_ended(id) && !is_over && (held == Some(*id) || !is_overridden(reading, *id, initial_config))
+        });
+        Self { authority: reading, clusters, directives: effects }
+    }
+
+    /// Returns the retired or forgotten founders of clusters that are no longer active. Their votes no longer matter,
+    /// whereas any other node could vote again.
+    pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
+        let certificates = self.authority.knowledge.foundings.values();
+        let over = certificates.filter(|founding| !self.clusters.contains_key(&founding.id()));
+        over.flat_map(|founding| founding.ids()).filter(|id| self.authority.knowledge.is_gone(*id)).collect()
+    }
+
+    /// Returns the current state of the cluster `id`, or `None` if it is not active.
+    pub(crate) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
+        let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
+        let voting = self.authority.select_voter_list(id, initial_config, is_alive);
+        let mut voters = match (voting.list, initial_config) {
+            (Some(list), _) => list.group.voters.clone(),
+            (None, Some(initial_config)) => Cluster::founded(initial_config.clone()).voters,
+            (None, None) => Vec::new(),
+        };
+        for voter in &mut voters {
+            voter.id = voter.id.map(|voter| {
+                self.authority.current_agent_of(self.authority.former_ids().voter(voter), id, is_alive)
+            });
+        }
+        let index = voting.list.map_or(0, |list| list.group.index.value);
+        Some(Cluster {
+            id,
+            founding: initial_config.cloned(),
+            voters,
+            config_index: index,
+            established: voting.established,
+        })
+    }
+
+    /// Returns two conflicting voter lists if servers have reported different lists with the same version.
+    pub(crate) fn differing_lists(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<[Vec<Voter>; 2]> {
+        let voting =
+            self.authority.select_voter_list(id, self.clusters.get(&id)?.initial_config.as_deref(), is_alive);
+        let (list, differs) = (voting.list?, voting.conflicting?);
+        Some([list.group.voters.clone(), differs.group.voters.clone()])
+    }
+
+    /// Returns the generation of the voter list in effect, if that list includes `node`. The generation advances each
+    /// time an operator sets the voters.
+    pub(crate) fn generation(
+        &self,
+        id: ClusterId,
+        node: NodeId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<VoterListGeneration> {
+        let list = self
+            .authority
+            .select_voter_list(id, self.clusters.get(&id)?.initial_config.as_deref(), is_alive)
+            .list?;
+        let is_named = list
+            .group
+            .voters
+            .iter()
+            .any(|voter| voter.id.map(|id| self.authority.former_ids().successor(id)) == Some(node));
+        is_named.then_some(list.group.generation)
+    }
+
+    /// Returns a reference to the report that supplied the voter list in effect.
+    pub(crate) fn voter_list_source(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<ReportRef> {
+        let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
+        self.authority.select_voter_list(id, initial_config, is_alive).list.map(|list| list.source)
+    }
+
+    /// Maps each server that holds data of this cluster to its agent. If several agents claim one server, prefers a
+    /// live one, then one with authority in the cluster, then this node. Without a gossip key, a server with a
+    /// remaining tie is omitted.
+    pub(crate) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
+        let ReportAuthority { knowledge: state, me, scope: directives } = self.authority;
+        let initial_config = self.clusters.get(&id).and_then(|claimed| claimed.initial_config.as_deref());
+        let named = self.authority.authoritative_nodes(id, initial_config, is_alive).unwrap_or_default();
+        let mut beside: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
+        for (reporter, report) in state.reports.iter().filter(|(id, _)| !state.is_gone(**id)) {
+            if let Some(holding) = report.holds.as_ref().filter(|holding| holding.cluster_id == id) {
+                beside.entry(&holding.server_id).or_default().push(*reporter);
+            }
+        }
+        let rank = |id: &NodeId| (is_alive(*id), named.contains(id), *id == me);
+        let holder = |agents: Vec<NodeId>| {
+            let best = agents.iter().map(rank).max();
+            let mut best = agents.iter().filter(|agent| Some(rank(agent)) == best);
+            let first = best.next().copied();
+            first.filter(|_| directives == DirectiveScope::Everywhere || best.next().is_none())
+        };
+        beside.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
+    }
+
+    /// Returns the founder that `node` represents: itself, or a dead founder whose server's data it has taken over.
+    pub(crate) fn represented_founder(
+        &self,
+        id: ClusterId,
+        node: NodeId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<NodeId> {
+        let initial_config = self.clusters.get(&id)?.initial_config.as_deref()?;
+        initial_config.ids().find(|founder| self.authority.current_agent_of(*founder, id, is_alive) == node)
+    }
+}
+
+/// Returns true if every voter in the cluster's latest voter list is retired or forgotten. Lists reported by those
+/// nodes are still used for this check.
+fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
+    let named = authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
+    let lists = named.iter().filter(|counting| !counting.group.voters.is_empty());
+    let is_gone = |id: NodeId| authority.knowledge.is_gone(authority.former_ids().successor(id));
+    match lists.max_by_key(|counting| (counting.group.generation, counting.group.index)) {
+        Some(last) => last.group.voters.iter().all(|voter| voter.id.is_some_and(is_gone)),
+        None => initial_config.ids().all(is_gone),
+    }
+}
+
+/// Returns true if an override that all its founders accepted replaces this cluster. An override replaces the clusters
+/// that it names, and any cluster chosen by Paxos that is not established yet.
+///
+/// Without a gossip key an attacker could pose as an operator, so the override must also have been accepted by this
+/// node or by a majority of the cluster's own founders.
+fn is_overridden(
+    authority: ReportAuthority<'_>,
+    id: ClusterId,
+    initial_config: Option<&InitialConfig>,
+) -> bool {
+    let is_weaker = || {
+        let agreed = initial_config.filter(|initial_config| initial_config.operator().is_none());
+        agreed.is_some() && !authority.select_voter_list(id, initial_config, &|_| true).established
+    };
+    let has_accepted =
+        |other: &InitialConfig, node| override_proposal::has_accepted(authority.knowledge, other, node);
+    let have_left = |other: &InitialConfig| {
+        let left =
+            initial_config.into_iter().flat_map(InitialConfig::ids).filter(|id| has_accepted(other, *id));
+        initial_config.is_some_and(|initial_config| left.count() > initial_config.founders().len() / 2)
+    };
+    let counts = |other: &InitialConfig| {
+        authority.scope == DirectiveScope::Everywhere || has_accepted(other, authority.me) || have_left(other)
+    };
+    let is_stronger = |other: &InitialConfig| {
+        let is_other =
+            other.id() != id && counts(other) && override_proposal::is_complete(authority.knowledge, other);
+        let operator = other.operator().filter(|_| is_other);
+        operator.is_some_and(|operator| operator.overrides.contains(&id) || is_weaker())
+    };
+    authority.knowledge.foundings.values().any(|other| is_stronger(other))
+}

@@ -1,0 +1,70 @@
+//! Compares replicated state digests from gossip to decide whether to push state to a peer, pull from it, or both.
+
+use std::collections::BTreeMap;
+
+use crate::{bootstrap::peer_view::PeerViewEntry, node::NodeId};
+
+/// The anti-entropy action needed to synchronise the replicated state with one peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StateSyncAction {
+    /// No action: the digests are equal.
+    None,
+    /// Push: the peer's state is empty.
+    Push,
+    /// Pull: this node's state is empty.
+    Pull,
+    /// Push and pull: each node may have entries that the other lacks.
+    PushPull,
+}
+
+impl StateSyncAction {
+    /// Returns the action needed for each live peer whose digest differs from `ours`.
+    pub(crate) fn for_peers(
+        ours: Option<u64>,
+        nodes: &BTreeMap<NodeId, PeerViewEntry>,
+    ) -> BTreeMap<NodeId, Self> {
+        let alive = nodes.iter().filter(|(_, node)| node.is_alive());
+        let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
+        compared.filter(|(_, difference)| *difference != Self::None).collect()
+    }
+
+    /// Chooses the action by comparing this node's state digest with the one that a peer advertises.
+    pub(crate) fn between(ours: Option<u64>, theirs: Option<u64>) -> Self {
+        match (ours, theirs) {
+            (ours, theirs) if ours == theirs => Self::None,
+            (Some(_), None) => Self::Push,
+            (None, _) => Self::Pull,
+            (Some(_), Some(_)) => Self::PushPull,
+        }
+    }
+
+    /// Returns true if this node should push its state to the peer.
+    pub(crate) fn should_push(self) -> bool {
+        matches!(self, Self::Push | Self::PushPull)
+    }
+
+    /// Returns true if this node should request the peer's state.
+    pub(crate) fn should_pull(self) -> bool {
+        matches!(self, Self::Pull | Self::PushPull)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_determine_whether_to_push_or_pull() {
+        for (ours, theirs, is_to_tell, is_to_ask) in [
+            (None, None, false, false),
+            (Some(1), Some(1), false, false),
+            (Some(1), None, true, false),
+            (None, Some(1), false, true),
+            (Some(1), Some(2), true, true),
+        ] {
+            let difference = StateSyncAction::between(ours, theirs);
+            assert_eq!((difference.should_push(), difference.should_pull()), (is_to_tell, is_to_ask));
+            assert_eq!(difference == StateSyncAction::None, ours == theirs);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Defines the report that each agent signs and replicates about its local server's data and cluster.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    bootstrap::{
+        cbor,
+        cluster::{Voter, id_hash, initial_config::ClusterId, server_id::ServerId},
+        operator::override_reply::OverrideReply,
+    },
+    node::{Epoch, NodeId},
+    signing::{Domain, Statement},
+};
+
+/// Upper bound on sequence numbers in a report, so that no message can exhaust their range.
+const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
+/// Maximum number of replies to operator overrides, equal to the limit on stored initial configurations.
+const MAX_OVERRIDE_REPLIES: usize = 16;
+/// Maximum number of voters in a list.
+const MAX_VOTERS: usize = 64;
+
+/// An agent's replicated report about its local server. It replaces all of that agent's earlier reports.
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct Report {
+    /// Sequence number among this agent's reports. The highest one wins.
+    #[n(0)]
+    pub number: u64,
+    /// The data that the local server holds, if it has any.
+    #[n(1)]
+    pub holds: Option<ServerDataClaim>,
+    /// The running cluster that the local server has reported.
+    #[n(2)]
+    pub group: Option<GroupReport>,
+    /// This agent's replies to operator overrides.
+    #[n(3)]
+    #[serde(default)]
+    pub consents: BTreeMap<ClusterId, OverrideReply>,
+}
+
+/// A statement that a server holds data of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct ServerDataClaim {
+    /// The server.
+    #[cbor(n(0), with = "cbor::server_id")]
+    pub server_id: ServerId,
+    /// The cluster that the data belongs to.
+    #[n(1)]
+    pub cluster_id: ClusterId,
+    /// The server's progress counter (start count or log index), if it has one.
+    #[n(2)]
+    #[serde(default)]
+    pub starts: Option<u64>,
+}
+
+impl ServerDataClaim {
+    /// Returns true if both describe the same server and cluster, regardless of the progress counter.
+    pub(crate) fn is_same_server(&self, other: &Self) -> bool {
+        self.server_id == other.server_id && self.cluster_id == other.cluster_id
+    }
+}
+
+/// The replicated form of a server's report that its cluster is running, with the voter list.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct GroupReport {
+    /// The cluster.
+    #[n(0)]
+    pub cluster_id: ClusterId,
+    /// Version of the list of voters.
+    #[n(1)]
+    pub index: ListIndex,
+    /// The voters, without duplicates; empty if the server did not list them.
+    #[n(2)]
+    pub voters: Vec<Voter>,
+    /// The peer's report whose voter list was in effect at this agent when its server reported. Used to refute
+    /// uncommitted lists.
+    #[n(3)]
+    pub heard: Option<ReportRef>,
+    /// The latest operator-set voter list that this report builds on.
+    #[n(4)]
+    #[serde(default)]
+    pub generation: VoterListGeneration,
+    /// The highest member number that the server has ever listed; `None` if it does not number its members.
+    #[n(5)]
+    #[serde(default)]
+    pub highest_number: Option<u16>,
+}
+
+/// The generation of a voter list, which advances each time an operator sets the voters. Reports from earlier
+/// generations are ignored.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct VoterListGeneration {
+    /// The generation number; 0 if no operator has set the voters.
+    #[n(0)]
+    pub number: u64,
+    /// Digest of the voters that the operator named. It distinguishes concurrent commands that named different voters.
+    #[n(1)]
+    pub named: Option<ClusterId>,
+}
+
+impl VoterListGeneration {
+    /// Returns the next generation, for an operator command that names these voters.
+    pub(crate) fn next(self, voters: &[Voter]) -> Self {
+        let mut names: Vec<String> = voters
+            .iter()
+            .map(|voter| voter.id.map_or_else(|| format!("{:?}", voter.endpoints), |id| id.to_string()))
+            .collect();
+        names.sort();
+        let hash = Sha256::new_with_prefix(names.join("\n"));
+        Self { number: self.number + 1, named: Some(id_hash::truncate_digest(hash).into()) }
+    }
+}
+
+/// Version of a voter list. Any version supplied by a server outranks all versions assigned by agents.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct ListIndex {
+    /// True if the server supplied the version, such as the log index of its configuration.
+    #[n(0)]
+    pub is_given: bool,
+    /// The version itself.
+    #[n(1)]
+    pub value: u64,
+}
+
+/// A reference to one report, by its author and sequence number.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(deny_unknown_fields)]
+#[cbor(map)]
+pub struct ReportRef {
+    /// The agent that published the report.
+    #[cbor(n(0), with = "cbor::node_id")]
+    pub reporter: NodeId,
+    /// The report's sequence number.
+    #[n(1)]
+    pub number: u64,
+}
+
+impl Statement for Report {
+    const DOMAIN: Domain = Domain::Report;
+}
+
+impl Report {
+    /// Returns true if the report's sizes and counters are within the limits that every honest agent observes.
+    pub(crate) fn is_within_limits(&self) -> bool {
+        let fits = |group: &GroupReport| {
+            let own = group.index.is_given || group.index.value < SEQUENCE_NUMBER_LIMIT;
+            own && group.voters.len() <= MAX_VOTERS && group.generation.number < SEQUENCE_NUMBER_LIMIT
+        };
+        let starts = self.holds.as_ref().and_then(|holding| holding.starts);
+        let is_counted = starts.is_none_or(|starts| starts <= Epoch::LAST.0);
+        self.number < SEQUENCE_NUMBER_LIMIT
+            && is_counted
+            && self.consents.len() <= MAX_OVERRIDE_REPLIES
+            && self.group.as_ref().is_none_or(fits)
+    }
+
+    /// Returns the clusters that exist according to this report.
+    pub(crate) fn claimed_clusters(&self) -> impl Iterator<Item = ClusterId> {
+        let held = self.holds.as_ref().map(|holding| holding.cluster_id);
+        let group = self.group.as_ref().map(|group| group.cluster_id);
+        held.into_iter().chain(group)
+    }
+}
+
+impl GroupReport {
+    /// True if both lists name the same voters, in any order.
+    pub(crate) fn has_same_voters(&self, other: &Self) -> bool {
+        let is_in = |voter: &Voter, list: &[Voter]| list.iter().any(|other| other.is_same_voter(voter));
+        self.voters.len() == other.voters.len() && self.voters.iter().all(|voter| is_in(voter, &other.voters))
+    }
+}

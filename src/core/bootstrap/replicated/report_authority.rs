@@ -1,0 +1,287 @@
+//! Decides whose reports about a cluster are authoritative, and derives the voter list from them. Nothing is cached, so
+//! a retracted report stops having any effect immediately.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use super::{
+    node_report::{GroupReport, Report, ReportRef, ServerDataClaim, VoterListGeneration},
+    state::{DirectiveScope, ReplicatedState},
+};
+use crate::{
+    bootstrap::{
+        cluster::{
+            Voter,
+            initial_config::{ClusterId, InitialConfig},
+            server_id::ServerId,
+        },
+        legacy::former_ids::FormerIds,
+    },
+    node::NodeId,
+    signing::Signed,
+};
+
+/// A predicate that returns true if a node is alive.
+pub(crate) type IsAlive<'a> = &'a dyn Fn(NodeId) -> bool;
+
+/// The replicated state as interpreted by one node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReportAuthority<'a> {
+    pub(crate) knowledge: &'a ReplicatedState,
+    /// This node's id.
+    pub(crate) me: NodeId,
+    /// The trust mode. `Here` means that there is no gossip key, so reports may come from untrusted peers.
+    pub(crate) scope: DirectiveScope,
+}
+
+/// An authoritative report about a cluster, with its reporter and sequence number.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AuthoritativeReport<'a> {
+    pub(crate) source: ReportRef,
+    pub(crate) group: &'a GroupReport,
+}
+
+/// The result of comparing the voter lists that a cluster's servers have reported.
+#[derive(Debug)]
+pub(crate) struct VoterListSelection<'a> {
+    /// The voter list in effect, if one has been reported.
+    pub(crate) list: Option<AuthoritativeReport<'a>>,
+    /// A conflicting voter list with the same version, if any.
+    pub(crate) conflicting: Option<AuthoritativeReport<'a>>,
+    /// True once a server has reported that the cluster is running.
+    pub(crate) established: bool,
+}
+
+impl<'a> ReportAuthority<'a> {
+    pub(crate) fn former_ids(self) -> FormerIds<'a> {
+        FormerIds { knowledge: self.knowledge, me: self.me, words: self.scope }
+    }
+
+    /// Returns the initial configuration of a cluster, certified or migrated.
+    fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
+        match self.knowledge.foundings.get(&id) {
+            Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
+            None => self.former_ids().uncertified_configs().remove(&id).map(Cow::Owned),
+        }
+    }
+
+    /// Returns the nodes whose reports about a cluster are authoritative, or `None` if all are. For a cluster that the
+    /// agents bootstrapped, these are the founders, the voters that they list (transitively), and any agent that has
+    /// taken over the data of one of those servers. A node cannot gain authority through its own report.
+    ///
+    /// Without a gossip key, an agent that has taken over data gains authority only once none of the others is alive.
+    /// Also without a key, authority in an adopted cluster starts from this node, once its server has listed the
+    /// voters. A migrated cluster is treated likewise, because all its founders may have been replaced before they had
+    /// keys.
+    pub(crate) fn authoritative_nodes(
+        self,
+        id: ClusterId,
+        initial_config: Option<&InitialConfig>,
+        is_alive: IsAlive<'_>,
+    ) -> Option<BTreeSet<NodeId>> {
+        let lists = |reporter: &NodeId| {
+            let group = self.knowledge.reports.get(reporter).and_then(|report| report.group.as_ref());
+            group.filter(|group| group.cluster_id == id).into_iter().flat_map(|group| &group.voters)
+        };
+        let first: BTreeSet<NodeId> = match initial_config {
+            Some(initial_config) if !initial_config.is_legacy() => initial_config.ids().collect(),
+            _ if self.scope == DirectiveScope::Everywhere => return None,
+            _ if lists(&self.me).next().is_some() => [self.me].into(),
+            _ => initial_config
+                .filter(|initial_config| initial_config.founder(self.me).is_some())?
+                .ids()
+                .collect(),
+        };
+        let spread = |mut named: BTreeSet<NodeId>, inherits: bool| loop {
+            let before = named.len();
+            let listed: BTreeSet<NodeId> =
+                named.iter().flat_map(lists).filter_map(|voter| voter.id).collect();
+            // Iterating over reporters bounds the work, however many former ids the lists contain.
+            let (ids, reporters) = (self.former_ids(), self.knowledge.reports.keys());
+            let formers = reporters.filter_map(|id| ids.former(*id)).filter(|former| listed.contains(former));
+            let voters = formers.map(|former| ids.successor(former)).chain(listed.iter().copied());
+            let seats =
+                named.iter().filter(|_| inherits).flat_map(|seat| self.agents_of_same_server(*seat, id));
+            let more: Vec<NodeId> = voters.chain(seats).collect();
+            named.extend(more);
+            if named.len() == before {
+                return named;
+            }
+        };
+        let named = spread(first, self.scope == DirectiveScope::Everywhere);
+        let are_gone = self.scope == DirectiveScope::Here && !named.iter().any(|id| is_alive(*id));
+        Some(if are_gone { spread(named, true) } else { named })
+    }
+
+    /// Returns the reports of the nodes in `named`, or of all nodes if it is `None`.
+    fn reports_by(
+        self,
+        named: Option<BTreeSet<NodeId>>,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a Signed<Report>)> {
+        let is_named = move |id: &NodeId| named.as_ref().is_none_or(|named| named.contains(id));
+        self.knowledge.reports.iter().filter(move |(reporter, _)| is_named(reporter))
+    }
+
+    /// Returns the reports about a cluster from the nodes that have authority in it.
+    pub(crate) fn authoritative_reports(
+        self,
+        id: ClusterId,
+        initial_config: Option<&InitialConfig>,
+        is_alive: IsAlive<'_>,
+    ) -> Vec<AuthoritativeReport<'a>> {
+        let reports = self.reports_by(self.authoritative_nodes(id, initial_config, is_alive));
+        let of_it = reports.filter_map(|(reporter, report)| {
+            let group = report.group.as_ref().filter(|group| group.cluster_id == id)?;
+            Some(AuthoritativeReport {
+                source: ReportRef { reporter: *reporter, number: report.number },
+                group,
+            })
+        });
+        of_it.collect()
+    }
+
+    /// Returns the authoritative reports about a cluster that are still valid. Excludes those from retired or forgotten
+    /// nodes, and those that predate the latest voter list set by an operator.
+    fn valid_reports(
+        self,
+        id: ClusterId,
+        initial_config: Option<&InitialConfig>,
+        is_alive: IsAlive<'_>,
+    ) -> Vec<AuthoritativeReport<'a>> {
+        let mut reports = self.authoritative_reports(id, initial_config, is_alive);
+        reports.retain(|counting| !self.knowledge.is_gone(counting.source.reporter));
+        let newest = reports.iter().map(|counting| counting.group.generation.number).max();
+        reports.retain(|counting| Some(counting.group.generation.number) == newest);
+        reports
+    }
+
+    /// Returns the other nodes that report the same server's data in this cluster as `node`, or that claim the same
+    /// former id.
+    fn agents_of_same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
+        let reports = &self.knowledge.reports;
+        let holding =
+            move |report: &Report| report.holds.clone().filter(|holding| holding.cluster_id == cluster_id);
+        let held = reports.get(&node).and_then(|report| holding(report));
+        let former = self.former_ids().former(node);
+        let others = reports.iter().filter(move |(other, report)| {
+            let same = |held: &ServerDataClaim| holding(report).is_some_and(|it| it.is_same_server(held));
+            let is_namesake = former.is_some() && self.former_ids().former(**other) == former;
+            **other != node && (held.as_ref().is_some_and(same) || is_namesake)
+        });
+        others.map(|(other, _)| *other)
+    }
+
+    /// Determines a cluster's voters: the list with the highest version among the valid reports, skipping refuted
+    /// lists.
+    pub(crate) fn select_voter_list(
+        self,
+        id: ClusterId,
+        initial_config: Option<&InitialConfig>,
+        is_alive: IsAlive<'_>,
+    ) -> VoterListSelection<'a> {
+        let counting = self.valid_reports(id, initial_config, is_alive);
+        let established = initial_config.is_none() || !counting.is_empty();
+        let lists = counting.iter().filter(|list| {
+            !list.group.voters.is_empty() && !list.is_refuted(&counting, self.former_ids(), is_alive)
+        });
+        let mut lists: Vec<AuthoritativeReport<'_>> = lists.copied().collect();
+        lists.sort_by_key(|list| std::cmp::Reverse((list.group.index, list.source)));
+        let list = lists.first().copied();
+        let differs = list.and_then(|top| {
+            let rival = |other: &&AuthoritativeReport<'_>| {
+                let is_equal = other.group.index == top.group.index
+                    || other.group.generation.named != top.group.generation.named;
+                is_equal && !self.former_ids().same_voters(other.group, top.group)
+            };
+            lists.iter().find(rival).copied()
+        });
+        VoterListSelection { list, conflicting: differs, established }
+    }
+
+    /// Returns the agent that currently represents `voter`. That is `voter` itself, unless it is dead and a live agent
+    /// reports the same server's data.
+    pub(crate) fn current_agent_of(
+        self,
+        voter: NodeId,
+        cluster_id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> NodeId {
+        let heir = self.agents_of_same_server(voter, cluster_id).find(|other| is_alive(*other));
+        heir.filter(|_| !is_alive(voter)).unwrap_or(voter)
+    }
+
+    /// Returns the reports from which this cluster's counters and ordinals are taken, including those of retired and
+    /// forgotten nodes. Untrusted peers are excluded so that they cannot exhaust a counter's range.
+    fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
+        let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
+        let named = if self.scope == DirectiveScope::Here { named() } else { None };
+        self.reports_by(named).map(|(_, report)| report)
+    }
+
+    fn cluster_reports(self, id: ClusterId) -> impl Iterator<Item = &'a GroupReport> {
+        self.counter_reports(id)
+            .filter_map(|report| report.group.as_ref())
+            .filter(move |group| group.cluster_id == id)
+    }
+
+    /// Returns the highest progress counter (start count or log index) that any agent has reported for this server.
+    pub(crate) fn highest_progress(self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
+        let holdings = self.counter_reports(cluster_id).filter_map(|report| report.holds.as_ref());
+        let same = holdings.filter(|held| held.server_id == *server_id && held.cluster_id == cluster_id);
+        same.filter_map(|held| held.starts).max()
+    }
+
+    /// Returns the highest ordinal ever assigned to a member of this cluster.
+    pub(crate) fn highest_ordinal(self, id: ClusterId) -> u16 {
+        let founders = self.initial_config(id).map_or(0, |initial_config| initial_config.founders().len());
+        let shown = self.cluster_reports(id).flat_map(|group| {
+            group.voters.iter().filter_map(|voter| voter.ordinal).chain(group.highest_number)
+        });
+        shown.max().unwrap_or(0).max(u16::try_from(founders).unwrap_or(u16::MAX))
+    }
+
+    /// Returns the latest voter list generation, which advances each time an operator sets the cluster's voters.
+    pub(crate) fn newest_generation(self, id: ClusterId) -> VoterListGeneration {
+        self.cluster_reports(id).map(|group| group.generation).max().unwrap_or_default()
+    }
+
+    /// Returns the next version for a voter list whose server supplies none: one above the highest that any agent has
+    /// assigned.
+    pub(crate) fn next_agent_assigned_index(self, id: ClusterId) -> u64 {
+        let own = self.cluster_reports(id).filter(|group| !group.index.is_given);
+        own.map(|group| group.index.value).max().unwrap_or(0) + 1
+    }
+
+    /// Returns true if this node's reports about the cluster are authoritative.
+    pub(crate) fn may_report(self, id: ClusterId, is_alive: IsAlive<'_>) -> bool {
+        self.authoritative_nodes(id, self.initial_config(id).as_deref(), is_alive)
+            .is_none_or(|named| named.contains(&self.me))
+    }
+}
+
+impl AuthoritativeReport<'_> {
+    /// Returns true if a majority of the voters in this list are alive and, having seen it, report a different list
+    /// with a lower version. Such a list cannot have been committed, because a majority of its voters would know it.
+    fn is_refuted(
+        &self,
+        counting: &[AuthoritativeReport<'_>],
+        ids: FormerIds<'_>,
+        is_alive: IsAlive<'_>,
+    ) -> bool {
+        let is_denial = |other: &&AuthoritativeReport<'_>| {
+            let is_of_this = |heard: ReportRef| {
+                heard.reporter == self.source.reporter && heard.number >= self.source.number
+            };
+            other.group.index < self.group.index
+                && other.group.heard.is_some_and(is_of_this)
+                && !other.group.voters.is_empty()
+                && !ids.same_voters(other.group, self.group)
+        };
+        let deniers = counting.iter().filter(is_denial).map(|other| other.source.reporter);
+        let deniers: Vec<_> = deniers.map(|id| (id, ids.former(id))).collect();
+        let denies = |voter: &&Voter| {
+            let is_voter = |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);
+            deniers.iter().any(|(id, former)| is_voter(*id, *former) && is_alive(*id))
+        };
+        self.group.voters.iter().filter(denies).count() > self.group.voters.len() / 2
+    }
+}

@@ -1,0 +1,392 @@
+//! Defines the state that agents replicate in full, in which every entry is signed by its author. It consists of
+//! grow-only sets and each agent's latest report. Merging never changes this node's own report.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::node_report::Report;
+use crate::{
+    bootstrap::{
+        cbor,
+        cluster::{id_hash, initial_config::ClusterId},
+        legacy::report_fields,
+        operator::{
+            author::Author,
+            directive::{Directive, DirectiveId},
+        },
+        paxos::certificate::Certificate,
+    },
+    node::{ClusterName, NodeId},
+    signing::{Domain, Signed, Statement},
+};
+
+/// Maximum number of initial configurations stored. Normally there is only one.
+pub(crate) const MAX_INITIAL_CONFIGS: usize = 16;
+/// Maximum number of agents whose reports are stored, far above the number of voters in a cluster.
+const MAX_REPORTS: usize = 256;
+/// Maximum number of retired node ids stored.
+const MAX_RETIRED: usize = 1_024;
+/// Maximum number of operator directives stored.
+const MAX_DIRECTIVES: usize = 1_024;
+
+/// The replicated state about all clusters with one name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicatedState {
+    /// The certified initial configurations, as a grow-only set.
+    pub foundings: BTreeMap<ClusterId, Certificate>,
+    /// Each agent's latest report about its local server.
+    pub reports: BTreeMap<NodeId, Signed<Report>>,
+    /// Node ids that their owners have retired with `bootstrap reset`.
+    pub retired: BTreeMap<NodeId, Signed<Retirement>>,
+    /// The operator directives.
+    pub words: BTreeMap<DirectiveId, Signed<Directive>>,
+}
+
+/// A node's statement that it has permanently given up its id.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(map)]
+pub struct Retirement {
+    /// The retired id.
+    #[cbor(n(0), with = "cbor::node_id")]
+    pub id: NodeId,
+    /// The operator who reset the node.
+    #[n(1)]
+    pub by: Author,
+}
+
+impl Statement for Retirement {
+    const DOMAIN: Domain = Domain::Retirement;
+}
+
+/// The scope of operator directives, which depends on whether gossip is encrypted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DirectiveScope {
+    /// No gossip key: a directive applies only at the agent where it was issued, because any host could send one.
+    #[default]
+    Here,
+    /// With a gossip key: directives apply at every agent, because only key holders can send them.
+    Everywhere,
+}
+
+impl ReplicatedState {
+    /// Merges a peer's replicated state into this one, and returns true if anything changed. The report and retirement
+    /// of this node (`me`) are never taken from a peer.
+    pub(crate) fn merge(
+        &mut self,
+        theirs: &Self,
+        name: &ClusterName,
+        me: NodeId,
+        scope: DirectiveScope,
+    ) -> bool {
+        let before = self.clone();
+        for (id, founding) in &theirs.foundings {
+            if *id == founding.id() && founding.cluster() == name && self.wants_initial_config(*id) {
+                self.foundings.insert(*id, founding.clone());
+            }
+        }
+        for (id, retirement) in &theirs.retired {
+            let is_theirs = retirement.cluster() == name && retirement.id == *id;
+            if *id != me && is_theirs && self.wants_retirement(*id) {
+                tracing::info!(by = %retirement.by, "operator command: {id} starts over as a new node");
+                self.retired.insert(*id, retirement.clone());
+            }
+        }
+        for (reporter, report) in &theirs.reports {
+            let is_wanted = self.wants_report(*reporter, report.number) && report.is_within_limits();
+            if *reporter != me && report.cluster() == name && is_wanted {
+                self.reports.insert(*reporter, report.clone());
+            }
+        }
+        if scope == DirectiveScope::Everywhere {
+            for (id, directive) in &theirs.words {
+                let is_of_its_node = directive.cluster() == name && directive.node == directive.signer();
+                if is_of_its_node && self.wants_directive(*id) {
+                    directive.log();
+                    self.words.insert(*id, directive.clone());
+                }
+            }
+        }
+        *self != before
+    }
+
+    /// Returns true if this initial configuration is new and the size limit allows storing it.
+    pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
+        !self.foundings.contains_key(&id) && self.foundings.len() < MAX_INITIAL_CONFIGS
+    }
+
+    /// Returns true if this report is newer than the stored one, or is the agent's first and the size limit allows
+    /// storing it.
+    pub(crate) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
+        let has_room = || self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter);
+        self.reports.get(&reporter).map_or_else(has_room, |known| number > known.number)
+    }
+
+    /// Returns true if the retirement of this id is new and the size limit allows storing it.
+    pub(crate) fn wants_retirement(&self, id: NodeId) -> bool {
+        !self.retired.contains_key(&id) && (self.retired.len() < MAX_RETIRED || self.is_founder_or_voter(id))
+    }
+
+    /// Returns true if this operator directive is new and the size limit allows storing it.
+    pub(crate) fn wants_directive(&self, id: DirectiveId) -> bool {
+        !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
+    }
+
+    /// Returns true if the node is a founder, or a voter in a founder's report. Such nodes are exempt from the size
+    /// limits, so other peers cannot crowd them out.
+    fn is_founder_or_voter(&self, id: NodeId) -> bool {
+        let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
+        let mut founders = self.foundings.values().flat_map(|founding| founding.ids());
+        founders.any(|founder| {
+            let listed = group(founder).is_some_and(|group| group.voters.iter().any(|it| it.id == Some(id)));
+            founder == id || listed
+        })
+    }
+
+    fn replicated_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
+        self.reports.iter().filter(|(_, report)| report_fields::is_replicated(report))
+    }
+
+    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator
+    /// directives are excluded if they apply only locally.
+    pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
+        let directive_ids = self.words.keys().filter(|_| scope == DirectiveScope::Everywhere);
+        let mut hash = Sha256::new();
+        let mut any = false;
+        let mut add = |tag: u8, bytes: &[u8]| {
+            any = true;
+            hash.update([tag]);
+            hash.update(bytes);
+        };
+        self.foundings.keys().for_each(|id| add(0, id.as_bytes()));
+        for (reporter, report) in self.replicated_reports() {
+            add(1, reporter.as_bytes());
+            add(2, &report.number.to_be_bytes());
+        }
+        self.retired.keys().for_each(|id| add(3, id.as_bytes()));
+        directive_ids.for_each(|id| add(4, id.as_bytes()));
+        any.then(|| u64::from_be_bytes(id_hash::truncate_digest(hash)))
+    }
+}
+
+/// Encoded as a map of four lists: 0 initial configurations, 1 reports, 2 retirements, 3 operator directives.
+impl<C> Encode<C> for ReplicatedState {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut minicbor::Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.map(4)?.u8(0)?.array(self.foundings.len() as u64)?;
+        self.foundings.values().try_for_each(|founding| founding.encode(e, context))?;
+        e.u8(1)?.array(self.replicated_reports().count() as u64)?;
+        self.replicated_reports().try_for_each(|(_, report)| report.encode(e, context))?;
+        e.u8(2)?.array(self.retired.len() as u64)?;
+        self.retired.values().try_for_each(|retirement| retirement.encode(e, context))?;
+        e.u8(3)?.array(self.words.len() as u64)?;
+        self.words.values().try_for_each(|directive| directive.encode(e, context))
+    }
+}
+
+impl<'b, C> Decode<'b, C> for ReplicatedState {
+    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+        let endless = || minicbor::decode::Error::message("a list without a length");
+        let mut state = Self::default();
+        for _ in 0..d.map()?.ok_or_else(endless)? {
+            match d.u8()? {
+                0 => {
+                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                        let founding: Certificate = d.decode_with(context)?;
+                        state.foundings.insert(founding.id(), founding);
+                    }
+                }
+                1 => {
+                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                        let report: Signed<Report> = d.decode_with(context)?;
+                        state.reports.insert(report.signer(), report);
+                    }
+                }
+                2 => {
+                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                        let retirement: Signed<Retirement> = d.decode_with(context)?;
+                        state.retired.insert(retirement.signer(), retirement);
+                    }
+                }
+                3 => {
+                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                        let directive: Signed<Directive> = d.decode_with(context)?;
+                        state.words.insert(directive.id(), directive);
+                    }
+                }
+                _ => d.skip()?,
+            }
+        }
+        Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::{
+        Ballot, GroupReport, InitialConfig, ListIndex, Voter, VoterListGeneration,
+        fixture::{certify, founder, id, key, name, signed},
+        operator::directive::DirectiveAction,
+    };
+
+    fn sample_certificate(round: u64) -> Certificate {
+        let ballot = Ballot { round, node: id(1) };
+        certify(&InitialConfig::new(&name(), ballot, vec![founder(1)], None))
+    }
+
+    fn retirement(id: NodeId) -> Retirement {
+        Retirement { id, by: Author::default() }
+    }
+
+    fn sample_directive(node: usize) -> Directive {
+        let seen = std::collections::BTreeSet::new();
+        Directive {
+            said: DirectiveAction::GoneId(id(9)),
+            node: id(node),
+            number: 1,
+            seen,
+            by: Author::default(),
+        }
+    }
+
+    fn merged(theirs: &ReplicatedState) -> ReplicatedState {
+        let mut ours = ReplicatedState::default();
+        let is_news = ours.merge(theirs, &name(), id(0), DirectiveScope::Everywhere);
+        assert_eq!(is_news, ours != ReplicatedState::default());
+        ours
+    }
+
+    /// Returns replicated state with one entry of each kind.
+    fn sample_state() -> ReplicatedState {
+        let (founding, directive) = (sample_certificate(1), sample_directive(1));
+        ReplicatedState {
+            foundings: [(founding.id(), founding)].into(),
+            reports: [(id(1), signed(1, Report { number: 1, ..Report::default() }))].into(),
+            retired: [(id(2), signed(2, retirement(id(2))))].into(),
+            words: [(directive.id(), signed(1, directive))].into(),
+        }
+    }
+
+    #[test]
+    fn every_entry_kind_round_trips_and_affects_digest() {
+        let all = sample_state();
+        assert_eq!(minicbor::decode::<ReplicatedState>(&minicbor::to_vec(&all).unwrap()).unwrap(), all);
+        assert_eq!(merged(&all), all);
+        let without = |change: fn(&mut ReplicatedState)| {
+            let mut less = all.clone();
+            change(&mut less);
+            less.digest(DirectiveScope::Everywhere)
+        };
+        let mut digests = vec![
+            ReplicatedState::default().digest(DirectiveScope::Everywhere),
+            all.digest(DirectiveScope::Everywhere),
+            without(|less| less.foundings.clear()),
+            without(|less| less.reports.clear()),
+            without(|less| less.retired.clear()),
+            without(|less| less.words.clear()),
+        ];
+        assert_eq!(
+            (digests[0], all.digest(DirectiveScope::Here)),
+            (None, digests[5]),
+            "words that count here alone"
+        );
+        let other = sample_directive(2);
+        digests.push(without(|less| less.words.clear()).and_then(|_| {
+            ReplicatedState { words: [(other.id(), signed(2, other))].into(), ..all.clone() }
+                .digest(DirectiveScope::Everywhere)
+        }));
+        digests.sort_unstable();
+        digests.dedup();
+        assert_eq!(digests.len(), 7);
+    }
+
+    #[test]
+    fn merge_rejects_entries_with_wrong_cluster_name_or_signer() {
+        let all = sample_state();
+        let other = "other".parse().unwrap();
+        assert!(!ReplicatedState::default().merge(&all, &other, id(0), DirectiveScope::Everywhere));
+        let lie = sample_directive(2);
+        let lies = ReplicatedState {
+            foundings: [([7; 16].into(), sample_certificate(1))].into(),
+            reports: [(id(0), signed(0, Report { number: 1, ..Report::default() }))].into(),
+            retired: [(id(3), signed(2, retirement(id(2)))), (id(0), signed(0, retirement(id(0))))].into(),
+            words: [(lie.id(), Signed::new(&key(1), &name(), lie))].into(),
+        };
+        assert_eq!(merged(&lies), ReplicatedState::default());
+    }
+
+    #[test]
+    fn merge_keeps_latest_report_of_each_node() {
+        let said = |number, starts| {
+            let holds = Some(crate::bootstrap::ServerDataClaim {
+                server_id: "a".to_owned().try_into().unwrap(),
+                cluster_id: [1; 16].into(),
+                starts: Some(starts),
+            });
+            let reports = [(id(1), signed(1, Report { number, holds, ..Report::default() }))].into();
+            ReplicatedState { reports, ..ReplicatedState::default() }
+        };
+        let mut ours = said(2, 1);
+        for (number, starts, is_news) in [(1, 2, false), (2, 2, false), (3, 2, true)] {
+            assert_eq!(
+                ours.merge(&said(number, starts), &name(), id(0), DirectiveScope::Everywhere),
+                is_news
+            );
+        }
+        assert_eq!(ours, said(3, 2));
+    }
+
+    /// A peer may send more entries than the size limits allow.
+    #[test]
+    fn merge_enforces_size_limits_except_for_founders_and_voters() {
+        let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
+        let certificates =
+            (1..=20).map(sample_certificate).map(|founding| (founding.id(), founding)).collect();
+        let report = signed(1, Report { number: 1, ..Report::default() });
+        let directives = (0..2_000).map(|number| Directive { number, ..sample_directive(1) });
+        let all = merged(&ReplicatedState {
+            foundings: certificates,
+            reports: ids().map(|id| (id, report.clone())).collect(),
+            retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
+            words: directives.map(|directive| (directive.id(), signed(1, directive))).collect(),
+        });
+        let kept = [all.foundings.len(), all.reports.len(), all.retired.len(), all.words.len()];
+        assert_eq!(kept, [MAX_INITIAL_CONFIGS, MAX_REPORTS, MAX_RETIRED, MAX_DIRECTIVES]);
+        let newer = ReplicatedState {
+            reports: all
+                .reports
+                .keys()
+                .map(|id| (*id, signed(1, Report { number: 2, ..Report::default() })))
+                .collect(),
+            ..ReplicatedState::default()
+        };
+        // Founders, and the voters that they list, are exempt from the limits.
+        let voter = Voter { ordinal: None, ..Voter::founder(1, &founder(8)) };
+        let group = GroupReport {
+            cluster_id: [1; 16].into(),
+            index: ListIndex::default(),
+            voters: vec![voter],
+            heard: None,
+            generation: VoterListGeneration::default(),
+            highest_number: None,
+        };
+        let mut full = all;
+        let wants = |full: &ReplicatedState| {
+            [1, 8, 9].map(|by| [full.wants_report(id(by), 1), full.wants_retirement(id(by))])
+        };
+        assert_eq!(wants(&full), [[true; 2], [false; 2], [false; 2]]);
+        full.reports.insert(id(1), signed(1, Report { number: 1, group: Some(group), ..Report::default() }));
+        assert_eq!(wants(&full), [[false, true], [true; 2], [false; 2]]);
+        assert!(
+            full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere),
+            "a full list is still followed"
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Holds back outgoing messages until the state that they may depend on is saved to disk.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::record::BootstrapRecord;
+use crate::{
+    bootstrap::message::{Body, Message, Outgoing},
+    node::{ClusterName, NodeId},
+};
+
+/// Maximum number of messages held back, so that they do not pile up during a long disk failure. The oldest are
+/// dropped, which is equivalent to packet loss.
+const MAX_HELD_MESSAGES: usize = 1_024;
+
+/// A record that must be written to disk. It also serves as a single-use token for confirming the write.
+#[derive(Debug)]
+#[must_use = "messages are held back until this is saved and handed to `saved`"]
+pub struct UnsavedRecord {
+    version: u64,
+    record: Arc<BootstrapRecord>,
+}
+
+impl UnsavedRecord {
+    /// Returns the record to write.
+    pub fn record(&self) -> &BootstrapRecord {
+        &self.record
+    }
+}
+
+/// A message that is waiting for a version of the record to be saved.
+#[derive(Debug)]
+struct HeldBootstrapMessage {
+    version: u64,
+    outgoing: Outgoing,
+}
+
+/// A queue that releases each message once the record version that produced it is on disk.
+///
+/// `Agreement` owns the record. The outbox tracks up to three versions of it: the saved one, the one last handed out
+/// for saving, and the next one if the record has changed since.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    cluster_name: ClusterName,
+    /// Messages produced by the current input, during which the record may still change.
+    uncommitted: Vec<Outgoing>,
+    held: VecDeque<HeldBootstrapMessage>,
+    /// The record as last handed out for saving, or as loaded at startup.
+    submitted: Arc<BootstrapRecord>,
+    submitted_version: u64,
+    /// True if the record has changed at any point since `offered` was handed out.
+    has_changed: bool,
+    saved: Arc<BootstrapRecord>,
+    saved_version: u64,
+}
+
+impl Outbox {
+    /// Creates an empty outbox for a record that is already on disk.
+    pub(crate) fn new(cluster_name: ClusterName, record: BootstrapRecord) -> Self {
+        let record = Arc::new(record);
+        Self {
+            cluster_name,
+            uncommitted: Vec::new(),
+            held: VecDeque::new(),
+            submitted: Arc::clone(&record),
+            submitted_version: 0,
+            has_changed: false,
+            saved: record,
+            saved_version: 0,
+        }
+    }
+
+    /// Queues a message produced by the current input.
+    pub(crate) fn push(&mut self, to: NodeId, body: Body) {
+        let message = Message { cluster_name: self.cluster_name.clone(), body };
+        self.uncommitted.push(Outgoing { to, message });
+    }
+
+    pub(crate) fn push_to_all(&mut self, all: Vec<NodeId>, body: &Body) {
+        all.into_iter().for_each(|to| self.push(to, body.clone()));
+    }
+
+    /// Finishes the current input. Its messages are held until this version of `record` is saved.
+    pub(crate) fn commit(&mut self, record: &BootstrapRecord) {
+        self.has_changed |= *record != *self.submitted;
+        let version = self.submitted_version + u64::from(self.has_changed);
+        self.held
+            .extend(self.uncommitted.drain(..).map(|outgoing| HeldBootstrapMessage { version, outgoing }));
+        self.held.drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
+    }
+
+    /// Returns the next version to save, if the committed `record` has changed.
+    pub(crate) fn poll_save(&mut self, record: &BootstrapRecord) -> Option<UnsavedRecord> {
+        if !std::mem::take(&mut self.has_changed) {
+            return None;
+        }
+        self.submitted_version += 1;
+        self.submitted = Arc::new(record.clone());
+        Some(self.repeat_save())
+    }
+
+    /// Returns the version that was last handed out for saving again.
+    pub(crate) fn repeat_save(&self) -> UnsavedRecord {
+        UnsavedRecord { version: self.submitted_version, record: Arc::clone(&self.submitted) }
+    }
+
+    /// Records that a version has been written to disk.
+    pub(crate) fn saved(&mut self, unsaved: UnsavedRecord) {
+        if unsaved.version > self.saved_version {
+            self.saved_version = unsaved.version;
+            self.saved = unsaved.record;
+        }
+    }
+
+    pub(crate) fn poll_message(&mut self) -> Option<Outgoing> {
+        let next = self.held.front()?;
+        if next.version > self.saved_version {
+            return None;
+        }
+        self.held.pop_front().map(|held| held.outgoing)
+    }
+
+    /// Returns the latest saved record.
+    pub(crate) fn record(&self) -> &BootstrapRecord {
+        &self.saved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::fixture::{id, key, name};
+
+    #[test]
+    fn message_is_released_after_one_save_if_record_changed_back() {
+        let blank = BootstrapRecord::blank(key(0));
+        let changed = BootstrapRecord { cluster_name: Some(name()), ..blank.clone() };
+        let mut outbox = Outbox::new(name(), blank.clone());
+        outbox.push(id(1), Body::Ask(7));
+        outbox.commit(&changed);
+        outbox.commit(&blank);
+        assert_eq!(outbox.poll_message(), None);
+        let unsaved = outbox.poll_save(&blank).unwrap();
+        assert!(outbox.poll_save(&blank).is_none());
+        outbox.saved(unsaved);
+        assert!(outbox.poll_message().is_some());
+    }
+}

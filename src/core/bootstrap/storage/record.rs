@@ -1,0 +1,418 @@
+//! Defines an agent's persistent state (its record), which is saved before any message or decision that depends on it
+//! is released.
+
+use std::{collections::BTreeMap, ops::Deref};
+
+use serde::{Deserialize, Serialize};
+
+use super::{start_history::StartHistory, untrusted_record::UntrustedRecord};
+use crate::{
+    bootstrap::{
+        cluster::{
+            founder_expectation::FounderExpectation,
+            initial_config::{ClusterId, InitialConfig},
+            server_id::ServerId,
+        },
+        legacy::report_fields::{self, MigrationOrigin},
+        operator::{author::Author, directive::DirectiveEffects, override_proposal},
+        paxos::{ballot::Ballot, certificate::Certificate},
+        replicated::{
+            active_clusters::ActiveClusters,
+            node_report::{Report, ServerDataClaim},
+            report_authority::ReportAuthority,
+            state::{DirectiveScope, ReplicatedState, Retirement},
+        },
+    },
+    node::{ClusterName, Epoch, NodeId},
+    signing::{NodeKey, Signed},
+};
+
+/// The persistent bootstrap state of one agent. The key is stored with the Paxos votes, so an agent that loses its
+/// votes also loses its identity. Unknown fields are an error, so that an older version never silently drops state.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BootstrapRecord {
+    /// This agent's signing key, generated at its first start. The node id is derived from it.
+    pub key: NodeKey,
+    /// Evidence that this record was copied or rolled back. If set, the node no longer votes under any cluster name.
+    #[serde(default)]
+    pub doubt: Option<UntrustedRecord>,
+    /// The cluster name that the following fields belong to; `None` until the agent first starts with a name.
+    pub cluster_name: Option<ClusterName>,
+    /// The highest Paxos ballot that this node has promised. It never decreases.
+    pub promised: Option<Ballot>,
+    /// The initial configuration that this node last accepted.
+    pub accepted: Option<AcceptedProposal>,
+    /// The replicated state about clusters with this name. Each entry is signed by its author.
+    pub knowledge: ReplicatedState,
+    /// The local server's start history.
+    pub notes: Option<StartHistory>,
+    /// State set aside from earlier runs with a different `--cluster` name.
+    pub shelved: BTreeMap<ClusterName, PerClusterNameState>,
+    /// The scope of operator directives: local only, or cluster-wide. It comes from the configuration and is not saved.
+    #[serde(skip)]
+    pub words: DirectiveScope,
+}
+
+/// The part of a record that belongs to one cluster name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PerClusterNameState {
+    /// See [`BootstrapRecord::promised`].
+    pub promised: Option<Ballot>,
+    /// See [`BootstrapRecord::accepted`].
+    pub accepted: Option<AcceptedProposal>,
+    /// See [`BootstrapRecord::knowledge`].
+    pub knowledge: ReplicatedState,
+    /// See [`BootstrapRecord::notes`].
+    pub notes: Option<StartHistory>,
+}
+
+impl PerClusterNameState {
+    /// Returns true if the node `me` has not voted, has no start history, has reported nothing, and is not listed as a
+    /// founder or voter.
+    fn has_no_trace_of(&self, me: NodeId) -> bool {
+        let Self { promised, accepted, knowledge: state, notes: history } = self;
+        let is_silent = state.reports.get(&me).is_none_or(|report| {
+            let knew_cluster =
+                MigrationOrigin::of(report).is_some_and(|origin| origin.claimed_clusters().next().is_some());
+            report.holds.is_none() && report.group.is_none() && report.consents.is_empty() && !knew_cluster
+        });
+        let founders = state.foundings.values().flat_map(|founding| founding.ids());
+        let lists = state.reports.values().filter_map(|report| report.group.as_ref());
+        let voters = lists.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
+        let is_named = founders.chain(voters).any(|id| id == me);
+        promised.is_none() && accepted.is_none() && history.is_none() && is_silent && !is_named
+    }
+}
+
+/// The content of a node's state file: its epoch, identity and votes. Losing the file creates a new node; copying it
+/// creates two nodes with the same id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeRecord {
+    /// The epoch of the agent's latest start.
+    pub epoch: Epoch,
+    /// The node's key and bootstrap state.
+    pub founding: BootstrapRecord,
+}
+
+/// A Paxos accept: the initial configuration that this agent accepted, with the ballot and its settings.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AcceptedProposal {
+    /// The ballot it was accepted in.
+    pub ballot: Ballot,
+    /// The `--bootstrap-expect` or `--founders` setting of that ballot.
+    pub terms: FounderExpectation,
+    /// The accepted configuration.
+    pub founding: InitialConfig,
+}
+
+impl BootstrapRecord {
+    /// Creates the empty record of a new node.
+    pub fn blank(key: NodeKey) -> Self {
+        Self {
+            key,
+            doubt: None,
+            cluster_name: None,
+            promised: None,
+            accepted: None,
+            knowledge: ReplicatedState::default(),
+            notes: None,
+            shelved: BTreeMap::new(),
+            words: DirectiveScope::default(),
+        }
+    }
+
+    /// Returns the record after a reset: a new identity with no votes. If `by` names the operator, it includes a signed
+    /// retirement of the old id. Callers pass `None` while another process uses that id, so that it is not retired.
+    pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
+        let mut next = Self { cluster_name: self.cluster_name.clone(), ..Self::blank(key) };
+        next.knowledge.retired.clone_from(&self.knowledge.retired);
+        if let (Some(name), Some(by)) = (&self.cluster_name, by) {
+            let retirement = Signed::new(&self.key, name, Retirement { id: self.node_id(), by });
+            next.knowledge.retired.insert(self.node_id(), retirement);
+        }
+        next.knowledge.words.clone_from(&self.knowledge.words);
+        next
+    }
+
+    /// Returns this record under a new key, keeping the state learned from peers. Returns `None` if the old identity
+    /// matters: it has voted, has reported something, or is listed as a founder or voter.
+    pub fn afresh(&self, key: NodeKey) -> Option<Self> {
+        let me = self.node_id();
+        let shelf = PerClusterNameState {
+            promised: self.promised,
+            accepted: self.accepted.clone(),
+            knowledge: self.knowledge.clone(),
+            notes: self.notes.clone(),
+        };
+        if !self.shelved.values().chain([&shelf]).all(|shelf| shelf.has_no_trace_of(me)) {
+            return None;
+        }
+        let mut next = Self { key, doubt: None, ..self.clone() };
+        for state in next.shelved.values_mut().map(|shelf| &mut shelf.knowledge).chain([&mut next.knowledge])
+        {
+            state.reports.remove(&me);
+        }
+        Some(next)
+    }
+
+    /// Returns this agent's node id.
+    pub fn node_id(&self) -> NodeId {
+        self.key.id()
+    }
+
+    /// Returns the id that this node had before it was migrated from the `record 1` format.
+    pub(crate) fn former_id(&self) -> Option<NodeId> {
+        Some(self.authority().former_ids().own()?.former_id)
+    }
+
+    /// Switches the record to the cluster name `name`: sets aside the state of the previous name and restores any that
+    /// was kept for this one. State that has no name yet is assigned to `name`. `scope` sets whether other nodes'
+    /// operator directives are trusted.
+    #[must_use]
+    pub(crate) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
+        self.words = scope;
+        let before = self.cluster_name.replace(name.clone());
+        let Some(before) = before.filter(|before| before != name) else { return self };
+        let shelf = PerClusterNameState {
+            promised: self.promised.take(),
+            accepted: self.accepted.take(),
+            knowledge: std::mem::take(&mut self.knowledge),
+            notes: self.notes.take(),
+        };
+        if shelf != PerClusterNameState::default() {
+            self.shelved.insert(before, shelf);
+        }
+        let PerClusterNameState { promised, accepted, knowledge: state, notes: history } =
+            self.shelved.remove(name).unwrap_or_default();
+        Self { promised, accepted, knowledge: state, notes: history, ..self }
+    }
+
+    /// Returns true if this node has made a Paxos promise or accept under the current cluster name.
+    pub(crate) fn has_voted(&self) -> bool {
+        self.promised.is_some() || self.accepted.is_some()
+    }
+
+    /// Returns the local server's start history, if it belongs to this cluster.
+    pub(crate) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
+        self.notes.as_ref().filter(|history| history.cluster_id == cluster_id)
+    }
+
+    /// Returns the local server's start history in this cluster for updating, creating it if needed. Any history for
+    /// another cluster is discarded.
+    pub(crate) fn start_history_mut(&mut self, cluster_id: ClusterId) -> &mut StartHistory {
+        self.notes.take_if(|history| history.cluster_id != cluster_id);
+        self.notes.get_or_insert_with(|| StartHistory::new(cluster_id))
+    }
+
+    /// Returns a view that interprets the replicated state from this node's perspective.
+    pub(crate) fn authority(&self) -> ReportAuthority<'_> {
+        ReportAuthority { knowledge: &self.knowledge, me: self.node_id(), scope: self.words }
+    }
+
+    /// Computes the clusters that are active from this node's perspective.
+    pub(crate) fn active_clusters(&self) -> ActiveClusters<'_> {
+        ActiveClusters::compute(self.authority(), self.local_server_cluster())
+    }
+
+    /// Returns true if this initial configuration is new and may be stored. The size limit does not apply to the one
+    /// that this node accepted.
+    pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
+        let is_accepted = self.accepted_id() == Some(id);
+        self.knowledge.wants_initial_config(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
+    }
+
+    /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
+    pub(crate) fn missing_certificate<'a>(
+        &self,
+        theirs: &'a ReplicatedState,
+        name: &ClusterName,
+    ) -> Option<&'a Certificate> {
+        let accepted = self.accepted_id()?;
+        let proven = theirs.foundings.get(&accepted).filter(|_| self.wants_initial_config(accepted))?;
+        (proven.id() == accepted && proven.cluster() == name).then_some(proven)
+    }
+
+    /// Returns true if this node itself accepted the initial configuration `id`.
+    pub(crate) fn has_accepted(&self, id: ClusterId) -> bool {
+        let is_signed = |proof: &Certificate| {
+            proof.acceptances().iter().any(|acceptance| acceptance.signer() == self.node_id())
+        };
+        self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
+    }
+
+    /// Returns the id of the cluster that this node last voted to create.
+    pub(crate) fn accepted_id(&self) -> Option<ClusterId> {
+        self.accepted.as_ref().map(|accepted| accepted.founding.id())
+    }
+
+    /// Returns true if any cluster is active.
+    pub(crate) fn knows_cluster(&self) -> bool {
+        !self.active_clusters().clusters.is_empty()
+    }
+
+    /// Returns the cluster that the local server belongs to, unless it was replaced by a completed override that this
+    /// node accepted.
+    fn local_server_cluster(&self) -> Option<ClusterId> {
+        let noted = self
+            .notes
+            .as_ref()
+            .filter(|history| history.may_have_started())
+            .map(|history| history.cluster_id);
+        let group = self.own_report().and_then(|report| report.group.as_ref());
+        let held = noted.or(group.map(|group| group.cluster_id))?;
+        let ends = |initial_config: &InitialConfig| {
+            initial_config.operator().is_some_and(|operator| operator.overrides.contains(&held))
+                && override_proposal::has_accepted(&self.knowledge, initial_config, self.node_id())
+                && override_proposal::is_complete(&self.knowledge, initial_config)
+        };
+        (!self.knowledge.foundings.values().any(|founding| ends(founding))).then_some(held)
+    }
+
+    /// Returns the highest progress counter known for a server in this cluster, from the local start history or any
+    /// agent's report.
+    pub(crate) fn highest_progress(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
+        let noted = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
+        noted.max(self.authority().highest_progress(server_id, cluster_id))
+    }
+
+    /// Returns an operator override that this node has accepted but that is still waiting for other founders.
+    pub(crate) fn pending_override(&self) -> Option<&InitialConfig> {
+        override_proposal::pending_override(
+            &self.knowledge,
+            self.node_id(),
+            &DirectiveEffects::compute(&self.knowledge.words),
+        )
+    }
+
+    /// Returns this node's own report about its local server.
+    pub(crate) fn own_report(&self) -> Option<&Report> {
+        self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
+    }
+
+    /// Returns true if this record does not account for a report signed with its key, which means that it was rolled
+    /// back. The sequence numbers may be equal, because a rolled-back agent reuses them.
+    pub(crate) fn is_behind_own_report(&self, report: &Report) -> bool {
+        self.own_report().is_none_or(|own| own.number <= report.number && own != report)
+    }
+
+    /// Restores to a rolled-back record what a peer remembers about the local server. Returns the data description to
+    /// publish, which keeps the higher progress counter so that a second rollback to the same snapshot is detected too.
+    pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
+        let history = self.start_history_mut(remembered.cluster_id);
+        history.begun = true;
+        if let Some(starts) = remembered.starts {
+            // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in the data
+            // directory. An id noted at start 1 is not kept, because it may be that of an empty directory.
+            let local = history.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
+            history.record_progress(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
+        }
+        let own = self.own_report().and_then(|own| own.holds.as_ref());
+        let is_ahead = |own: &&ServerDataClaim| {
+            own.cluster_id == remembered.cluster_id && own.starts >= remembered.starts
+        };
+        own.filter(is_ahead).unwrap_or(remembered).clone()
+    }
+
+    /// Applies `change` to this node's report. If the content changes, increments the sequence number and signs the
+    /// report again.
+    pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
+        let Some(name) = self.cluster_name.clone() else { return };
+        let before = self.own_report().cloned().unwrap_or_default();
+        let mut report = before.clone();
+        change(&mut report);
+        if report != before {
+            report.number += 1;
+            self.store_report(&name, report, |origin| origin.is_local = false);
+        }
+    }
+
+    /// Signs and stores this node's report. A migrated node's migration details are carried over, after applying
+    /// `change` to them.
+    pub(crate) fn store_report(
+        &mut self,
+        name: &ClusterName,
+        report: Report,
+        change: impl FnOnce(&mut MigrationOrigin),
+    ) {
+        let before = self.knowledge.reports.get(&self.node_id());
+        let signed = match before.and_then(MigrationOrigin::of) {
+            Some(mut origin) => {
+                change(&mut origin);
+                origin.sign(
+                    before.and_then(report_fields::embedded_initial_config).as_ref(),
+                    &self.key,
+                    name,
+                    report,
+                )
+            }
+            None => Signed::new(&self.key, name, report),
+        };
+        self.knowledge.reports.insert(self.node_id(), signed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::{
+        GroupReport, ListIndex, OverrideReply, ServerDataClaim, VoterListGeneration,
+        fixture::{certify, founder, id, key, name, signed},
+    };
+
+    #[test]
+    fn new_identity_clears_distrust_and_is_refused_for_founder() {
+        let ballot = Ballot { round: 1, node: id(1) };
+        for (founders, is_missed) in [([1, 2, 3], false), ([0, 1, 2], true)] {
+            let initial_config = InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
+            let mut record =
+                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+            record.doubt = Some(UntrustedRecord::Copied);
+            record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
+            let next = record.afresh(key(9));
+            assert_eq!(next.is_none(), is_missed);
+            let kept = BootstrapRecord { key: key(9), doubt: None, ..record };
+            assert!(next.is_none_or(|next| next == kept));
+        }
+    }
+
+    #[test]
+    fn new_identity_is_refused_after_any_non_empty_report() {
+        let holds = ServerDataClaim {
+            server_id: "a".to_owned().try_into().unwrap(),
+            cluster_id: [1; 16].into(),
+            starts: None,
+        };
+        let group = GroupReport {
+            cluster_id: [1; 16].into(),
+            index: ListIndex::default(),
+            voters: vec![],
+            heard: None,
+            generation: VoterListGeneration::default(),
+            highest_number: None,
+        };
+        let replies = [([1; 16].into(), OverrideReply::Accepted)].into();
+        for (report, is_missed) in [
+            (Report::default(), false),
+            (Report { holds: Some(holds), ..Report::default() }, true),
+            (Report { group: Some(group), ..Report::default() }, true),
+            (Report { consents: replies, ..Report::default() }, true),
+        ] {
+            let mut record =
+                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+            record.knowledge.reports.insert(id(0), signed(0, report));
+            assert_eq!(record.afresh(key(9)).is_none(), is_missed);
+        }
+    }
+
+    #[test]
+    fn promise_counts_as_having_voted() {
+        let mut record = BootstrapRecord::blank(key(0));
+        assert!(!record.has_voted());
+        record.promised = Some(Ballot { round: 1, node: id(1) });
+        assert!(record.has_voted());
+    }
+}

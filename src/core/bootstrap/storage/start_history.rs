@@ -1,0 +1,231 @@
+//! Records the local server's start history, which distinguishes a new server from one that has lost its data. The
+//! history is saved before the server is given its decision.
+
+use serde::{Deserialize, Serialize};
+
+use crate::bootstrap::{
+    cluster::{initial_config::ClusterId, server_id::ServerId},
+    server_report::ServerReport,
+};
+
+/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant of [`BootstrapRecipient`]
+/// so that earlier versions can read the record; they treat it as another server and wait.
+const ANONYMOUS: &str = "(anonymous request)";
+
+/// The local server's start history in one cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartHistory {
+    /// The cluster.
+    pub cluster_id: ClusterId,
+    /// The server that was told to initialise.
+    pub told: BootstrapRecipient,
+    /// True once the server has been started or has reported data.
+    pub begun: bool,
+    /// The highest member number under which a local server has been started, if members are numbered.
+    #[serde(default)]
+    pub number: Option<u16>,
+    /// True once a voter list has included this node.
+    pub named: bool,
+    /// True from the first start of a server that adds itself to the cluster until it appears in a voter list. If that
+    /// start is interrupted, the server has data but is unlisted, and must not be mistaken for a removed voter.
+    #[serde(default)]
+    pub newcomer: bool,
+    /// The server's last known progress counter.
+    #[serde(default)]
+    pub last_start: Option<LastStart>,
+}
+
+/// A server's progress counter: its start count or its last log index.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LastStart {
+    /// The server.
+    pub server_id: ServerId,
+    /// The counter's value, as stored with the server's data.
+    pub number: u64,
+}
+
+/// The server that was told to initialise.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BootstrapRecipient {
+    /// No server has been told to initialise.
+    #[default]
+    Nobody,
+    /// Only the server with this id.
+    Server(ServerId),
+    /// Servers of several ids, so any server may have been told. Earlier versions also recorded an anonymous request this way.
+    Anybody,
+}
+
+impl BootstrapRecipient {
+    /// Returns the placeholder for an anonymous request, made before any server had reported itself.
+    pub(crate) fn anonymous() -> Self {
+        Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
+    }
+
+    /// Returns true if no identified server has been told to initialise.
+    fn is_unclaimed(&self) -> bool {
+        *self == Self::Nobody || *self == Self::anonymous()
+    }
+}
+
+/// The classification of a server without data, based on the start history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EmptyServerClass {
+    /// The server may initialise: no local server has been started, and no other was told to initialise.
+    New,
+    /// The server may have initialised earlier and then lost its data.
+    PossibleDataLoss,
+}
+
+impl StartHistory {
+    /// Creates an empty start history for a cluster.
+    pub(crate) fn new(cluster_id: ClusterId) -> Self {
+        Self {
+            cluster_id,
+            told: BootstrapRecipient::Nobody,
+            begun: false,
+            number: None,
+            named: false,
+            newcomer: false,
+            last_start: None,
+        }
+    }
+
+    /// Returns true if a local server has been told to initialise, or has been started, in this cluster.
+    pub(crate) fn may_have_started(&self) -> bool {
+        self.begun || self.told != BootstrapRecipient::Nobody
+    }
+
+    /// Records that the server has been started, with its member number if it has one. `is_newcomer` is true if it adds
+    /// itself to the cluster during this start.
+    pub(crate) fn record_started(&mut self, number: Option<u16>, is_newcomer: bool) {
+        self.begun = true;
+        self.newcomer |= is_newcomer;
+        self.number = self.number.max(number);
+    }
+
+    /// Returns true if `number` is higher than the member number of every earlier local start, and there was such a
+    /// start. Numbers are never reused, so the server was admitted again as a new member and is expected to have no
+    /// data.
+    pub(crate) fn is_readmitted(&self, number: Option<u16>) -> bool {
+        self.number.is_some() && self.number < number
+    }
+
+    /// Records that a server is told to initialise; `None` is an anonymous request.
+    ///
+    /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost data. It is
+    /// still recorded, because a server that never reports itself may start on it, and an override must not displace that server.
+    pub(crate) fn record_recipient(&mut self, server: Option<&ServerId>) {
+        self.told = match (&self.told, server) {
+            (BootstrapRecipient::Nobody, None) => BootstrapRecipient::anonymous(),
+            (_, None) => return,
+            (told, Some(id)) if told.is_unclaimed() => BootstrapRecipient::Server(id.clone()),
+            (BootstrapRecipient::Server(told), Some(id)) if told == id => return,
+            (_, Some(_)) => BootstrapRecipient::Anybody,
+        };
+    }
+
+    /// Records a server's progress counter. For the same server the counter never decreases, unless `goes_back` is set.
+    pub(crate) fn record_progress(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
+        let before = self.progress_of(server_id).filter(|_| !goes_back).unwrap_or(0);
+        self.last_start = Some(LastStart { server_id: server_id.clone(), number: number.max(before) });
+    }
+
+    /// Returns the progress counter recorded for this server, if any.
+    pub(crate) fn progress_of(&self, server_id: &ServerId) -> Option<u64> {
+        self.last_start.as_ref().filter(|last| last.server_id == *server_id).map(|last| last.number)
+    }
+
+    /// Decides whether a server without data is new or may have lost its data.
+    pub(crate) fn classify_empty_server(&self, server: &ServerReport) -> EmptyServerClass {
+        let id = &server.server_id;
+        let is_told =
+            self.told.is_unclaimed() || matches!(&self.told, BootstrapRecipient::Server(told) if told == id);
+        // A first start may have failed before anything was written, for example because a port was in use.
+        let is_unwritten = server.unwritten && self.progress_of(id).is_some();
+        if is_told && (is_unwritten || !self.begun) {
+            EmptyServerClass::New
+        } else {
+            EmptyServerClass::PossibleDataLoss
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(name: &str) -> ServerId {
+        name.to_owned().try_into().unwrap()
+    }
+
+    fn empty_server(name: &str) -> ServerReport {
+        ServerReport::blank(server(name))
+    }
+
+    #[test]
+    fn sole_recipient_of_bootstrap_decision_is_new_until_started() {
+        let mut history = StartHistory::new([1; 16].into());
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        history.record_recipient(Some(&server("a")));
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("b")),
+            EmptyServerClass::PossibleDataLoss,
+            "its id went with its data"
+        );
+        history.begun = true;
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::PossibleDataLoss);
+    }
+
+    /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
+    #[test]
+    fn started_server_that_wrote_nothing_is_new() {
+        let unwritten = ServerReport { unwritten: true, ..empty_server("a") };
+        for (server, judged) in
+            [(unwritten, EmptyServerClass::New), (empty_server("a"), EmptyServerClass::PossibleDataLoss)]
+        {
+            let mut history = StartHistory::new([1; 16].into());
+            history.record_recipient(Some(&server.server_id));
+            history.record_started(None, false);
+            assert_eq!(
+                history.classify_empty_server(&server),
+                EmptyServerClass::PossibleDataLoss,
+                "who knows what began"
+            );
+            history.record_progress(&server.server_id, 1, false);
+            assert_eq!(history.classify_empty_server(&server), judged);
+            history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, false);
+            assert_eq!(
+                history.classify_empty_server(&server),
+                EmptyServerClass::PossibleDataLoss,
+                "it has run"
+            );
+        }
+    }
+
+    #[test]
+    fn anonymous_request_neither_claims_nor_releases_first_start() {
+        let mut history = StartHistory::new([1; 16].into());
+        history.record_recipient(None);
+        assert!(history.may_have_started(), "a server that never reports itself may have started");
+        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        history.record_recipient(Some(&server("a")));
+        history.record_recipient(None);
+        assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
+        assert_eq!(history.classify_empty_server(&empty_server("b")), EmptyServerClass::PossibleDataLoss);
+    }
+
+    #[test]
+    fn recipient_becomes_anybody_only_after_second_server_id() {
+        let mut history = StartHistory::new([1; 16].into());
+        history.record_recipient(Some(&server("a")));
+        history.record_recipient(Some(&server("a")));
+        assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
+        history.record_recipient(Some(&server("b")));
+        assert_eq!(history.told, BootstrapRecipient::Anybody);
+    }
+}

@@ -1,0 +1,439 @@
+//! Manages the timeouts, backoff and rate limits of the bootstrap protocol. They affect only liveness, never safety.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom as _};
+
+use super::{
+    config::BallotTiming,
+    message::{Body, Nack, Prepare, Refusal},
+    paxos::ballot::Ballot,
+};
+use crate::node::NodeId;
+
+/// Maximum number of peers to contact in one batch, because each message needs its own signature.
+pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
+/// Base number of peers to synchronise with per anti-entropy round. After any change, nearly all peers appear to differ
+/// until their new digests have spread. Contacting all of them would delay the gossip that carries those digests, while
+/// a fan-out of four spreads the change like a rumour.
+const MIN_SYNC_FANOUT: usize = 4;
+/// Number of rounds within which every differing peer is contacted, for up to about a thousand peers. This keeps peers
+/// that differ permanently from starving the others.
+const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
+
+/// The set of eligible founders, and the time since which it has been unchanged.
+#[derive(Debug)]
+struct StableFounderSet {
+    eligible: BTreeSet<NodeId>,
+    since: Instant,
+}
+
+/// The timers and backoff state for this node's ballots and anti-entropy sync.
+#[derive(Debug)]
+pub(super) struct BootstrapTimers {
+    me: NodeId,
+    timing: BallotTiming,
+    rng: StdRng,
+    settled: Option<StableFounderSet>,
+    /// Time at which this server starts its next ballot.
+    attempt_at: Option<Instant>,
+    /// Number of this node's ballots that failed, which determines the backoff.
+    failures: u32,
+    /// The highest ballot round seen.
+    highest_round: u64,
+    /// For each server with an outstanding request, the time of the first unanswered one.
+    unanswered_since: BTreeMap<NodeId, Instant>,
+    /// For each founder in the accepted configuration that is not in direct contact, the time at which contact was
+    /// lost.
+    absent_since: BTreeMap<NodeId, Instant>,
+    ballot_ended_at: Option<Instant>,
+    resend_at: Option<Instant>,
+    /// Time until which a ballot waits for further promises, once a quorum has promised.
+    gather_until: Option<Instant>,
+    /// For each peer, the time of the last push or pull of replicated state.
+    last_synced: BTreeMap<NodeId, Instant>,
+    /// The end of the current anti-entropy round, and the number of peers contacted in it.
+    sync_round: Option<(Instant, usize)>,
+    /// For each peer, the random number of the outstanding state request. Other hosts cannot guess it.
+    state_request_nonces: BTreeMap<NodeId, u64>,
+    /// The earliest pending deadline.
+    next_deadline: Option<Instant>,
+}
+
+impl BootstrapTimers {
+    pub(super) fn new(me: NodeId, timing: BallotTiming, rng: StdRng) -> Self {
+        Self {
+            me,
+            timing,
+            rng,
+            settled: None,
+            attempt_at: None,
+            failures: 0,
+            highest_round: 0,
+            unanswered_since: BTreeMap::new(),
+            absent_since: BTreeMap::new(),
+            ballot_ended_at: None,
+            resend_at: None,
+            gather_until: None,
+            last_synced: BTreeMap::new(),
+            sync_round: None,
+            state_request_nonces: BTreeMap::new(),
+            next_deadline: None,
+        }
+    }
+
+    /// Returns the highest ballot round seen.
+    pub(super) fn highest_round(&self) -> u64 {
+        self.highest_round
+    }
+
+    /// Returns the earliest pending deadline.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.next_deadline
+    }
+
+    /// Clears the pending deadline, which is recomputed at the end of each input.
+    pub(super) fn clear_deadline(&mut self) {
+        self.next_deadline = None;
+    }
+
+    /// Schedules a wake-up at `at`, unless an earlier one is pending. `None` has no effect.
+    pub(super) fn wake_at(&mut self, at: impl Into<Option<Instant>>) {
+        self.next_deadline = [self.next_deadline, at.into()].into_iter().flatten().min();
+    }
+
+    /// Updates the timers for a received message. The sender counts as responsive unless it refuses to take part. A new
+    /// ballot from another node postpones this node's own, to give it time to finish.
+    pub(super) fn on_message(&mut self, from: NodeId, body: &Body, now: Instant) {
+        let refuses = matches!(body, Body::Nack(nack) if nack.refusal != Refusal::Promised);
+        if !refuses {
+            self.unanswered_since.remove(&from);
+            self.absent_since.remove(&from);
+        }
+        let highest = Some(Ballot { round: self.highest_round, node: self.me });
+        let is_near = |ballot: &Ballot| ballot.is_within_round_limit(highest);
+        if let Body::Prepare(Prepare { ballot, .. }) = body
+            && ballot.round > self.highest_round
+            && is_near(ballot)
+        {
+            self.highest_round = ballot.round;
+            self.postpone(now);
+        }
+        if let Body::Nack(Nack { promised: Some(promised), .. }) = body
+            && is_near(promised)
+        {
+            self.highest_round = self.highest_round.max(promised.round);
+        }
+    }
+
+    /// Returns the time at which the set of `eligible` founders will have been stable for the settle time. A changed
+    /// set restarts the timer.
+    pub(super) fn settles_at(&mut self, eligible: &BTreeSet<NodeId>, now: Instant) -> Instant {
+        let since = match &self.settled {
+            Some(settled) if settled.eligible == *eligible => settled.since,
+            _ => {
+                self.attempt_at = None;
+                now
+            }
+        };
+        self.settled = Some(StableFounderSet { eligible: eligible.clone(), since });
+        since + self.timing.settle
+    }
+
+    /// Resets the settle timer because a precondition for a ballot is unmet.
+    pub(super) fn reset_settle_timer(&mut self) {
+        self.settled = None;
+        self.attempt_at = None;
+    }
+
+    /// Returns the start time of this node's next ballot. The eligible server with the lowest id starts immediately;
+    /// other servers, and all retries, wait for a random backoff.
+    pub(super) fn next_attempt(&mut self, now: Instant) -> Instant {
+        let at_once = self.rank() == 0 && self.failures == 0;
+        match self.attempt_at {
+            Some(at) => at,
+            None if at_once => now,
+            None => self.postpone(now),
+        }
+    }
+
+    /// Returns the number of eligible servers with a lower id than this node's.
+    fn rank(&self) -> u32 {
+        let eligible = self.settled.iter().flat_map(|settled| &settled.eligible);
+        u32::try_from(eligible.filter(|id| **id < self.me).count()).unwrap_or(u32::MAX)
+    }
+
+    /// Schedules the next ballot after a random backoff. The range grows with this node's rank and doubles with each
+    /// failure, so that competing proposers rarely collide.
+    fn postpone(&mut self, now: Instant) -> Instant {
+        let BallotTiming { wait_min, wait_max, .. } = self.timing;
+        let steps = self.rank().saturating_add(2).saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
+        let longest = wait_min.saturating_mul(steps).min(wait_max).max(wait_min);
+        let at = now + self.rng.random_range(wait_min..=longest);
+        self.attempt_at = Some(at);
+        at
+    }
+
+    /// Resets the timers for a new ballot of this node. Unanswered requests from a ballot that ended long ago are
+    /// discarded as stale.
+    pub(super) fn on_ballot_started(&mut self, round: u64, now: Instant) {
+        self.highest_round = round;
+        let long_ago = |ended: Instant| ended + self.timing.patience < now;
+        if self.ballot_ended_at.is_some_and(long_ago) {
+            self.unanswered_since.clear();
+        }
+        self.attempt_at = None;
+        self.resend_at = None;
+        self.gather_until = None;
+    }
+
+    /// Records that this node's ballot ended without choosing a configuration, and backs off.
+    pub(super) fn on_ballot_failed(&mut self, now: Instant) {
+        self.ballot_ended_at = Some(now);
+        self.failures = self.failures.saturating_add(1);
+        self.postpone(now);
+    }
+
+    /// Starts the response timeout for the server `id`, unless it is already running.
+    pub(super) fn start_response_timeout(&mut self, id: NodeId, now: Instant) {
+        self.unanswered_since.entry(id).or_insert(now);
+    }
+
+    /// Sets the founders that are currently out of direct contact. Their timeouts persist across ballots, because
+    /// proposers keep pre-empting each other while they wait for a dead founder.
+    pub(super) fn set_absent_founders(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
+        self.absent_since.retain(|id, _| absent.contains(id));
+        absent.iter().for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));
+    }
+
+    /// Returns the time at which the server `id` will have been unresponsive for the `patience` timeout.
+    pub(super) fn response_deadline(&self, id: NodeId) -> Option<Instant> {
+        let since = [self.unanswered_since.get(&id), self.absent_since.get(&id)].into_iter().flatten().min();
+        since.map(|since| *since + self.timing.patience)
+    }
+
+    /// Returns the deadline for further promises once a quorum has promised. The first call in a ballot starts the
+    /// timer.
+    pub(super) fn gather_until(&mut self, now: Instant) -> Instant {
+        *self.gather_until.get_or_insert(now + self.timing.retry)
+    }
+
+    /// Clears the resend timer so that a new request can be sent immediately.
+    pub(super) fn reset_resend_timer(&mut self) {
+        self.resend_at = None;
+    }
+
+    /// Returns true if the ballot's request is due to be sent, and schedules the next resend.
+    pub(super) fn poll_resend(&mut self, now: Instant) -> bool {
+        let is_time = self.resend_at.is_none_or(|at| at <= now);
+        if is_time {
+            self.resend_at = Some(now + self.timing.retry);
+        }
+        self.wake_at(self.resend_at);
+        is_time
+    }
+
+    /// Returns the random number for a state request to the peer `id`. It is reused until the peer responds, so a
+    /// response to any retry is valid.
+    pub(super) fn state_request_nonce(&mut self, id: NodeId) -> u64 {
+        let Self { state_request_nonces: questions, rng, .. } = self;
+        *questions.entry(id).or_insert_with(|| rng.random())
+    }
+
+    /// Returns an unpredictable random number.
+    pub(super) fn random_u32(&mut self) -> u32 {
+        self.rng.random()
+    }
+
+    /// Returns true if a state request with this number to the peer `id` is outstanding.
+    pub(super) fn is_awaiting_state(&self, id: NodeId, number: u64) -> bool {
+        self.state_request_nonces.get(&id) == Some(&number)
+    }
+
+    /// Completes the outstanding state request to the peer `id`. Returns false if there is none with this number.
+    pub(super) fn complete_state_request(&mut self, id: NodeId, number: u64) -> bool {
+        let is_asked = self.is_awaiting_state(id, number);
+        if is_asked {
+            self.state_request_nonces.remove(&id);
+        }
+        is_asked
+    }
+
+    /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
+    pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
+        ids.iter().for_each(|id| _ = self.last_synced.insert(*id, now));
+    }
+
+    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals and contacts a few
+    /// peers, starting with those that have waited longest. No peer is contacted again until a round's length has
+    /// passed.
+    pub(super) fn select_sync_peers(
+        &mut self,
+        ids: impl Iterator<Item = NodeId>,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        let pause = 2 * self.timing.retry;
+        let mut waiting: Vec<_> = ids.map(|id| (self.last_synced.get(&id).copied(), id)).collect();
+        waiting.sort_unstable();
+        let is_due = |told: &Option<Instant>| told.is_none_or(|told| told + pause <= now);
+        let due = waiting.iter().filter(|(told, _)| is_due(told)).count();
+        let (ends, so_far) = self.sync_round.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
+        let max =
+            waiting.len().div_ceil(ROUNDS_TO_SYNC_ALL_PEERS).clamp(MIN_SYNC_FANOUT, MAX_PEERS_PER_BATCH);
+        let count = due.min(max.saturating_sub(so_far));
+        let next = match waiting.get(due) {
+            _ if count < due => Some(ends),
+            Some((told, _)) => told.map(|told| told + pause),
+            None => (due > 0).then_some(now + pause),
+        };
+        self.wake_at(next);
+        if count == 0 {
+            return Vec::new();
+        }
+        if count < due {
+            // Break ties randomly, or all nodes would choose the same peers.
+            waiting.shuffle(&mut self.rng);
+            waiting.sort_by_key(|(told, _)| *told);
+        }
+        self.sync_round = Some((ends, so_far + count));
+        let told: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
+        self.record_synced(&told, now);
+        told
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rand::SeedableRng as _;
+
+    use super::*;
+    use crate::bootstrap::{
+        cluster::founder_expectation::FounderExpectation,
+        fixture::{electorate_of, id},
+    };
+
+    const TIMING: BallotTiming = BallotTiming::LAN;
+    const ONE_MS: Duration = Duration::from_millis(1);
+
+    /// Returns the timers of server `me`, one of three eligible founders.
+    fn timers_of(me: usize) -> (BootstrapTimers, Instant) {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let now = Instant::now();
+        let mut timers = BootstrapTimers::new(id(me), TIMING, StdRng::seed_from_u64(1));
+        assert_eq!(timers.settles_at(&(0..3).map(id).collect(), now), now + TIMING.settle);
+        (timers, now)
+    }
+
+    fn prepare(round: u64) -> Body {
+        let ballot = Ballot { round, node: id(2) };
+        Body::Prepare(Prepare {
+            ballot,
+            terms: FounderExpectation::Count(3.try_into().unwrap()),
+            counted: electorate_of(3),
+        })
+    }
+
+    #[test]
+    fn settle_timer_restarts_on_membership_change_or_unmet_precondition() {
+        let (mut timers, now) = timers_of(0);
+        let later = now + ONE_MS;
+        assert_eq!(timers.settles_at(&(0..3).map(id).collect(), later), now + TIMING.settle);
+        assert_eq!(timers.settles_at(&(0..4).map(id).collect(), later), later + TIMING.settle);
+        timers.reset_settle_timer();
+        let later = later + ONE_MS;
+        assert_eq!(timers.settles_at(&(0..4).map(id).collect(), later), later + TIMING.settle);
+    }
+
+    #[test]
+    fn lowest_id_proposes_immediately_and_others_back_off_on_new_ballots() {
+        let (mut first, now) = timers_of(0);
+        assert_eq!(first.next_attempt(now), now);
+        first.on_ballot_failed(now);
+        first.on_ballot_started(1, now);
+        assert!(first.next_attempt(now) >= now + TIMING.wait_min, "it was overtaken");
+        let (mut second, now) = timers_of(1);
+        let attempt = second.next_attempt(now);
+        assert!(attempt >= now + TIMING.wait_min);
+        assert_eq!(second.next_attempt(now + ONE_MS), attempt);
+        second.on_message(id(2), &prepare(4), now + TIMING.wait_max);
+        let postponed = second.next_attempt(now);
+        assert!(postponed > now + TIMING.wait_max && second.highest_round() == 4);
+        for round in [4, 3] {
+            second.on_message(id(2), &prepare(round), now + 2 * TIMING.wait_max);
+        }
+        assert_eq!((second.next_attempt(now), second.highest_round()), (postponed, 4), "no new ballot");
+    }
+
+    #[test]
+    fn response_timeout_is_cleared_by_response_or_long_gap_between_ballots() {
+        let (mut timers, now) = timers_of(0);
+        let silent = Some(now + TIMING.patience);
+        timers.start_response_timeout(id(1), now);
+        let refuses = |refusal| {
+            let ballot = Ballot { round: 1, node: id(0) };
+            Body::Nack(Nack { ballot, promised: None, refusal, counted: None })
+        };
+        timers.on_message(id(1), &refuses(Refusal::Fault), now);
+        assert_eq!(timers.response_deadline(id(1)), silent, "it takes no part");
+        timers.on_ballot_failed(now);
+        timers.on_ballot_started(1, now + TIMING.patience);
+        assert_eq!(timers.response_deadline(id(1)), silent);
+        timers.on_ballot_started(2, now + TIMING.patience + ONE_MS);
+        assert_eq!(timers.response_deadline(id(1)), None);
+        timers.start_response_timeout(id(1), now);
+        timers.on_message(id(1), &refuses(Refusal::Promised), now);
+        assert_eq!(timers.response_deadline(id(1)), None);
+    }
+
+    #[test]
+    fn syncs_with_each_peer_at_most_once_per_two_retry_intervals() {
+        let (mut timers, now) = timers_of(0);
+        let again = now + 2 * TIMING.retry;
+        let tell: fn(&mut BootstrapTimers, Instant) -> bool =
+            |timers, now| !timers.select_sync_peers([id(1)].into_iter(), now).is_empty();
+        let hear: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
+            timers.record_synced(&[id(1)], now);
+            true
+        };
+        for told in [tell, hear] {
+            timers.last_synced.clear();
+            timers.clear_deadline();
+            assert!(told(&mut timers, now) && !tell(&mut timers, again - ONE_MS));
+            assert_eq!(timers.next_deadline(), Some(again));
+            assert!(tell(&mut timers, again));
+        }
+    }
+
+    /// Without this rate limit, bootstrapping sixty nodes keeps two CPUs busy for most of a minute.
+    #[test]
+    fn sync_fanout_is_limited_and_rotates_through_all_peers() {
+        let round = 2 * TIMING.retry;
+        for (many, few) in [(60, 4), (150, 10)] {
+            let (mut timers, mut now) = timers_of(0);
+            let all = || (0..many).map(id);
+            let mut told = Vec::new();
+            for _ in 0..many / few {
+                timers.clear_deadline();
+                let next = timers.select_sync_peers(all(), now);
+                assert_eq!((next.len(), timers.next_deadline()), (few, Some(now + round)));
+                now += round;
+                assert_eq!(timers.select_sync_peers(all(), now - ONE_MS), []);
+                told.extend(next);
+            }
+            assert!(!told.is_sorted(), "all nodes would begin with the same");
+            told.sort_unstable();
+            assert!(told.into_iter().eq(all()));
+        }
+        let (mut timers, now) = timers_of(0);
+        for (asked, wake) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
+            timers.clear_deadline();
+            timers.select_sync_peers(asked.into_iter().map(id), now);
+            assert_eq!(timers.next_deadline(), wake, "a message may be lost");
+        }
+    }
+}

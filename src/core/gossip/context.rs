@@ -1,0 +1,62 @@
+//! The read-only context that gossip components use in addition to their own state.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    identity::{epoch_limit::EpochLimit, peer::Peer},
+    members::MemberTable,
+    swim::foca_adapter::FocaAdapter,
+    timing::Timing,
+};
+
+/// A read-only view of the cluster at one instant, shared with the gossip components.
+#[derive(Clone, Copy)]
+pub(super) struct GossipContext<'a> {
+    pub(super) now: Instant,
+    pub(super) epoch_limit: EpochLimit,
+    pub(super) timing: &'a Timing,
+    pub(super) swim: &'a FocaAdapter,
+    pub(super) members: &'a MemberTable,
+    /// True shortly after this node rejoined following a partition, while nodes on its former side may still consider
+    /// the other side failed.
+    pub(super) is_settling: bool,
+}
+
+impl GossipContext<'_> {
+    /// Returns this node's identity in its current generation.
+    pub(super) fn me(&self) -> Peer {
+        self.swim.me()
+    }
+
+    /// Returns the number of active nodes, including this one.
+    pub(super) fn size(&self) -> usize {
+        self.swim.size()
+    }
+
+    /// Returns the number of active nodes, excluding this one.
+    pub(super) fn others(&self) -> usize {
+        self.size() - 1
+    }
+
+    /// Returns how long this node has heard from no peer, if that exceeds the isolation timeout.
+    pub(super) fn isolated_for(&self) -> Option<Duration> {
+        self.members.silence(self.now).filter(|silence| *silence > self.timing.isolation_timeout())
+    }
+}
+
+/// Builds the read-only context from the components and the current time. It is a macro so that it borrows only the
+/// fields that it reads; a method would borrow all components and prevent mutating any of them.
+macro_rules! gossip_context {
+    ($parts:expr, $now:expr) => {
+        $crate::gossip::context::GossipContext {
+            now: $now,
+            epoch_limit: $parts.epoch_limit,
+            timing: &$parts.timing,
+            swim: &$parts.swim,
+            members: &$parts.members,
+            is_settling: $parts.partition.is_settling($now),
+        }
+    };
+}
+
+pub(super) use gossip_context;

@@ -1,0 +1,58 @@
+//! Tracks confirmation probes, which this node runs when another node asks it to check a suspected member.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use crate::{
+    gossip::{identity::peer::Peer, members::MemberTable},
+    node::NodeId,
+};
+
+/// Maximum number of concurrent confirmation probes, and of requesters remembered for each.
+const MAX_CONFIRM_PROBES: usize = 64;
+
+/// A confirmation probe of one suspected member.
+#[derive(Debug)]
+pub(super) struct ConfirmProbe {
+    pub(super) accused: Peer,
+    pub(super) since: Instant,
+    /// Nodes that requested the probe and will receive its result.
+    pub(super) requesters: Vec<Peer>,
+}
+
+/// The confirmation probes in progress.
+#[derive(Debug, Default)]
+pub(super) struct ConfirmProbes {
+    running: BTreeMap<NodeId, ConfirmProbe>,
+}
+
+impl ConfirmProbes {
+    /// Starts a confirmation probe, or adds `asker` to the requesters of one already in progress. Returns true only if
+    /// a new probe was started; none is started once the concurrency limit is reached.
+    pub(super) fn try_begin(&mut self, accused: Peer, asker: Peer, now: Instant) -> bool {
+        if let Some(check) = self.running.get_mut(&accused.id) {
+            check.requesters.push(asker);
+            check.requesters.truncate(MAX_CONFIRM_PROBES);
+            return false;
+        }
+        let may = self.running.len() < MAX_CONFIRM_PROBES;
+        if may {
+            self.running.insert(accused.id, ConfirmProbe { accused, since: now, requesters: vec![asker] });
+        }
+        may
+    }
+
+    /// Returns true if a message from the member has arrived since its confirmation probe started.
+    pub(super) fn is_answered(&self, id: &NodeId, members: &MemberTable) -> bool {
+        members.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
+    }
+
+    /// Removes and returns a member's confirmation probe.
+    pub(super) fn end(&mut self, id: &NodeId) -> Option<ConfirmProbe> {
+        self.running.remove(id)
+    }
+
+    /// Forgets members that are no longer known.
+    pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
+        self.running.retain(|id, _| known(id));
+    }
+}

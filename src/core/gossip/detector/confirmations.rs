@@ -1,0 +1,71 @@
+//! Tracks which other nodes suspect each member, keeping only as many accusations as are needed to confirm a suspicion.
+
+use std::collections::BTreeMap;
+
+use super::suspicion::CONFIRMATIONS;
+use crate::{
+    gossip::{
+        identity::peer::Peer,
+        sync::rumours::{Accusation, Evidence},
+    },
+    node::NodeId,
+};
+
+/// Number of accusers of one member that are gossiped on: `CONFIRMATIONS`, plus one because a suspecting node does not count
+/// itself.
+const MAX_FORWARDED: usize = CONFIRMATIONS + 1;
+/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `MAX_FORWARDED` for each kind of
+/// evidence.
+const MAX_ACCUSERS: usize = 2 * MAX_FORWARDED;
+
+/// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    by_accused: BTreeMap<NodeId, BTreeMap<NodeId, Accusation>>,
+}
+
+impl Confirmations {
+    fn of(&self, accused: &Peer, incarnation: u16) -> impl Iterator<Item = &Accusation> {
+        let all = self.by_accused.get(&accused.id).into_iter().flat_map(BTreeMap::values);
+        all.filter(move |said| said.accused == *accused && said.incarnation >= incarnation)
+    }
+
+    /// Returns the evidence from each node that suspects this generation of the member at `incarnation` or later.
+    pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
+        self.of(accused, incarnation).map(|said| said.evidence).collect()
+    }
+
+    /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
+    /// redundant.
+    pub(super) fn is_redundant(&self, said: &Accusation) -> bool {
+        let as_bad = |known: &&Accusation| known.evidence >= said.evidence;
+        self.of(&said.accused, said.incarnation).filter(as_bad).count() >= MAX_FORWARDED
+    }
+
+    /// Stores an accusation against a member's current generation. For each accuser, keeps the one with the highest
+    /// incarnation and then the strongest evidence.
+    pub(super) fn insert(&mut self, said: Accusation) {
+        let weight = |said: &Accusation| (said.incarnation, said.evidence);
+        let accusers = self.by_accused.entry(said.accused.id).or_default();
+        accusers.retain(|_, known| known.accused == said.accused);
+        let known = accusers.entry(said.from).or_insert(said);
+        if weight(known) < weight(&said) {
+            *known = said;
+        }
+        if accusers.len() > MAX_ACCUSERS
+            && let Some(least) = accusers.values().min_by_key(|said| weight(said)).map(|said| said.from)
+        {
+            accusers.remove(&least);
+        }
+    }
+
+    /// Forgets the accusers of members that are no longer known.
+    pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
+        self.by_accused.retain(|id, _| known(id));
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.by_accused.values().map(BTreeMap::len).sum()
+    }
+}

@@ -1,0 +1,241 @@
+//! Detects flapping members: those that are suspected repeatedly, or return shortly after being declared failed. They
+//! are shown as degraded, and false failures earn them a longer suspicion timeout to damp the flapping.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use crate::{gossip::members::MemberTransition, membership::MemberStatus, node::NodeId};
+
+/// Number of penalty points within the `FLAP_WINDOW` window at which a member is marked as degraded.
+const DEGRADED_POINTS: usize = 3 * DISTURBANCE_POINTS;
+/// Penalty points for a disturbance (a suspicion, failure or return from failure) that this node observed. A process
+/// that is paused for 2 s out of every 2.25 s causes four or five disturbances in ten seconds; packet loss alone causes
+/// only an occasional one.
+///
+/// A suspicion that was refuted before this node learnt of it scores one point. With a disturbance worth 1, 3 or 4
+/// points, all ten nodes of a cluster mark a barely responsive member as degraded after about 2.4, 4.2 or 5 s, and at
+/// 25 % packet loss healthy members are marked 45, 8 or 4 % of the time.
+const DISTURBANCE_POINTS: usize = 4;
+/// Window over which penalty points are counted. It is also how long a member stays degraded after its last
+/// disturbance.
+const FLAP_WINDOW: Duration = Duration::from_secs(15);
+/// How long a member keeps its extended suspicion timeout after it was wrongly declared failed, or would have been
+/// without the extension. This exceeds the 40 s cycle of outages in the Rapid paper's experiments. After a minute
+/// without an outage, the member's failure is detected as quickly as any other's.
+const EXTENSION_PERIOD: Duration = Duration::from_secs(60);
+/// Suspicion timeout multiplier after one false failure. Three times the minimum timeout exceeds the two seconds for
+/// which failing machines and overloaded processes commonly hang.
+const TIMEOUT_FACTOR: u32 = 3;
+/// Number of false failures, each within `EXTENSION_PERIOD` of the last, at which the largest suspicion timeout multiplier
+/// (`MAX_TIMEOUT_FACTOR`) applies.
+const REPEAT_THRESHOLD: u32 = 2;
+/// Suspicion timeout multiplier after repeated false failures. With a dozen members, the timeout then exceeds the 20 s
+/// outages in the Rapid paper's experiments. The member is shown as suspect meanwhile, and refused connections still
+/// end the suspicion quickly.
+const MAX_TIMEOUT_FACTOR: u32 = 30;
+
+#[derive(Debug, Default)]
+struct FlapHistory {
+    /// Time of each penalty point, newest first.
+    points: VecDeque<Instant>,
+    degraded_until: Option<Instant>,
+    /// Time at which the member last returned from a false failure, or avoided one only through its extended timeout.
+    last_false_failure: Option<Instant>,
+    /// Number of false failures since the member last had the normal suspicion timeout.
+    false_failures: u32,
+}
+
+impl FlapHistory {
+    /// Adds the penalty points for one disturbance. If the member is already degraded, any disturbance extends that
+    /// period, because in a large cluster each node observes only some of them.
+    fn add_disturbance(&mut self, now: Instant) {
+        self.add_points(DISTURBANCE_POINTS, now);
+        if self.degraded_until.is_some_and(|until| now < until) {
+            self.degraded_until = Some(now + FLAP_WINDOW);
+        }
+    }
+
+    fn add_points(&mut self, points: usize, now: Instant) {
+        for _ in 0..points {
+            self.points.truncate(DEGRADED_POINTS - 1);
+            self.points.push_front(now);
+        }
+        let first = self.points.get(DEGRADED_POINTS - 1);
+        if first.is_some_and(|first| now.duration_since(*first) <= FLAP_WINDOW) {
+            self.degraded_until = Some(now + FLAP_WINDOW);
+        }
+    }
+}
+
+/// The recent flapping history of each member.
+#[derive(Debug, Default)]
+pub(super) struct FlapDetector {
+    members: BTreeMap<NodeId, FlapHistory>,
+}
+
+impl FlapDetector {
+    /// Records a change in a member's state. `confirmed` is the timeout of a suspicion that two other members have
+    /// confirmed. Returns the time until which the member is degraded, if this change may have started or extended that
+    /// period.
+    pub(super) fn record_change(
+        &mut self,
+        change: &MemberTransition,
+        confirmed: Duration,
+        now: Instant,
+    ) -> Option<Instant> {
+        let MemberTransition { before, after } = change;
+        if before.peer.epoch() != after.peer.epoch() {
+            return None;
+        }
+        let id = after.peer.id;
+        let renewed = before.peer.bump() < after.peer.bump();
+        let refuted = (before.status, after.status) == (MemberStatus::Suspect, MemberStatus::Alive);
+        let late = refuted && now.duration_since(before.since) > confirmed;
+        if late {
+            self.record_late_refutation(id, now);
+        }
+        let unseen = if before.peer == after.peer { count_unseen_refutations(change) } else { 0 };
+        if unseen > 0 {
+            self.record_unseen_suspicions(id, unseen, now);
+        }
+        let disturbed = self.record_status(id, before.status, after.status, renewed, now);
+        if disturbed || late || unseen > 0 { self.degraded_until(id, now) } else { None }
+    }
+
+    /// Records a status change within one run of a member's process, and returns true if it counts as flapping.
+    /// `renewed` means that the member has started a new generation, which implies that it was declared failed even if
+    /// this node never saw the declaration.
+    fn record_status(
+        &mut self,
+        id: NodeId,
+        before: MemberStatus,
+        after: MemberStatus,
+        renewed: bool,
+        now: Instant,
+    ) -> bool {
+        use MemberStatus::{Alive, Failed, Suspect};
+        let returned = after.is_active() && (before == Failed || renewed && before.is_active());
+        let disturbed = returned || before == Alive && matches!(after, Suspect | Failed);
+        if !disturbed {
+            return false;
+        }
+        let patient = self.timeout_factor(id, now) > 1;
+        let history = self.members.entry(id).or_default();
+        if !patient {
+            history.false_failures = 0;
+        }
+        if returned {
+            history.false_failures = history.false_failures.saturating_add(1);
+            history.last_false_failure = Some(now);
+        }
+        history.add_disturbance(now);
+        true
+    }
+
+    /// Records a refutation so late that the member would have been declared failed had two others confirmed the
+    /// suspicion. This counts as a separate disturbance and keeps an extended suspicion timeout in effect. Timely
+    /// refutations, which are typical of occasional packet loss, do not extend the timeout.
+    fn record_late_refutation(&mut self, id: NodeId, now: Instant) {
+        let patient = self.timeout_factor(id, now) > 1;
+        let history = self.members.entry(id).or_default();
+        history.add_disturbance(now);
+        if patient {
+            history.last_false_failure = Some(now);
+        }
+    }
+
+    /// Adds penalty points for suspicions that a member refuted before this node learnt of them. Their times are
+    /// unknown, so one batch is capped below the threshold for degraded.
+    fn record_unseen_suspicions(&mut self, id: NodeId, suspicions: u16, now: Instant) {
+        let points = usize::from(suspicions).min(DEGRADED_POINTS - 1);
+        self.members.entry(id).or_default().add_points(points, now);
+    }
+
+    /// Returns the time until which a member is degraded, or `None` if it is not degraded.
+    pub(super) fn degraded_until(&self, id: NodeId, now: Instant) -> Option<Instant> {
+        self.members.get(&id)?.degraded_until.filter(|until| *until > now)
+    }
+
+    /// Returns a member's suspicion timeout multiplier: 1 unless it was recently declared failed by mistake.
+    pub(super) fn timeout_factor(&self, id: NodeId, now: Instant) -> u32 {
+        let Some(history) = self.members.get(&id) else { return 1 };
+        match history.last_false_failure {
+            Some(at)
+                if now.duration_since(at) < EXTENSION_PERIOD
+                    && history.false_failures >= REPEAT_THRESHOLD =>
+            {
+                MAX_TIMEOUT_FACTOR
+            }
+            Some(at) if now.duration_since(at) < EXTENSION_PERIOD => TIMEOUT_FACTOR,
+            _ => 1,
+        }
+    }
+
+    /// Forgets nodes that are no longer known.
+    pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
+        self.members.retain(|id, _| known(id));
+    }
+}
+
+/// Returns the number of suspicions that a member refuted between two observations without this node seeing them. In a
+/// large cluster most suspicions are refuted before they reach a given node, but each refutation increments the
+/// incarnation, which the member includes in every message.
+fn count_unseen_refutations(MemberTransition { before, after }: &MemberTransition) -> u16 {
+    use MemberStatus::{Alive, Suspect};
+    let refuted = after.incarnation.saturating_sub(before.incarnation);
+    match (before.status, after.status) {
+        (Suspect, Alive) => refuted.saturating_sub(1),
+        (Alive, Alive | Suspect) | (Suspect, Suspect) => refuted,
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_disturbances_degrade_and_false_failure_extends_timeout() {
+        use MemberStatus::{Alive, Failed, Suspect};
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        let now = Instant::now();
+        let id = NodeId::try_from([1; 16]).unwrap();
+        let second = Duration::from_secs(1);
+        let mut trouble = FlapDetector::default();
+        assert!(trouble.record_status(id, Alive, Suspect, false, now));
+        assert!(!trouble.record_status(id, Suspect, Failed, false, now + second), "one story");
+        assert_eq!(trouble.timeout_factor(id, now + second), 1);
+        assert!(trouble.record_status(id, Failed, Alive, false, now + 2 * second));
+        assert_eq!(trouble.degraded_until(id, now + 2 * second), None);
+        assert_eq!(trouble.timeout_factor(id, now + 3 * second), TIMEOUT_FACTOR);
+        assert!(trouble.record_status(id, Alive, Suspect, false, now + 3 * second));
+        let until = now + 3 * second + FLAP_WINDOW;
+        assert_eq!(trouble.degraded_until(id, now + 3 * second), Some(until));
+        assert_eq!(trouble.degraded_until(id, until), None, "nothing is planned for what is over");
+        assert_eq!(
+            trouble.timeout_factor(id, now + 61 * second),
+            TIMEOUT_FACTOR,
+            "a minute after the return"
+        );
+        assert_eq!(trouble.timeout_factor(id, now + 62 * second), 1, "a suspicion alone does not prolong it");
+        trouble.record_status(id, Suspect, Failed, false, now + 5 * second);
+        trouble.record_status(id, Failed, Alive, false, now + 30 * second);
+        assert_eq!(trouble.timeout_factor(id, now + 31 * second), MAX_TIMEOUT_FACTOR, "the second time");
+        trouble.record_late_refutation(id, now + 80 * second);
+        assert_eq!(trouble.timeout_factor(id, now + 139 * second), MAX_TIMEOUT_FACTOR, "it needed that");
+        trouble.record_late_refutation(id, now + 140 * second);
+        assert_eq!(trouble.timeout_factor(id, now + 140 * second), 1, "too late");
+        trouble.record_status(id, Alive, Suspect, false, now + 200 * second);
+        trouble.record_status(id, Failed, Alive, false, now + 201 * second);
+        assert_eq!(trouble.timeout_factor(id, now + 202 * second), TIMEOUT_FACTOR, "that was long ago");
+        assert!(!trouble.record_status(id, Alive, Alive, false, now + 300 * second));
+        assert_eq!(trouble.timeout_factor(id, now + 300 * second), 1);
+        assert!(
+            trouble.record_status(id, Alive, Alive, true, now + 301 * second),
+            "others had called it failed"
+        );
+        assert_eq!(trouble.timeout_factor(id, now + 301 * second), TIMEOUT_FACTOR);
+    }
+}

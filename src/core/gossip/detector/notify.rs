@@ -1,0 +1,56 @@
+//! Builds the messages that announce a suspicion: to the suspect, to members asked to confirm it, and to the wider
+//! cluster.
+
+use rand::{rngs::StdRng, seq::IteratorRandom as _};
+
+use crate::gossip::{
+    action::{Action, SwimMessage},
+    context::GossipContext,
+    identity::peer::Peer,
+    swim::{
+        member::{MemberState, SwimStatus},
+        message::MessageType,
+    },
+    sync::rumours::Rumour,
+};
+
+/// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
+/// them may be slow or down too.
+const CONFIRM_FANOUT: usize = 5;
+/// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
+const MAX_NOTIFIED: usize = 64;
+
+/// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
+pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> SwimMessage {
+    let suspect = MemberState::new(*accused, incarnation, SwimStatus::Suspect);
+    SwimMessage { message: MessageType::Ping(0), updates: vec![suspect], items: vec![] }
+}
+
+/// Returns the action that notifies a member that it is suspected.
+pub(super) fn notify_suspect(accused: &Peer, incarnation: u16) -> Action {
+    Action::Send(*accused, accusing_ping(accused, incarnation))
+}
+
+/// Asks a few random members to probe the suspect themselves.
+pub(super) fn request_confirmations(
+    accused: &Peer,
+    incarnation: u16,
+    context: &GossipContext<'_>,
+    rng: &mut StdRng,
+    out: &mut Vec<Action>,
+) {
+    let others = context.swim.members().filter(|peer| *peer != accused).copied();
+    let item = Rumour::Check { asker: context.me(), accused: *accused, incarnation }.encode();
+    let asked = others.sample(rng, CONFIRM_FANOUT).into_iter();
+    out.extend(asked.map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
+}
+
+/// Notifies members directly that a member is suspect or down. Both notifications go to the same recipients, those that
+/// follow this node in id order, because a recipient distrusts a failure declaration unless it has seen the suspicion
+/// first.
+pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+    let me = context.me().id;
+    let others = || context.members.active().filter(|other| other.id != state.peer.id);
+    let told = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
+    out.extend(told.take(MAX_NOTIFIED).map(|other| Action::Send(other, SwimMessage::update(*state))));
+}

@@ -1,0 +1,117 @@
+//! Detects one-way connectivity: a member's messages arrive, but nothing sent to its advertised address reaches it.
+//! This indicates a wrong address or a closed port rather than a failure, so the member keeps its status. One warning
+//! is logged per episode.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::probe::Probes;
+use crate::{
+    gossip::{context::GossipContext, identity::peer::Peer, timing::Timing},
+    node::NodeId,
+};
+
+/// Number of consecutive probes that a member must miss, while its own messages still arrive, to count as unreachable.
+const MISSED_PROBE_THRESHOLD: u32 = 3;
+
+/// Counts of consecutive missed probes for members whose own messages still arrive.
+#[derive(Debug, Default)]
+pub(super) struct OneWayDetector {
+    missed_probes: BTreeMap<NodeId, u32>,
+}
+
+impl OneWayDetector {
+    /// Returns the current probe's target if it missed the probe but is still sending messages. Logs when a member
+    /// becomes unreachable or reachable again.
+    pub(super) fn check_probe(&mut self, probes: &mut Probes, context: &GossipContext<'_>) -> Option<NodeId> {
+        if let Some((id, _)) = probes.answered_target()
+            && self.record_ack(&id)
+        {
+            tracing::info!(%id, "a member is reachable again at its address");
+        }
+        let (target, sent) = probes.pending_target()?;
+        if !context.members.liveness(&target).is_active() || !self.is_still_sending(&target, sent, context) {
+            return None;
+        }
+        probes.mark_unreachable(target.id);
+        if self.record_miss(target.id) {
+            let name = context.members.record(&target.id).map(|record| record.metadata().name.to_string());
+            tracing::warn!(
+                id = %target.id, name = name.unwrap_or_default(), addr = %target.addr(),
+                "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
+                 an --advertise address that others can reach, or open that port for UDP and TCP"
+            );
+        }
+        Some(target.id)
+    }
+
+    /// Returns true if a message from the target has arrived since the probe was sent at `sent`. For a member already
+    /// known to be unreachable, somewhat older messages count too, because in a large cluster each node rarely hears
+    /// from it.
+    pub(super) fn is_still_sending(&self, target: &Peer, sent: Instant, context: &GossipContext<'_>) -> bool {
+        let window = if self.is_unreachable(&target.id) {
+            self.window(context.size(), context.timing)
+        } else {
+            Duration::ZERO
+        };
+        let heard = context.members.heard(&target.id);
+        heard.is_some_and(|heard| heard.peer == *target && heard.at + window > sent)
+    }
+
+    /// Returns the time in which a node probes every other member twice, in a cluster of `size` members.
+    fn window(&self, size: usize, timing: &Timing) -> Duration {
+        timing.probe_period * 2 * u32::try_from(size.max(2)).unwrap_or(u32::MAX)
+    }
+
+    /// Counts a missed probe for a member whose own messages still arrive. Returns true when the count reaches the
+    /// threshold, so that a warning is logged once.
+    pub(super) fn record_miss(&mut self, id: NodeId) -> bool {
+        let probes = self.missed_probes.entry(id).or_default();
+        *probes = probes.saturating_add(1);
+        *probes == MISSED_PROBE_THRESHOLD
+    }
+
+    /// Records that a member answered a probe. Returns true if it counted as unreachable until now, so that the
+    /// recovery is logged.
+    pub(super) fn record_ack(&mut self, id: &NodeId) -> bool {
+        self.missed_probes.remove(id).is_some_and(|probes| probes >= MISSED_PROBE_THRESHOLD)
+    }
+
+    /// Returns true if a member's messages arrive but it has repeatedly missed probes (one-way connectivity).
+    pub(super) fn is_unreachable(&self, id: &NodeId) -> bool {
+        self.missed_probes.get(id).is_some_and(|probes| *probes >= MISSED_PROBE_THRESHOLD)
+    }
+
+    /// Forgets nodes that are no longer known.
+    pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
+        self.missed_probes.retain(|id, _| known(id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{ClusterFixture, peer};
+
+    #[test]
+    fn unreachable_member_counts_as_alive_only_while_sending() {
+        let mut view = ClusterFixture::of([2, 3]);
+        let (mut speech, sent) = (OneWayDetector::default(), view.now);
+        assert!(!speech.is_still_sending(&peer(2), sent, &view.context()));
+        view.advance(Duration::from_millis(1));
+        view.members.record_contact(peer(2), view.now);
+        assert!(speech.is_still_sending(&peer(2), sent, &view.context()));
+        assert!(
+            !speech.is_still_sending(&peer(2), view.now, &view.context()),
+            "it was heard before it was probed"
+        );
+        let told: Vec<_> = (0..5).map(|_| speech.record_miss(peer(2).id)).collect();
+        assert_eq!(told, [false, false, true, false, false], "once");
+        let probed = view.now + Duration::from_millis(300);
+        assert!(speech.is_still_sending(&peer(2), probed, &view.context()), "it speaks to others meanwhile");
+        assert!(!speech.is_still_sending(&peer(2), view.now + Duration::from_secs(9), &view.context()));
+        assert!(speech.record_ack(&peer(2).id) && !speech.record_ack(&peer(2).id));
+    }
+}

@@ -1,0 +1,127 @@
+//! Schedules which member to probe in each period. With random targets, a member may be probed by several nodes at once
+//! and then by none for a second. Instead, each node starts with its successor in id order and advances by one member
+//! per period of wall-clock time. If clocks agree, exactly one node probes each member in each period; with clock skew,
+//! the result is no worse than random selection.
+//!
+//! A node that receives a probe starts its own probe for that period immediately, so that one wake-up serves both. A
+//! period's probes therefore pass through the cluster almost at once, and successive probes of a member are one period
+//! apart.
+
+use std::time::{Duration, Instant};
+
+use crate::gossip::{
+    context::GossipContext,
+    identity::peer::Peer,
+    timers::{GossipTimers, TimerEvent},
+};
+
+/// Returns the member that this node should probe in the current period, or `None` if it is alone.
+pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
+    let me = context.me().id;
+    let others = || context.members.active().filter(|other| other.id != me);
+    let (count, before) =
+        others().fold((0, 0), |(count, before), other| (count + 1, before + usize::from(other.id < me)));
+    others().nth(target_index(before, period(context, context.now), count)?)
+}
+
+/// Returns the index of the probe target among the other members, sorted by id. `before` is the number of members whose
+/// id is lower than this node's.
+fn target_index(before: usize, period: u128, others: usize) -> Option<usize> {
+    let passed = period.checked_rem(u128::try_from(others).ok()?)?;
+    Some((before + usize::try_from(passed).ok()?) % others)
+}
+
+/// Returns the number of whole probe periods between the Unix epoch and `at`.
+fn period(context: &GossipContext<'_>, at: Instant) -> u128 {
+    context.epoch_limit.unix_time(at).as_nanos() / context.timing.probe_period.as_nanos().max(1)
+}
+
+/// Returns true if this node's last probe was answered and was sent in an earlier period. `answered` is that probe's
+/// send time.
+pub(super) fn is_due(answered: Option<Instant>, context: &GossipContext<'_>) -> bool {
+    answered.is_some_and(|last| period(context, last) < period(context, context.now))
+}
+
+/// Reschedules the probe timer for the next period, after a probe was answered with the given round-trip time.
+pub(crate) fn schedule_next_probe(
+    clock: &mut GossipTimers,
+    round_trip: Duration,
+    context: &GossipContext<'_>,
+) {
+    let (next, spread) =
+        (context.now + delay_to_next_probe(context, round_trip), context.timing.probe_period / 2);
+    let is_probe = |tick: &TimerEvent| context.swim.is_probe(tick);
+    // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
+    // arrive.
+    if round_trip <= context.timing.probe_rtt {
+        clock.bring_forward(is_probe, next);
+    }
+    clock.postpone(is_probe, next, spread);
+    // While no member has failed, run the check for missing members now, to save it a separate wake-up.
+    if clock.is_due_by(&TimerEvent::Heal, next + spread)
+        && context.members.failed(context.me().id).next().is_none()
+    {
+        clock.bring_forward(|tick| *tick == TimerEvent::Heal, context.now);
+    }
+}
+
+/// Returns the delay from an answered probe until the middle of the next period, when this node probes even if it has
+/// not been probed itself. Aiming at the middle tolerates clock skew in either direction.
+fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
+    let length = context.timing.probe_period;
+    let asked = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);
+    let passed = asked.as_nanos() % length.as_nanos().max(1);
+    let passed = Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX));
+    (length * 3 / 2).saturating_sub(passed + round_trip)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{ClusterFixture, peer};
+
+    #[test]
+    fn each_other_member_is_probed_once_per_round() {
+        let mut view = ClusterFixture::of(2..=9);
+        let mut next = || {
+            view.advance(view.timing.probe_period);
+            probe_target(&view.context()).unwrap()
+        };
+        let round: Vec<_> = (0..8).map(|_| next()).collect();
+        let mut all: Vec<_> = round.iter().map(|peer| peer.id).collect();
+        all.sort_unstable();
+        assert_eq!(all, (2..=9).map(|number| peer(number).id).collect::<Vec<_>>());
+        assert_eq!(next(), round[0]);
+        assert_eq!(probe_target(&ClusterFixture::of([]).context()), None);
+    }
+
+    #[test]
+    fn each_member_is_probed_by_exactly_one_other_in_each_period() {
+        for count in 2..20 {
+            for passed in 0..30 {
+                let probed = |me: usize| {
+                    let at = target_index(me, passed, count - 1).unwrap();
+                    at + usize::from(at >= me)
+                };
+                let mut all: Vec<_> = (0..count).map(probed).collect();
+                all.sort_unstable();
+                assert_eq!(all, (0..count).collect::<Vec<_>>());
+            }
+        }
+    }
+
+    #[test]
+    fn probes_once_per_period_with_fallback_in_middle_of_next() {
+        let mut view = ClusterFixture::of([2]);
+        let (period, round_trip) = (view.timing.probe_period, view.timing.probe_period / 10);
+        view.advance(period * 8 / 10);
+        let probed = view.now;
+        view.advance(round_trip);
+        assert!(!is_due(Some(probed), &view.context()) && !is_due(None, &view.context()));
+        assert_eq!(delay_to_next_probe(&view.context(), round_trip), period * 6 / 10);
+        view.advance(round_trip);
+        assert!(is_due(Some(probed), &view.context()));
+        // The answer may come in the next period.
+        assert_eq!(delay_to_next_probe(&view.context(), round_trip * 2), period / 2);
+    }
+}

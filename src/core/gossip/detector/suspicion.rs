@@ -1,0 +1,243 @@
+//! Tracks a single suspicion: computes its timeout, and decides whether the failure declaration should be postponed.
+
+use std::time::{Duration, Instant};
+
+use crate::gossip::{
+    action::{Action, SuspicionReport, SuspicionSource},
+    context::GossipContext,
+    identity::peer::Peer,
+    members::MemberLiveness,
+    sync::rumours::Evidence,
+};
+
+/// Ratio of the unconfirmed suspicion timeout to the confirmed one. Other members are asked to confirm immediately, so
+/// a dead member's suspicion is confirmed within two probe timeouts. Lifeguard's factor of six would only prolong the
+/// suspicions of a node that gets no responses at all, which is itself the faulty one.
+const UNCONFIRMED_FACTOR: u32 = 4;
+/// Number of confirmations at which the suspicion timeout reaches its minimum (Lifeguard's K). Fewer are needed if
+/// fewer members are available to confirm.
+pub(super) const CONFIRMATIONS: usize = 2;
+/// Maximum number of times that a failure declaration is postponed because reachable members do not confirm it, or
+/// because the suspect is still sending messages.
+const MAX_POSTPONEMENTS: u32 = 3;
+/// How long a node that receives no messages at all refrains from declaring failures, since it is probably partitioned
+/// or stalled itself. Meanwhile its view is stale and it does not report a quorum. The value exceeds the 20 s outages
+/// in the Rapid paper's experiments, but an operator who looks after half a minute should see which members are
+/// missing, because all the others may really be down.
+const ISOLATION_GRACE: Duration = Duration::from_secs(25);
+
+/// An open suspicion of one member.
+#[derive(Debug)]
+pub(super) struct Suspicion {
+    pub(super) accused: Peer,
+    pub(super) incarnation: u16,
+    /// Time at which the suspicion timeout started, or was last restarted.
+    pub(super) since: Instant,
+    /// Time at which the suspect was last notified.
+    pub(super) last_notified: Instant,
+    pub(super) evidence: Evidence,
+    /// Set if a TCP connection to the suspect's host timed out, which indicates a host or network outage rather than
+    /// just a stalled process.
+    pub(super) connect_timed_out: bool,
+    /// Set if the suspicion began when this node's own probe had its connection refused. Only one node per probe period
+    /// detects a crash this way, and overload does not cause refusals, so that node can afford to notify other members
+    /// directly.
+    pub(super) is_announced: bool,
+    postponements: u32,
+    /// Set if the suspicion was prompted by another node's failure declaration. That declaration is not applied until
+    /// this suspicion times out.
+    pub(super) from_declaration: bool,
+    /// Set if this node had received no messages for a long time when the suspicion timeout started.
+    was_isolated: bool,
+}
+
+/// The suspicion timeouts for each kind of evidence.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SuspicionTimeouts {
+    /// Timeout for a confirmed suspicion.
+    pub(super) confirmed: Duration,
+    /// Timeout for a confirmed suspicion if TCP connections to the host also time out.
+    pub(super) unreachable: Duration,
+    /// Timeout if the host refuses connections, which indicates that the process has exited.
+    pub(super) refused: Duration,
+}
+
+impl Suspicion {
+    /// Opens a suspicion, starting its timeout now.
+    pub(super) fn new(suspect: &SuspicionReport, context: &GossipContext<'_>) -> Self {
+        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        let (since, doubted) = (context.now, source == SuspicionSource::Declaration);
+        let deaf = context.isolated_for().is_some();
+        Self {
+            accused,
+            incarnation,
+            since,
+            last_notified: since,
+            evidence,
+            connect_timed_out: false,
+            is_announced: source == SuspicionSource::Probe && evidence == Evidence::Refused,
+            postponements: 0,
+            from_declaration: doubted,
+            was_isolated: deaf,
+        }
+    }
+
+    /// Restarts the suspicion timeout.
+    pub(super) fn restart(&mut self, context: &GossipContext<'_>) {
+        (self.since, self.last_notified, self.connect_timed_out) = (context.now, context.now, false);
+        self.was_isolated = context.isolated_for().is_some();
+    }
+
+    /// Returns the time at which the suspicion times out. `confirmers` is the evidence reported by other nodes, and
+    /// `others` is the number of members that could confirm.
+    pub(super) fn deadline(
+        &self,
+        confirmers: &[Evidence],
+        waits: SuspicionTimeouts,
+        others: usize,
+    ) -> Instant {
+        self.since + self.timeout(confirmers, waits, others)
+    }
+
+    fn timeout(&self, confirmers: &[Evidence], waits: SuspicionTimeouts, others: usize) -> Duration {
+        let needed = CONFIRMATIONS.min(others);
+        let confirmations = confirmers.len().min(needed);
+        let refused = confirmers.iter().filter(|evidence| **evidence == Evidence::Refused).count()
+            + usize::from(self.evidence == Evidence::Refused);
+        // One refused connection is not enough if another member could check too: a firewall also refuses connections.
+        if refused > needed.min(1) {
+            return waits.refused.min(waits.confirmed);
+        }
+        let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED_FACTOR);
+        if confirmations == needed {
+            // Without any confirmation, this node cannot tell whether its own host or the suspect's is partitioned.
+            return if self.connect_timed_out && needed > 0 {
+                waits.unreachable.min(shortest)
+            } else {
+                shortest
+            };
+        }
+        let counted = |count: usize| f64::from(u32::try_from(count + 1).unwrap_or(u32::MAX)).ln();
+        longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
+    }
+
+    /// Returns how long this node has received no messages at all, if that is abnormally long and the suspect's host
+    /// has not refused a connection.
+    pub(super) fn silence(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> Option<Duration> {
+        context.isolated_for().filter(|_| !self.is_refused(confirmers))
+    }
+
+    fn is_refused(&self, confirmers: &[Evidence]) -> bool {
+        self.evidence == Evidence::Refused || confirmers.contains(&Evidence::Refused)
+    }
+
+    /// Returns true if the failure declaration should wait because this node appears to be isolated: it receives no
+    /// messages, although the cluster has members other than the suspect.
+    pub(super) fn is_isolated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
+        let may_wait = || match context.isolated_for() {
+            Some(silence) => silence < ISOLATION_GRACE,
+            None => self.may_have_missed_refutation(context),
+        };
+        context.others() > 1 && !self.is_refused(confirmers) && may_wait()
+    }
+
+    /// Returns true if this node may have been unable to receive a refutation: it was isolated when the timeout
+    /// started, or has received nothing since. Brief contact after isolation is not enough to declare a failure.
+    fn may_have_missed_refutation(&self, context: &GossipContext<'_>) -> bool {
+        self.was_isolated || context.members.last_contact().is_some_and(|at| at <= self.since)
+    }
+
+    /// Returns true if only this node would consider the member failed: either the suspect has sent a message since the
+    /// timeout started, or other members are reachable and none confirms.
+    pub(super) fn is_uncorroborated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
+        let Self { accused, since, .. } = self;
+        let heard = context.members.heard(&accused.id);
+        let itself = heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
+        let mut others = context.swim.members().map(|peer| peer.id).filter(|id| *id != accused.id);
+        itself || (confirmers.is_empty() && others.any(|id| context.members.was_heard_since(&id, *since)))
+    }
+
+    /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
+    pub(super) fn try_postpone(&mut self) -> bool {
+        let may = self.postponements < MAX_POSTPONEMENTS;
+        self.postponements += u32::from(may);
+        may
+    }
+}
+
+/// Suspects a member that is alive in the local view because another node has declared it failed. This lets the member
+/// refute: a remote declaration alone never marks it as failed.
+pub(crate) fn suspect_declared(accused: &Peer, at: u16, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+    // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
+    // for a while.
+    if context.is_settling {
+        return;
+    }
+    // A higher incarnation means that the member has already refuted this suspicion.
+    if let MemberLiveness::Alive { incarnation } = context.members.liveness(accused)
+        && incarnation <= at
+        && let Some(accused) = context.members.peer(&accused.id)
+    {
+        let evidence = Evidence::Silent;
+        out.push(Action::Suspect(SuspicionReport {
+            accused,
+            incarnation: at,
+            evidence,
+            source: SuspicionSource::Declaration,
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{ClusterFixture, peer};
+
+    const TIMEOUTS: SuspicionTimeouts = SuspicionTimeouts {
+        confirmed: Duration::from_secs(1),
+        unreachable: Duration::from_millis(500),
+        refused: Duration::from_millis(300),
+    };
+
+    fn new_suspicion(evidence: Evidence) -> Suspicion {
+        let suspect =
+            SuspicionReport { accused: peer(2), incarnation: 0, evidence, source: SuspicionSource::Probe };
+        Suspicion::new(&suspect, &ClusterFixture::of([]).context())
+    }
+
+    #[test]
+    fn confirmations_and_two_refusals_shorten_timeout() {
+        use Evidence::{Refused, Silent};
+        let wait = |evidence, confirmers: &[_], others| {
+            new_suspicion(evidence).timeout(confirmers, TIMEOUTS, others).as_secs_f64()
+        };
+        assert_eq!(wait(Silent, &[], 8), 4.0);
+        assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
+        assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
+        assert_eq!(wait(Silent, &[Silent], 1), 1.0, "of three members one can confirm");
+        assert_eq!(wait(Silent, &[], 0), 1.0, "of two none can");
+        assert_eq!(wait(Refused, &[], 8), 4.0, "one host's word is not enough");
+        assert_eq!(wait(Refused, &[Refused], 8), 0.3);
+        assert_eq!(wait(Refused, &[], 0), 0.3, "unless nobody else can look");
+    }
+
+    #[test]
+    fn connect_timeout_shortens_only_first_confirmed_timeout() {
+        let mut suspicion = Suspicion { connect_timed_out: true, ..new_suspicion(Evidence::Silent) };
+        let wait = |suspicion: &Suspicion, confirmers, others| {
+            suspicion.timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others).as_millis()
+        };
+        let waits = [(2, 8), (1, 1), (1, 8), (0, 8), (0, 0)]
+            .map(|(confirmers, others)| wait(&suspicion, confirmers, others));
+        assert_eq!(waits, [500, 500, 2_107, 4_000, 1_000]);
+        suspicion.restart(&ClusterFixture::of([]).context());
+        assert_eq!(wait(&suspicion, 2, 8), 1_000);
+    }
+
+    #[test]
+    fn declaration_is_postponed_at_most_three_times() {
+        let mut suspicion = new_suspicion(Evidence::Silent);
+        let tries: Vec<_> = (0..5).map(|_| suspicion.try_postpone()).collect();
+        assert_eq!(tries, [true, true, true, false, false]);
+    }
+}

@@ -1,0 +1,425 @@
+//! Requests and replies sent over TCP, including the membership state. The full state is exchanged on joining and when
+//! a partition heals; part of it is exchanged when an anti-entropy sync finds a difference.
+
+mod metadata_records;
+
+use std::{sync::Arc, time::Duration};
+
+use minicbor::{Decode, Encode, bytes::ByteVec};
+use sha2::{Digest as _, Sha256};
+
+use self::metadata_records::LazyRecords;
+use super::{
+    cbor::FrameError,
+    keyring_messages::{KeyReply, KeyRequest},
+};
+use crate::{
+    gossip::{
+        identity::{
+            duplicate_challenge::{Challenge, ChallengeProof},
+            peer::{Peer, get_generation, get_peer, put_generation, put_peer},
+            signed_record::{LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof},
+        },
+        swim::{
+            codec::{get_member, put_member},
+            member::{MemberState, SwimStatus},
+        },
+    },
+    node::{Epoch, NodeId},
+    signing::SignatureWithKey,
+};
+
+/// A request sent over TCP. Fields and variants are numbered, and unknown fields are skipped. New numbers may be added,
+/// but never reused.
+#[derive(Debug, Encode, Decode)]
+pub(crate) enum Request {
+    /// A push/pull exchange: the sender's full state, to be answered with the receiver's.
+    #[n(0)]
+    Exchange(#[n(0)] EncodedState),
+    /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
+    #[n(1)]
+    SyncDigest(#[n(0)] u64),
+    /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
+    #[n(2)]
+    Bootstrap(#[n(0)] SignatureWithKey, #[n(1)] ByteVec),
+    /// A SWIM message sent over TCP, as a fallback for a ping that UDP may have lost.
+    #[n(3)]
+    Swim(#[n(0)] ByteVec),
+    /// The entries that the receiver lacks, and the hashes of the entries that the sender wants in return.
+    #[n(4)]
+    SyncEntries(#[n(0)] EncodedState, #[n(1)] ByteVec),
+    /// A request to list or change the receiver's gossip encryption keys.
+    #[n(5)]
+    Keys(#[n(0)] KeyRequest),
+    /// A challenge to prove that the receiver holds the same node key as the sender.
+    #[n(6)]
+    Challenge(#[n(0)] Challenge),
+}
+
+/// The error message for a `Reply::Declined` response.
+pub(crate) const DECLINED_ERROR: &str =
+    "the agent there is leaving, or has stopped because of a duplicate node id";
+
+/// Reply to a request. Number 8 is defined in `protocol`.
+#[derive(Debug, Encode, Decode)]
+pub(crate) enum Reply {
+    /// The responder's state: either all of it or the requested entries.
+    #[n(0)]
+    State(#[n(0)] EncodedState),
+    /// The digests are equal.
+    #[n(1)]
+    Same,
+    /// The responder is leaving, or has stopped because of a duplicate node id, and declines the request.
+    #[n(2)]
+    Declined,
+    /// An acknowledgement that a bootstrap message has arrived.
+    #[n(3)]
+    Ack,
+    /// The SWIM engine's responses, encoded as datagrams.
+    #[n(4)]
+    Swim(#[n(0)] EmbeddedDatagrams),
+    /// The digests differ. Holds the hashes of the responder's entries.
+    #[n(5)]
+    Differ(#[n(0)] ByteVec),
+    /// The state of the responder's keyring.
+    #[n(6)]
+    Keys(#[n(0)] KeyReply),
+    /// The signed response to a challenge.
+    #[n(7)]
+    Proof(#[n(0)] ChallengeProof),
+}
+
+/// Datagrams embedded in a reply. Decoding limits their number: one message causes only a few, and a long list of empty
+/// ones would take many times its encoded size in memory.
+#[derive(Debug, Default)]
+pub(crate) struct EmbeddedDatagrams(pub(crate) Vec<ByteVec>);
+
+/// Maximum number of datagrams embedded in a reply.
+const MAX_EMBEDDED: usize = 64;
+
+impl<C> Encode<C> for EmbeddedDatagrams {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut minicbor::Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        self.0.encode(e, context)
+    }
+}
+
+impl<'b, C> Decode<'b, C> for EmbeddedDatagrams {
+    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+        read_list(d, context, MAX_EMBEDDED, "too many datagrams").map(Self)
+    }
+}
+
+/// Decodes a list, and fails if it has more than `max` items. The limit bounds memory, because items may expand when
+/// decoded, and the time spent in one event-loop iteration.
+fn read_list<'b, C, T: Decode<'b, C>>(
+    d: &mut minicbor::Decoder<'b>,
+    context: &mut C,
+    max: usize,
+    too_many: &'static str,
+) -> Result<Vec<T>, minicbor::decode::Error> {
+    let mut items = Vec::new();
+    for item in d.array_iter_with(context)? {
+        if items.len() == max {
+            return Err(minicbor::decode::Error::message(too_many));
+        }
+        items.push(item?);
+    }
+    Ok(items)
+}
+
+/// Maximum number of members, including this node. It bounds the memory that a hostile member can make a node use.
+pub(crate) const MAX_MEMBERS: usize = 16_384;
+/// Limits on a received state: the number of members, and the combined number of leave messages and metadata records.
+/// The latter allows for every member plus twice as many non-members.
+const MAX_STATE_MEMBERS: usize = MAX_MEMBERS;
+const MAX_STATE_STATEMENTS: usize = 3 * MAX_MEMBERS;
+/// Maximum number of signatures verified per frame, at most half of them for leave messages. At 50 µs each, that is a
+/// third of the 20 ms allowed for one event-loop iteration. Later syncs deliver the rest of a larger state.
+pub(crate) const MAX_VERIFIED: usize = 128;
+/// Maximum number of entries requested or sent in one batch. It is below the signature limit because most entries have
+/// one signature, but a few also have a signed leave message.
+pub(crate) const MAX_BATCH_ENTRIES: usize = 4 * MAX_VERIFIED / 5;
+/// Number of state bytes that take as long to decode as one signature takes to verify. The largest frame leaves time
+/// for a quarter of the signature limit.
+const BYTES_PER_SIGNATURE: usize = 40 << 10;
+
+/// The wire format of a node's state. Members and leave messages are each packed into one byte string in their datagram
+/// layout, so that a frame cannot expand to many times its size when decoded.
+#[derive(Debug, Encode, Decode)]
+#[cbor(map)]
+pub(crate) struct EncodedState {
+    #[n(0)]
+    sender: ByteVec,
+    #[n(1)]
+    members: ByteVec,
+    #[n(2)]
+    left: ByteVec,
+    #[n(3)]
+    records: LazyRecords,
+    #[n(4)]
+    strength: Option<SideStrength>,
+    /// For each entry of `members` that is down, the number of seconds that it has been down, in four bytes.
+    #[n(5)]
+    absences: Option<ByteVec>,
+    /// True if the sender has more metadata records than it included.
+    #[n(6)]
+    is_partial: Option<bool>,
+}
+
+/// The strength of a node's side of a possible partition, used to decide which side yields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct SideStrength {
+    #[n(0)]
+    pub(crate) majority: QuorumConfidence,
+    /// Number of members that the node has recently heard from, including itself.
+    #[n(1)]
+    pub(crate) recent_contacts: u32,
+}
+
+/// A node's confidence that a quorum of the bootstrapped cluster's voters is on its side of a partition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub(crate) enum QuorumConfidence {
+    /// This side has no quorum, or no cluster has been bootstrapped.
+    #[default]
+    #[n(0)]
+    No,
+    /// A quorum of voters is listed as alive, but too few have been heard from recently.
+    #[n(1)]
+    Possible,
+    /// The node has recently heard from a quorum of voters.
+    #[n(2)]
+    Certain,
+}
+
+/// A node's membership state, as exchanged with peers.
+#[derive(Debug)]
+pub(crate) struct SharedState {
+    /// The node that the state comes from.
+    pub(crate) sender: Peer,
+    /// The members in the sender's SWIM engine, including failed ones.
+    pub(crate) members: Vec<MemberState>,
+    /// The signed leave messages that the sender knows.
+    pub(crate) left: Vec<LeaveMessage>,
+    /// The metadata records that the sender knows, including its own.
+    pub(crate) records: Vec<Arc<Record>>,
+    /// The strength of the sender's side of a possible partition.
+    pub(crate) strength: SideStrength,
+    /// The time for which each failed or departed member has been absent.
+    pub(crate) absences: Vec<(NodeId, Duration)>,
+    /// True if the sender omitted records, or if decoding skipped some because of the signature limit.
+    pub(crate) is_partial: bool,
+}
+
+impl SharedState {
+    /// Removes the entries whose epoch fails `is_believed`. Returns `None` if the sender's own epoch fails.
+    pub(crate) fn retain_plausible(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
+        self.members.retain(|member| is_believed(member.peer.epoch()));
+        self.left.retain(|leave| is_believed(leave.peer().epoch()));
+        self.records.retain(|record| is_believed(record.stamp().epoch));
+        is_believed(self.sender.epoch()).then_some(self)
+    }
+
+    /// Limits the metadata records to one batch, which the node `reader` has time to verify. Keeps the sender's and the
+    /// reader's own records, then others from an offset derived from the reader's id.
+    pub(crate) fn limit_for(self, reader: NodeId) -> Self {
+        if self.records.len() <= MAX_BATCH_ENTRIES {
+            return self;
+        }
+        let is_of_both = |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
+        let (mut records, mut others): (Vec<_>, Vec<_>) = self.records.into_iter().partition(is_of_both);
+        let first = start_offset(reader).checked_rem(others.len() as u64).unwrap_or_default();
+        others.rotate_left(usize::try_from(first).unwrap_or_default());
+        records.extend(others);
+        records.truncate(MAX_BATCH_ENTRIES);
+        Self { records, is_partial: true, ..self }
+    }
+
+    pub(crate) fn encode(&self) -> EncodedState {
+        let (mut sender, mut members, mut left) = (Vec::new(), Vec::new(), Vec::new());
+        put_peer(&self.sender, &mut sender);
+        for member in &self.members {
+            put_member(member, &mut members);
+        }
+        for leave in &self.left {
+            put_generation(leave.peer(), &mut left);
+            left.extend(leave.seal().to_bytes());
+        }
+        EncodedState {
+            sender: sender.into(),
+            members: members.into(),
+            left: left.into(),
+            strength: Some(self.strength),
+            absences: Some(
+                self.absences.iter().flat_map(|(_, away)| encode_absence(*away)).collect::<Vec<_>>().into(),
+            ),
+            records: LazyRecords::Decoded(self.records.clone()),
+            is_partial: self.is_partial.then_some(true),
+        }
+    }
+
+    /// Decodes a state. Skips records that fail `is_wanted` and leave messages that fail `is_news`; most do, because
+    /// they are already known. Verifies the rest up to the signature limit, starting the records at an offset derived
+    /// from `me`.
+    ///
+    /// # Errors
+    /// Fails if the state is malformed, exceeds the size limits, or contains a leave message with an invalid signature.
+    /// Nodes verify leave messages before forwarding them, so such a frame is forged and is rejected entirely.
+    pub(crate) fn decode(
+        encoded: EncodedState,
+        is_wanted: impl Fn(&UnverifiedProof) -> bool,
+        is_news: impl Fn(&Peer) -> bool,
+        me: NodeId,
+        reader: &RecordVerifier,
+    ) -> Result<Self, FrameError> {
+        let failed = |error: &dyn std::fmt::Display| FrameError::new(error.to_string());
+        let sender = get_peer(&mut encoded.sender.as_slice()).map_err(|error| failed(&error))?;
+        let standing = encoded.strength.unwrap_or_default();
+        let (members, left, records, away) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let is_partial = encoded.is_partial.unwrap_or_default();
+        let mut state =
+            Self { sender, members, left, records, strength: standing, absences: away, is_partial };
+        let mut members = encoded.members.as_slice();
+        while !members.is_empty() {
+            if state.members.len() == MAX_STATE_MEMBERS {
+                return Err(failed(&"more members than the limit allows"));
+            }
+            state.members.push(get_member(&mut members).map_err(|error| failed(&error))?);
+        }
+        let down = state.members.iter().filter(|member| member.status == SwimStatus::Down);
+        let away = encoded.absences.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
+        state.absences =
+            down.map(|member| member.peer.id).zip(away.iter().copied().map(decode_absence)).collect();
+        let accounts = encoded.records.into_encoded();
+        let bytes = accounts.len() + encoded.members.len() + encoded.left.len();
+        let max = MAX_VERIFIED.saturating_sub(bytes / BYTES_PER_SIGNATURE).max(MAX_VERIFIED / 8);
+        let accounts = metadata_records::read(&accounts, MAX_STATE_MEMBERS, start_offset(me))
+            .map_err(|error| failed(&error))?;
+        let mut told = accounts.size_hint().0;
+        let mut left = encoded.left.as_slice();
+        while !left.is_empty() {
+            let life = get_generation(&mut left).map_err(|error| failed(&error))?;
+            let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"truncated"))?;
+            left = rest;
+            told += 1;
+            if told > MAX_STATE_STATEMENTS {
+                return Err(failed(&"more leave messages than the limit allows"));
+            }
+            if state.left.len() == max / 2 {
+                state.is_partial = true;
+            } else if is_news(&life) {
+                let leave = reader.verify_leave(life, SignatureWithKey::from_bytes(seal));
+                state
+                    .left
+                    .push(leave.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
+            }
+        }
+        let mut verified = state.left.len();
+        // Skip an invalid record instead of rejecting the whole state, because another version may have different
+        // validation rules.
+        for record in accounts {
+            let record = record.map_err(|error| failed(&error))?;
+            let Some(claimed) = record.claimed().filter(&is_wanted) else { continue };
+            if verified == max {
+                state.is_partial = true;
+                break;
+            }
+            verified += 1;
+            state.records.extend(reader.read(claimed, record.bytes).ok());
+        }
+        Ok(state)
+    }
+}
+
+/// Encodes how long a member has been absent, adding one to two seconds. A node that relearns a reaped member then
+/// reaps it slightly earlier than its source does, so nodes cannot keep reintroducing it to each other forever.
+fn encode_absence(away: Duration) -> [u8; 4] {
+    u32::try_from(away.as_secs() + 2).unwrap_or(u32::MAX).to_be_bytes()
+}
+
+fn decode_absence(seconds: [u8; 4]) -> Duration {
+    Duration::from_secs(u32::from_be_bytes(seconds).into())
+}
+
+/// Hashes a member's entry: its id, generation, whether it is active, and its metadata version. Suspicions and
+/// incarnations are excluded, because they change often and gossip spreads them faster than anti-entropy sync.
+pub(crate) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> EntryHash {
+    let mut hash = Sha256::new();
+    hash.update(peer.id.as_bytes());
+    hash.update(peer.epoch().0.to_be_bytes());
+    hash.update(peer.bump().to_be_bytes());
+    hash.update([u8::from(active)]);
+    if let Some(stamp) = stamp {
+        hash.update(stamp.epoch.0.to_be_bytes());
+        hash.update(stamp.version.to_be_bytes());
+    }
+    hash.finalize().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+}
+
+/// Returns the offset at which a node starts reading a list that is too long to process at once. Node ids are uniformly
+/// distributed, so the offsets are too.
+pub(crate) fn start_offset(me: NodeId) -> u64 {
+    me.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+}
+
+/// The hash of a member's entry, which two nodes use to find the entries that the other lacks. With 10,000 entries, a
+/// collision occurs once in 10^11 syncs.
+pub(crate) type EntryHash = u64;
+
+/// Encodes entry hashes as one byte string.
+pub(crate) fn put_hashes(hashes: impl Iterator<Item = EntryHash>) -> ByteVec {
+    hashes.flat_map(EntryHash::to_be_bytes).collect::<Vec<_>>().into()
+}
+
+/// Decodes at most `MAX_MEMBERS` hashes from the output of `put_hashes`, and returns them sorted and deduplicated.
+pub(crate) fn get_hashes(bytes: &[u8]) -> Vec<EntryHash> {
+    let hashes = bytes.as_chunks().0.iter().take(MAX_MEMBERS);
+    let mut hashes: Vec<_> = hashes.map(|hash| EntryHash::from_be_bytes(*hash)).collect();
+    hashes.sort_unstable();
+    hashes.dedup();
+    hashes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{peer, record};
+
+    /// A node needs these two records to detect that it has dialled itself, or that its own state directory was rolled
+    /// back.
+    #[test]
+    fn truncated_state_keeps_sender_and_recipient_records() {
+        let state = || SharedState {
+            sender: peer(1),
+            members: vec![],
+            left: vec![],
+            records: (1..=250).map(|number| record(number, 1)).collect(),
+            strength: SideStrength::default(),
+            absences: vec![],
+            is_partial: false,
+        };
+        for number in 2..=250 {
+            let reader = peer(number).id;
+            let told = state().limit_for(reader);
+            let has = |id| told.records.iter().any(|record| record.owner() == id);
+            assert!(has(peer(1).id) && has(reader) && told.is_partial, "to {number}");
+            assert_eq!(told.records.len(), MAX_BATCH_ENTRIES);
+        }
+        let few = SharedState { records: vec![record(2, 1)], ..state() }.limit_for(peer(2).id);
+        assert!(few.records.len() == 1 && !few.is_partial);
+    }
+
+    #[test]
+    fn overlong_list_is_rejected_not_truncated() {
+        let read = |items: usize| {
+            let bytes = minicbor::to_vec(vec![7_u8; items]).unwrap();
+            read_list::<_, u8>(&mut minicbor::Decoder::new(&bytes), &mut (), 2, "too many")
+        };
+        assert_eq!(read(2).unwrap(), [7, 7]);
+        assert!(read(3).unwrap_err().to_string().contains("too many"));
+    }
+}

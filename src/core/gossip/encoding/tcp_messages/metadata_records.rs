@@ -1,0 +1,117 @@
+//! Encoding and lazy decoding of the metadata records in a state. A frame may hold thousands of records, most of them
+//! already known, so they are decoded one at a time and copied only if needed.
+
+use std::sync::Arc;
+
+use minicbor::{Decode, Decoder, Encode, Encoder, bytes::ByteSlice, decode, encode};
+
+use crate::{
+    gossip::identity::{
+        peer::{get_peer, put_peer},
+        signed_record::{DIGEST_LEN, Record, Stamp, UnverifiedProof},
+    },
+    signing::SignatureWithKey,
+};
+
+/// A list of metadata records, either local ones to be encoded or received ones that are not yet decoded.
+#[derive(Debug)]
+pub(super) enum LazyRecords {
+    Decoded(Vec<Arc<Record>>),
+    /// The encoded list, as received in a frame.
+    Encoded(Vec<u8>),
+}
+
+impl LazyRecords {
+    /// Returns the list in encoded form.
+    pub(super) fn into_encoded(self) -> Vec<u8> {
+        match self {
+            Self::Decoded(_) => minicbor::to_vec(&self).expect("writing to a vector cannot fail"),
+            Self::Encoded(told) => told,
+        }
+    }
+}
+
+impl<C> Encode<C> for LazyRecords {
+    fn encode<W: encode::Write>(
+        &self,
+        e: &mut Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        match self {
+            Self::Decoded(records) => {
+                e.array(records.len() as u64)?;
+                records.iter().try_for_each(|record| EncodedRecord::write(record, e, context))
+            }
+            Self::Encoded(told) => e.writer_mut().write_all(told).map_err(encode::Error::write),
+        }
+    }
+}
+
+impl<'b, C> Decode<'b, C> for LazyRecords {
+    fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<Self, decode::Error> {
+        let begin = d.position();
+        d.skip()?;
+        Ok(Self::Encoded(d.input()[begin..d.position()].to_vec()))
+    }
+}
+
+/// Returns an iterator that decodes the records one at a time, starting at index `from` modulo the length and wrapping
+/// around.
+///
+/// # Errors
+/// Fails if the list header is malformed or the list has more than `max` records.
+pub(super) fn read(
+    told: &[u8],
+    max: usize,
+    from: u64,
+) -> Result<impl Iterator<Item = Result<EncodedRecord<'_>, decode::Error>>, decode::Error> {
+    let mut list = Decoder::new(told);
+    let count = list.array()?.ok_or_else(|| decode::Error::message("a list without its length"))?;
+    if count > max as u64 {
+        return Err(decode::Error::message("more member records than the limit allows"));
+    }
+    let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
+    let rest = (0..count).map(move |_| list.decode()).skip(usize::try_from(first).unwrap_or(usize::MAX));
+    Ok(rest.chain((0..first).map(move |_| again.decode())))
+}
+
+/// The wire format of a node's metadata record, with the signed proof of its generation.
+#[derive(Debug, Encode, Decode)]
+#[cbor(map)]
+pub(super) struct EncodedRecord<'b> {
+    #[n(2)]
+    version: u32,
+    #[b(3)]
+    pub(super) bytes: &'b ByteSlice,
+    /// The owner's encoded id, generation and address.
+    #[b(4)]
+    peer: &'b ByteSlice,
+    #[n(5)]
+    instance: u64,
+    #[n(6)]
+    seal: SignatureWithKey,
+}
+
+impl EncodedRecord<'_> {
+    fn write<C, W: encode::Write>(
+        record: &Record,
+        e: &mut Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        let UnverifiedProof { stamp, instance, seal, .. } = record.life().claimed();
+        let mut peer = Vec::new();
+        put_peer(&record.life().peer(), &mut peer);
+        let (bytes, peer) = (record.bytes().into(), peer.as_slice().into());
+        EncodedRecord { version: stamp.version, bytes, peer, instance, seal }.encode(e, context)
+    }
+
+    /// Returns the record's unverified proof with a zeroed metadata digest, or `None` if the owner's identity is
+    /// malformed.
+    pub(super) fn claimed(&self) -> Option<UnverifiedProof> {
+        let owner = get_peer(&mut &**self.peer).ok()?;
+        let stamp = Stamp { epoch: owner.epoch(), version: self.version };
+        let Self { instance, seal, .. } = *self;
+        let digest = [0; DIGEST_LEN];
+        Some(UnverifiedProof { owner: owner.id, addr: owner.addr(), stamp, instance, digest, seal })
+    }
+}

@@ -1,0 +1,9 @@
+//! Node identity: ids, generations, signed statements and the detection of duplicates.
+
+pub(crate) mod duplicate_challenge;
+pub(crate) mod duplicates;
+pub(crate) mod epoch_limit;
+pub(crate) mod generation;
+pub(crate) mod local_key;
+pub(crate) mod peer;
+pub(crate) mod signed_record;

@@ -1,0 +1,309 @@
+//! Challenge-response check for duplicate node ids. A process that appears to use this node's id must sign a random
+//! nonce, so it counts as a duplicate only if it holds this node's key. If the nonce arrives at this process, the node
+//! has dialled itself.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use minicbor::{
+    Decode, Encode,
+    bytes::{ByteArray, ByteVec},
+};
+use rand::{RngExt as _, rngs::StdRng};
+
+use super::peer::{Peer, SOCKET_LEN, get_peer, put_peer, socket_bytes};
+use crate::{
+    node::ClusterName,
+    signing::{Domain, NodeKey, SignatureWithKey},
+};
+
+/// Maximum number of pending challenges. A limit is needed because any peer can claim that this node's id is in use
+/// elsewhere.
+const MAX_PENDING_CHALLENGES: usize = 8;
+/// Length of the nonce in bytes.
+const NONCE_LEN: usize = 16;
+
+/// A request to prove possession of this node's key. It is signed with that key, and challenges signed with any other
+/// key are ignored.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub(crate) struct Challenge {
+    /// The random nonce to sign.
+    #[n(0)]
+    nonce: ByteArray<NONCE_LEN>,
+    /// Random instance id of the challenging process.
+    #[n(1)]
+    instance: u64,
+    /// The address that was dialled: port and IP, as [`socket_bytes`] writes them.
+    #[n(2)]
+    dialled: ByteArray<SOCKET_LEN>,
+    /// Encoded identity and generation of the challenger.
+    #[n(3)]
+    identity: ByteVec,
+    #[n(4)]
+    seal: SignatureWithKey,
+}
+
+/// The response to a challenge, signed with the responder's node key.
+#[derive(Debug, Encode, Decode)]
+#[cbor(map)]
+pub(crate) struct ChallengeProof {
+    /// Encoded identity and generation of the responder.
+    #[n(0)]
+    identity: ByteVec,
+    /// Random instance id of the responding process.
+    #[n(1)]
+    instance: u64,
+    /// True if the responder has stopped gossiping.
+    #[n(2)]
+    has_stopped: bool,
+    #[n(3)]
+    seal: SignatureWithKey,
+}
+
+/// A process that has proven that it holds this node's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DuplicateProcess {
+    /// The process's identity and generation.
+    pub(crate) peer: Peer,
+    /// The process's random instance id.
+    pub(crate) instance: u64,
+    /// True if the process has stopped gossiping.
+    pub(crate) has_stopped: bool,
+}
+
+/// The process that sent a challenge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Challenger {
+    /// This process, which has dialled itself.
+    Myself,
+    /// Another process with the same node key, and its identity.
+    Duplicate(Peer),
+}
+
+/// The outcome of a challenge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChallengeOutcome {
+    /// Another process responded and proved that it holds this node's key.
+    Duplicate(DuplicateProcess),
+    /// The challenged address leads to this process.
+    Myself,
+    /// No valid proof was received.
+    Unproven,
+}
+
+/// Pending challenges, by target address.
+#[derive(Debug, Default)]
+pub(crate) struct PendingChallenges {
+    pending: BTreeMap<SocketAddr, PendingChallenge>,
+}
+
+#[derive(Debug)]
+struct PendingChallenge {
+    challenge: Challenge,
+    /// True once this process has received the challenge itself.
+    arrived: bool,
+}
+
+impl Challenge {
+    fn sign(
+        key: &NodeKey,
+        cluster: &ClusterName,
+        (nonce, to): ([u8; NONCE_LEN], SocketAddr),
+        (life, instance): (Peer, u64),
+    ) -> Self {
+        let (life, dialled) = (encode_identity(&life).into(), socket_bytes(to).into());
+        let unsigned = Self {
+            nonce: nonce.into(),
+            instance,
+            dialled,
+            identity: life,
+            seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
+        };
+        let seal = key.sign(Domain::Challenge, cluster, &unsigned.signed_bytes());
+        Self { seal, ..unsigned }
+    }
+
+    /// Returns the signed bytes: nonce, challenger's instance id, dialled address and challenger's identity.
+    fn signed_bytes(&self) -> Vec<u8> {
+        [&self.nonce[..], &self.instance.to_be_bytes(), &self.dialled[..], &self.identity[..]].concat()
+    }
+
+    /// Returns the challenger's identity if the challenge is signed with this node's key.
+    pub(crate) fn challenger(&self, own: &NodeKey, cluster: &ClusterName) -> Option<Peer> {
+        let signer = self.seal.signer(Domain::Challenge, cluster, &self.signed_bytes());
+        decode_own_identity(&self.identity, own).filter(|_| signer == Ok(own.id()))
+    }
+}
+
+impl PendingChallenges {
+    /// Creates a challenge for the process at `to`, or returns `None` if too many are pending. `me` is this process's
+    /// identity and instance id.
+    pub(crate) fn begin(
+        &mut self,
+        to: SocketAddr,
+        me: (Peer, u64),
+        (own, cluster): (&NodeKey, &ClusterName),
+        rng: &mut StdRng,
+    ) -> Option<Challenge> {
+        if self.pending.len() >= MAX_PENDING_CHALLENGES && !self.pending.contains_key(&to) {
+            return None;
+        }
+        let challenge = Challenge::sign(own, cluster, (rng.random(), to), me);
+        self.pending.insert(to, PendingChallenge { challenge: challenge.clone(), arrived: false });
+        Some(challenge)
+    }
+
+    /// Records that this process has received a challenge. Returns true if this process also sent it.
+    pub(crate) fn record_arrival(&mut self, challenge: &Challenge) -> bool {
+        let mine = self.pending.values_mut().find(|open| open.challenge == *challenge);
+        mine.map(|open| open.arrived = true).is_some()
+    }
+
+    /// Completes the pending challenge for `to`, verifying the proof if there is one.
+    pub(crate) fn end(
+        &mut self,
+        to: SocketAddr,
+        proof: Option<ChallengeProof>,
+        own: &NodeKey,
+        cluster: &ClusterName,
+    ) -> ChallengeOutcome {
+        let Some(PendingChallenge { challenge, arrived }) = self.pending.remove(&to) else {
+            return ChallengeOutcome::Unproven;
+        };
+        let twin = proof.and_then(|proof| proof.verify(&challenge, own, cluster));
+        match twin {
+            Some(_) if arrived => ChallengeOutcome::Myself,
+            Some(twin) => ChallengeOutcome::Duplicate(twin),
+            None => ChallengeOutcome::Unproven,
+        }
+    }
+}
+
+impl ChallengeProof {
+    /// Signs the response to a challenge. `duplicate_process` describes the responding process.
+    pub(crate) fn sign(
+        key: &NodeKey,
+        cluster: &ClusterName,
+        challenge: &Challenge,
+        twin: &DuplicateProcess,
+    ) -> Self {
+        let life = encode_identity(&twin.peer);
+        let seal = key.sign(Domain::Proof, cluster, &content(challenge, &life, twin));
+        Self { identity: life.into(), instance: twin.instance, has_stopped: twin.has_stopped, seal }
+    }
+
+    /// Returns the responding process if the proof is signed with this node's key.
+    fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<DuplicateProcess> {
+        let Self { identity: bytes, instance, has_stopped, seal } = self;
+        let twin = DuplicateProcess { peer: decode_own_identity(&bytes, own)?, instance, has_stopped };
+        let signer = seal.signer(Domain::Proof, cluster, &content(challenge, &bytes, &twin));
+        (signer == Ok(own.id())).then_some(twin)
+    }
+}
+
+fn encode_identity(life: &Peer) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_peer(life, &mut bytes);
+    bytes
+}
+
+/// Decodes a peer identity, and returns it only if its node id belongs to the key `own`.
+fn decode_own_identity(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
+    get_peer(&mut bytes).ok().filter(|life| life.id == own.id())
+}
+
+/// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
+/// flag and responder's identity.
+fn content(challenge: &Challenge, life: &[u8], twin: &DuplicateProcess) -> Vec<u8> {
+    let Challenge { nonce, instance, dialled, .. } = challenge;
+    let numbers = [instance.to_be_bytes(), twin.instance.to_be_bytes()].concat();
+    [&nonce[..], &dialled[..], &numbers, &[u8::from(twin.has_stopped)], life].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+    use crate::{
+        gossip::fixture::{cluster, peer},
+        signing::fixture::key,
+    };
+
+    fn duplicate_process(number: u8) -> DuplicateProcess {
+        DuplicateProcess {
+            peer: Peer::new(key(1).id(), peer(number).addr(), peer(1).epoch(), 0),
+            instance: 7,
+            has_stopped: false,
+        }
+    }
+
+    /// Starts a challenge from the process of node 1 that has the given instance id.
+    fn begin(
+        challenges: &mut PendingChallenges,
+        to: SocketAddr,
+        instance: u64,
+        rng: &mut StdRng,
+    ) -> Option<Challenge> {
+        challenges.begin(to, (duplicate_process(1).peer, instance), (&key(1), &cluster()), rng)
+    }
+
+    #[test]
+    fn proof_must_match_nonce_dialled_address_and_own_key() {
+        let (to, elsewhere) = (peer(3).addr(), peer(4).addr());
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut challenges = PendingChallenges::default();
+        let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
+            let challenge = begin(&mut challenges, to, 1, &mut rng).unwrap();
+            let seen = seen(challenge, &mut rng);
+            let proof = ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
+            challenges.end(to, Some(proof), &key(1), &cluster())
+        };
+        assert_eq!(answer(1, &|challenge, _| challenge), ChallengeOutcome::Duplicate(duplicate_process(3)));
+        assert_eq!(answer(2, &|challenge, _| challenge), ChallengeOutcome::Unproven, "another key");
+        let other = |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
+        assert_eq!(answer(1, &other), ChallengeOutcome::Unproven, "an answer to another number");
+        let moved =
+            |challenge, _: &mut StdRng| Challenge { dialled: socket_bytes(elsewhere).into(), ..challenge };
+        assert_eq!(
+            answer(1, &moved),
+            ChallengeOutcome::Unproven,
+            "the copy elsewhere, asked through a stranger here"
+        );
+        assert_eq!(challenges.end(to, None, &key(1), &cluster()), ChallengeOutcome::Unproven);
+    }
+
+    #[test]
+    fn ignores_challenge_signed_with_another_key() {
+        let to = peer(3).addr();
+        let challenge =
+            begin(&mut PendingChallenges::default(), to, 1, &mut StdRng::seed_from_u64(1)).unwrap();
+        assert_eq!(challenge.challenger(&key(1), &cluster()), Some(duplicate_process(1).peer));
+        assert_eq!(challenge.challenger(&key(2), &cluster()), None);
+        let forged = Challenge { instance: 2, ..challenge };
+        assert_eq!(forged.challenger(&key(1), &cluster()), None);
+    }
+
+    /// A node can reach itself through NAT hairpinning, a floating address or its other IP family.
+    #[test]
+    fn receiving_own_nonce_identifies_self_dial() {
+        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
+        let to = peer(3).addr();
+        let challenge = begin(&mut challenges, to, 7, &mut rng).unwrap();
+        assert!(challenges.record_arrival(&challenge));
+        let proof = ChallengeProof::sign(&key(1), &cluster(), &challenge, &duplicate_process(1));
+        assert_eq!(challenges.end(to, Some(proof), &key(1), &cluster()), ChallengeOutcome::Myself);
+    }
+
+    #[test]
+    fn pending_challenges_are_limited_and_freed_on_completion() {
+        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
+        let addr = |port: usize| SocketAddr::from(([10, 0, 0, 1], u16::try_from(port).unwrap()));
+        assert!(
+            (0..MAX_PENDING_CHALLENGES).all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some())
+        );
+        assert_eq!(begin(&mut challenges, addr(99), 1, &mut rng), None);
+        challenges.end(addr(0), None, &key(1), &cluster());
+        assert!(begin(&mut challenges, addr(99), 1, &mut rng).is_some());
+    }
+}

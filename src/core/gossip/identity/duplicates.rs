@@ -1,0 +1,149 @@
+//! Tracks another process that holds this node's key. A duplicate counts only while it keeps answering challenges with
+//! a valid proof.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use super::duplicate_challenge::{ChallengeOutcome, DuplicateProcess};
+use crate::node::Epoch;
+
+/// Number of consecutive unanswered challenges after which the duplicate process is considered gone.
+const MAX_MISSED_CHALLENGES: u8 = 3;
+
+/// State of the duplicate process, if there is one.
+#[derive(Debug, Default)]
+pub(crate) struct DuplicateTracker {
+    other: Option<KnownDuplicate>,
+    /// The last generation, signed by another process, that this node superseded by raising its own epoch.
+    superseded: Option<SupersededGeneration>,
+}
+
+#[derive(Debug)]
+struct KnownDuplicate {
+    /// The address at which the duplicate responds.
+    at: SocketAddr,
+    /// Epoch in the duplicate's most recent proof.
+    epoch: Epoch,
+    missed: u8,
+}
+
+#[derive(Debug)]
+struct SupersededGeneration {
+    instance: u64,
+    epoch: Epoch,
+    /// Time at which the other process was last seen to raise its epoch in turn.
+    raised_at: Option<Instant>,
+}
+
+/// The reaction to a later generation of this node that another process has signed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EpochConflict {
+    /// The other process may no longer be running, so this node supersedes it with a higher epoch.
+    Supersede,
+    /// The other process raised its epoch after this node did, so it is running. Holds true the first time this is
+    /// detected.
+    StillRunning(bool),
+}
+
+/// The effect of a finished challenge on duplicate tracking.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DuplicateChange {
+    /// A duplicate process responded. The flag is true if it was not known before.
+    Found(DuplicateProcess, bool),
+    /// The known duplicate has missed too many challenges. Holds its last known epoch.
+    Gone(Epoch),
+    /// Nothing changed, or there is no duplicate.
+    Unchanged,
+}
+
+impl DuplicateTracker {
+    /// Returns the address of the duplicate process, if there is one.
+    pub(crate) fn addr(&self) -> Option<SocketAddr> {
+        self.other.as_ref().map(|other| other.at)
+    }
+
+    /// Decides how to react to a later generation of this node that another process has signed. Two duplicates that
+    /// cannot reach each other would raise their epochs forever, so this node holds back for `quiet` after seeing the
+    /// other one raise its epoch.
+    pub(crate) fn resolve_conflict(
+        &mut self,
+        instance: u64,
+        epoch: Epoch,
+        quiet: Duration,
+        now: Instant,
+    ) -> EpochConflict {
+        if let Some(known) = self.superseded.as_mut().filter(|known| known.instance == instance) {
+            if known.raised_at.is_some_and(|at| now < at + quiet) {
+                return EpochConflict::StillRunning(false);
+            }
+            if epoch > known.epoch {
+                known.epoch = epoch;
+                return EpochConflict::StillRunning(known.raised_at.replace(now).is_none());
+            }
+        }
+        self.superseded = Some(SupersededGeneration { instance, epoch, raised_at: None });
+        EpochConflict::Supersede
+    }
+
+    /// Records the outcome of a challenge sent to `to`.
+    pub(crate) fn record_outcome(&mut self, to: SocketAddr, outcome: ChallengeOutcome) -> DuplicateChange {
+        if let ChallengeOutcome::Duplicate(twin) = outcome {
+            let is_news = self.other.is_none();
+            self.other = Some(KnownDuplicate { at: to, epoch: twin.peer.epoch(), missed: 0 });
+            return DuplicateChange::Found(twin, is_news);
+        }
+        match &mut self.other {
+            Some(other) if other.at == to => {
+                other.missed += 1;
+                if other.missed < MAX_MISSED_CHALLENGES {
+                    return DuplicateChange::Unchanged;
+                }
+                let last = other.epoch;
+                self.other = None;
+                DuplicateChange::Gone(last)
+            }
+            Some(_) | None => DuplicateChange::Unchanged,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{peer, start};
+
+    #[test]
+    fn duplicate_is_gone_after_three_missed_challenges() {
+        let twin = DuplicateProcess { peer: peer(3), instance: 2, has_stopped: false };
+        let mut duplicates = DuplicateTracker::default();
+        let mut ask = |outcome| duplicates.record_outcome(peer(3).addr(), outcome);
+        let (met, none) = (ChallengeOutcome::Duplicate(twin), ChallengeOutcome::Unproven);
+        assert_eq!(ask(none), DuplicateChange::Unchanged, "a stranger said that there is one");
+        assert_eq!(ask(met), DuplicateChange::Found(twin, true));
+        assert_eq!((ask(none), ask(met)), (DuplicateChange::Unchanged, DuplicateChange::Found(twin, false)));
+        assert_eq!(
+            [ask(none), ask(ChallengeOutcome::Myself), ask(none)],
+            [DuplicateChange::Unchanged, DuplicateChange::Unchanged, DuplicateChange::Gone(peer(3).epoch())]
+        );
+        assert_eq!(duplicates.addr(), None);
+    }
+
+    #[test]
+    fn partitioned_duplicates_do_not_raise_epochs_forever() {
+        let start = start();
+        let quiet = Duration::from_secs(10);
+        let mut duplicates = DuplicateTracker::default();
+        let mut weigh = |epoch, seconds| {
+            duplicates.resolve_conflict(7, Epoch(epoch), quiet, start + Duration::from_secs(seconds))
+        };
+        assert_eq!(weigh(10, 0), EpochConflict::Supersede);
+        assert_eq!(weigh(12, 1), EpochConflict::StillRunning(true), "this node has lived as 11 meanwhile");
+        assert_eq!(
+            (weigh(12, 2), weigh(14, 3)),
+            (EpochConflict::StillRunning(false), EpochConflict::StillRunning(false))
+        );
+        assert_eq!(weigh(12, 20), EpochConflict::Supersede, "others only remember it");
+    }
+}

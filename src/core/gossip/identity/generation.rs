@@ -1,0 +1,433 @@
+//! Generation handling: decides which generations of other nodes to accept, and starts a new generation of this node. A
+//! new one is needed if peers remember a later one, if they declared this node failed, or if another process has used
+//! its id.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use super::{
+    duplicate_challenge::{Challenge, ChallengeOutcome, ChallengeProof, Challenger},
+    duplicates::{DuplicateChange, EpochConflict},
+    peer::Peer,
+    signed_record::{GenerationProof, Record},
+};
+use crate::{
+    gossip::{
+        action::{Action, DialPurpose, Dissemination, SwimMessage},
+        context::gossip_context,
+        dispatch::{GossipComponents, GossipPhase},
+        encoding::{
+            cbor,
+            packet::SwimPacket,
+            tcp_messages::{Reply, Request, SharedState},
+        },
+        members::MemberLiveness,
+        net::packet_io::DialContent,
+        output::Event,
+        swim::{
+            member::{MemberState, SwimStatus},
+            message::{MessageType, SwimHeader},
+        },
+        sync::{
+            anti_entropy::spare_rumour_capacity,
+            partition_recovery,
+            rumours::{self, Rumour},
+        },
+        timers::{TimerDelay, TimerEvent},
+    },
+    membership::MemberStatus,
+    node::{Epoch, NodeId},
+    signing::SignatureWithKey,
+    wire::{Kind, OpenedPacket},
+};
+
+/// Number of probe periods for which a duplicate process is assumed to be running after it raised its epoch.
+const QUIET_PERIODS: u32 = 10;
+
+/// The kind of sender that a received state came from.
+pub(crate) enum StateSender {
+    /// Another node.
+    Peer,
+    /// This node itself, reached through another address.
+    Myself,
+    /// Another process that claims this node's id.
+    Duplicate,
+}
+
+impl GossipComponents {
+    /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current generation. A later
+    /// generation means that this node's state was rolled back, or that another process uses its id.
+    pub(crate) fn handle_own_entry(&mut self, claim: MemberState, out: &mut Vec<Action>, now: Instant) {
+        let (theirs, state) = (claim.peer, claim.status);
+        if !self.epoch_limit.allows(theirs.epoch(), now) {
+            return self.link.count_refused();
+        }
+        let me = self.swim.me();
+        let is_present = theirs == me;
+        // Another process used this same generation at a different address, and peers would keep sending to that
+        // address.
+        let is_taken = is_present && theirs.addr() != me.addr();
+        if is_taken || (theirs.epoch() == me.epoch() && theirs.is_later_than(&me)) {
+            self.advance_epoch_past(theirs.epoch());
+        } else if is_present {
+            self.swim.apply(claim, Dissemination::Gossiped);
+        }
+        if theirs.addr() != me.addr() && theirs.epoch() != me.epoch() && state != SwimStatus::Down {
+            // This is either this node's former address or a running duplicate. A challenge shows which.
+            out.push(Action::Challenge(theirs.addr()));
+        }
+    }
+
+    /// Handles a generation that another process signed with this node's key. The signer is an earlier run of this
+    /// node, a run forgotten because the state directory was rolled back, or a copy of this node.
+    pub(crate) fn handle_foreign_generation(
+        &mut self,
+        proof: &GenerationProof,
+        out: &mut Vec<Action>,
+        now: Instant,
+    ) {
+        let (life, me) = (proof.peer(), self.swim.me());
+        if !self.epoch_limit.allows(life.epoch(), now) {
+            return self.link.count_refused();
+        }
+        let is_foreign = self.local_key.record_foreign(proof);
+        if is_foreign {
+            out.push(Action::Emit(Event::ForeignLife(false)));
+        }
+        let is_later = life.is_later_than(&me);
+        if is_later {
+            let (instance, quiet) = (proof.claimed().instance, self.timing.probe_period * QUIET_PERIODS);
+            match self.local_key.duplicates.resolve_conflict(instance, life.epoch(), quiet, now) {
+                EpochConflict::Supersede => self.advance_epoch_past(life.epoch()),
+                EpochConflict::StillRunning(true) => out.push(Action::Emit(Event::ForeignLife(true))),
+                EpochConflict::StillRunning(false) => {}
+            }
+        }
+        if (is_later || is_foreign) && life.addr() != me.addr() {
+            out.push(Action::Challenge(life.addr()));
+        }
+    }
+
+    /// Starts a generation with an epoch above `epoch`, in a single jump instead of repeated renewals.
+    pub(crate) fn advance_epoch_past(&mut self, epoch: Epoch) {
+        // The maximum epoch cannot be exceeded, so ignore a claim that this node has reached it.
+        if epoch >= Epoch::LAST {
+            return;
+        }
+        let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
+        tracing::warn!(%epoch, "the cluster remembers a later start of this node; advancing this node's epoch past it");
+        self.events.push_back(Event::SaveEpoch(epoch));
+        self.swim.change_identity(self.swim.me().with_generation(epoch, 0));
+        // This cannot fail: the epoch does not affect the size of the metadata.
+        let _fits = self.write_metadata(self.own_metadata().clone());
+    }
+
+    /// Restarts the SWIM engine as `me`, with the currently active members plus those in `there`. Members that this
+    /// node considered failed are dropped, because it was partitioned from them at the time.
+    pub(crate) fn renew(&mut self, me: Peer, there: Vec<MemberState>, out: &mut Vec<Action>, now: Instant) {
+        let rng = StdRng::seed_from_u64(self.timers.rng().random());
+        // A peer's member list is not enough: each generation must be proven by its own node's signature.
+        let may = |member: &MemberState| {
+            self.members.is_proven(&member.peer) && !self.members.is_forgotten(&member.peer)
+        };
+        let there = there.into_iter().filter(may).collect();
+        self.timers.cancel_foca_timers();
+        self.swim.restart(me, there, &self.timing, rng);
+        self.detector.clear_suspicions();
+        self.partition.record_renewal(now);
+        out.extend([Action::BroadcastMetadata(me), Action::Gossip, Action::SyncSoon]);
+    }
+
+    /// Challenges the process at an address supplied by an untrusted peer, subject to a rate limit.
+    pub(crate) fn challenge_untrusted(&mut self, to: SocketAddr, now: Instant) {
+        if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
+            && self.link.dials().try_take_untrusted_token(now)
+        {
+            self.challenge(to);
+        }
+    }
+
+    /// Challenges the process at `to` to prove that it holds this node's key. Works even after this node has stopped
+    /// because of a duplicate.
+    pub(crate) fn challenge(&mut self, to: SocketAddr) {
+        if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
+            && let Some(challenge) = self.local_key.challenge(to, self.swim.me(), self.timers.rng())
+        {
+            let request = Request::Challenge(challenge);
+            self.link.queue_request(
+                to,
+                DialPurpose::DuplicateCheck,
+                DialContent::Payload(cbor::write(&request)),
+            );
+        }
+    }
+
+    /// Answers a challenge that is signed with this node's key, even after this node has stopped gossiping. If the
+    /// challenger is a previously unknown duplicate, challenges it in return.
+    pub(crate) fn answer_challenge(&mut self, challenge: &Challenge) -> Option<ChallengeProof> {
+        match self.local_key.challenger(challenge)? {
+            Challenger::Myself => {}
+            Challenger::Duplicate(_) if self.local_key.duplicates.addr().is_some() => {}
+            Challenger::Duplicate(life) => self.challenge(life.addr()),
+        }
+        Some(self.local_key.prove(challenge, self.swim.me(), self.phase != GossipPhase::Running))
+    }
+
+    /// Handles the response to a challenge, or its absence. Of two processes with the same key, the one that started
+    /// later stops, so that the one known to the cluster stays. If both started in the same millisecond, the one with
+    /// the greater address stops. The survivor then raises its epoch above the stopped process's, which the cluster may
+    /// remember.
+    pub(crate) fn handle_proof(&mut self, to: SocketAddr, answer: Option<&OpenedPacket<'_>>, now: Instant) {
+        let reply = answer.filter(|opened| opened.kind == Kind::Reply);
+        let proof = match reply.and_then(|opened| cbor::read(&opened.payload).ok()) {
+            Some(Reply::Proof(proof)) => Some(proof),
+            _ => None,
+        };
+        let outcome = self.local_key.end_challenge(to, proof);
+        if outcome == ChallengeOutcome::Myself {
+            self.joining.mark_own(to);
+        }
+        let (me, mut out) = (self.swim.me(), Vec::new());
+        match self.local_key.duplicates.record_outcome(to, outcome) {
+            DuplicateChange::Found(twin, is_news) => {
+                let stops = self.phase == GossipPhase::Running
+                    && self.local_key.is_later_than(&me, &twin)
+                    && !twin.has_stopped;
+                if stops {
+                    self.phase = GossipPhase::Duplicate;
+                    self.timers.clear();
+                    self.detector.clear_suspicions();
+                }
+                if twin.has_stopped && self.phase == GossipPhase::Running && twin.peer.epoch() >= me.epoch() {
+                    self.advance_epoch_past(twin.peer.epoch());
+                }
+                if is_news || stops {
+                    self.timers.schedule_after(
+                        now,
+                        TimerDelay::Exactly(self.timing.probe_period),
+                        TimerEvent::DuplicateCheck,
+                    );
+                    out.push(Action::Emit(Event::DuplicateId { addr: to, stopped: stops }));
+                }
+            }
+            DuplicateChange::Gone(last) => {
+                out.push(Action::Emit(Event::DuplicateGone));
+                if self.phase == GossipPhase::Duplicate {
+                    self.phase = GossipPhase::Running;
+                    self.advance_epoch_past(last.max(me.epoch()));
+                    self.renew(self.swim.me(), vec![], &mut out, now);
+                    self.start_timers(now);
+                }
+            }
+            DuplicateChange::Unchanged => {}
+        }
+        self.actions.push_front(out);
+        self.dispatch(now);
+        self.finish_input(now);
+    }
+
+    /// Returns true if any third node that a message asks this node to contact has proven its address with a signed
+    /// record. Otherwise a sender could direct traffic to arbitrary hosts.
+    pub(crate) fn are_targets_proven(&self, header: &SwimHeader) -> bool {
+        match &header.message {
+            MessageType::PingReq { target: peer, .. }
+            | MessageType::IndirectAck { target: peer, .. }
+            | MessageType::ForwardedAck { origin: peer, .. } => self.members.is_proven(peer),
+            // Any reply goes only to the sender.
+            MessageType::IndirectPing { .. }
+            | MessageType::Ping(_)
+            | MessageType::Ack(_)
+            | MessageType::Gossip
+            | MessageType::Broadcast
+            | MessageType::DeclaredDown => true,
+            // Agents never send these messages, and the reply to an announcement is large.
+            MessageType::Announce | MessageType::Feed => false,
+        }
+    }
+
+    /// Removes a generation of another node at an operator's request. If the node is a member in a later generation, it
+    /// stays.
+    pub(crate) fn forget(&mut self, life: &Peer) {
+        if life.id == self.swim.me().id {
+            return;
+        }
+        self.members.mark_forgotten(life);
+        if let Some(known) = self.members.peer(&life.id).filter(|known| self.members.is_forgotten(known)) {
+            self.swim.forget(known);
+        }
+    }
+
+    /// Returns, for a sender whose generation an operator has removed, a message that declares it down so that it
+    /// rejoins in a new generation.
+    pub(crate) fn notify_forgotten(&self, life: Peer) -> Option<Action> {
+        let answer = || Action::Send(life, SwimMessage::update(MemberState::down(life)));
+        self.members.is_forgotten(&life).then(answer)
+    }
+
+    /// Filters a peer's state, dropping implausible epochs and removed generations. Returns `None` if the sender itself
+    /// fails these checks.
+    pub(crate) fn filter_state(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
+        let mut state = state.retain_plausible(|epoch| self.epoch_limit.allows(epoch, now))?;
+        if let Some(told) = self.notify_forgotten(state.sender) {
+            self.actions.push_front([told]);
+            return None;
+        }
+        state.members.retain(|member| !self.members.is_forgotten(&member.peer));
+        self.drop_reaped(&mut state);
+        Some(state)
+    }
+
+    /// Returns this node's own membership status.
+    pub(crate) fn own_status(&self) -> MemberStatus {
+        match self.phase {
+            GossipPhase::Leaving => MemberStatus::Left,
+            GossipPhase::Running | GossipPhase::Duplicate => MemberStatus::Alive,
+        }
+    }
+
+    /// Drops from a peer's state the unknown non-voters that have been absent long enough to be reaped, so that they
+    /// are not added back.
+    fn drop_reaped(&self, state: &mut SharedState) {
+        let reaped = self.timing.reap_failed.max(self.timing.reap_left);
+        let is_news = |id: &NodeId| !self.members.contains(id) && !self.partition.is_voter(id);
+        let over = state.absences.iter().filter(|(id, away)| *away >= reaped && is_news(id));
+        let over: BTreeSet<_> = over.map(|(id, _)| *id).collect();
+        state.members.retain(|member| !over.contains(&member.peer.id));
+    }
+
+    /// Records how long members have been absent according to a peer, and checks whether they can be reaped.
+    pub(crate) fn record_absence(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
+        for (id, away) in away {
+            let life = now.checked_sub(away).and_then(|since| self.members.backdate_absence(id, since));
+            life.into_iter().for_each(|life| self.timers.schedule(now, TimerEvent::Reap(life)));
+        }
+    }
+
+    /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
+    /// as long as it is a voter, so that it shows as missing.
+    pub(crate) fn reap(&mut self, life: Peer, out: &mut Vec<Action>, now: Instant) {
+        let after = match self.members.liveness(&life) {
+            MemberLiveness::Failed => self.timing.reap_failed,
+            MemberLiveness::Left => self.timing.reap_left,
+            MemberLiveness::Unknown
+            | MemberLiveness::OtherGeneration
+            | MemberLiveness::Alive { .. }
+            | MemberLiveness::Suspect { .. } => return,
+        };
+        let away = self.members.absent_for(&life, now);
+        if away < after {
+            self.timers.schedule(now + (after - away), TimerEvent::Reap(life));
+        } else if self.partition.is_voter(&life.id) {
+            self.timers.schedule(now + self.timing.min_reap_delay() / 24, TimerEvent::Reap(life));
+        } else {
+            out.push(Action::RemoveDown(life));
+        }
+    }
+
+    /// Verifies and processes a leave message sent directly to this node.
+    pub(crate) fn handle_leave(&mut self, life: Peer, seal: SignatureWithKey, now: Instant) {
+        if self.members.has_left(&life) {
+            return;
+        }
+        match self.swim.verifier().verify_leave(life, seal) {
+            Some(leave) => self.handle_rumour(Rumour::Left(leave.into()), now),
+            None => self.link.count_refused(),
+        }
+        self.dispatch(now);
+    }
+
+    /// Finishes pending work and returns the full state for a peer. Includes `before`, the peer's previous record, if
+    /// its epoch has changed, so that the peer can detect a rollback of its own state directory.
+    pub(crate) fn state_for(&mut self, before: Option<Arc<Record>>, now: Instant) -> SharedState {
+        self.dispatch(now);
+        let mut state = self.shared_state();
+        let is_former = |before: &Arc<Record>| {
+            let now = self.members.record(&before.owner());
+            now.is_some_and(|now| now.stamp().epoch != before.stamp().epoch)
+        };
+        state.records.extend(before.filter(is_former));
+        state
+    }
+
+    /// Stores other nodes' metadata records. A record with this node's id is handled as coming from another process.
+    pub(crate) fn store_records(&mut self, records: Vec<Arc<Record>>) {
+        let me = self.swim.me().id;
+        let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.owner() == me);
+        self.members.store_records(others);
+        self.actions.push_front(own.iter().map(|record| Action::HandleForeignGeneration(*record.life())));
+    }
+
+    /// Processes the signed metadata records in a message first, because its updates are accepted only for proven
+    /// generations.
+    pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
+        let (src, me) = (packet.header.src, self.swim.me().id);
+        for item in packet.items() {
+            let is_news = |(owner, stamp): (Peer, _)| owner.id != me && self.wants_record(owner.id, stamp);
+            if rumours::peek_proof(item).is_some_and(is_news)
+                && let Ok(rumour) = rumours::read(item, &src, self.swim.verifier())
+            {
+                self.handle_rumour(rumour, now);
+            }
+        }
+    }
+
+    /// Merges a peer's state and returns what kind of sender it came from. The caller must then run `pump`.
+    pub(crate) fn merge_state(
+        &mut self,
+        state: SharedState,
+        telling: Dissemination,
+        now: Instant,
+    ) -> StateSender {
+        let (me, sender) = (self.swim.me(), state.sender);
+        if sender.id == me.id {
+            // Compare the address too: this node's reply to itself may have been in flight when it started a new
+            // generation.
+            let myself = sender == me || sender.addr() == me.addr();
+            if myself {
+                return StateSender::Myself;
+            }
+            // Any host can claim this node's id, so the process at that address must prove it first.
+            self.challenge_untrusted(sender.addr(), now);
+            return StateSender::Duplicate;
+        }
+        // This state is from an earlier generation of the sender, which has since corrected it or will do so from this
+        // node's reply.
+        if self.members.peer(&sender.id).is_some_and(|known| known.is_later_than(&sender)) {
+            return StateSender::Peer;
+        }
+        let Some(mut state) = self.filter_state(state, now) else { return StateSender::Peer };
+        let tells_of_itself = state.records.iter().any(|record| record.owner() == sender.id);
+        self.store_records(std::mem::take(&mut state.records));
+        if !self.members.is_proven(&sender) {
+            self.link.count_refused();
+            return StateSender::Peer;
+        }
+        let mut out = Vec::new();
+        if self.partition.resolve(&state, &gossip_context!(self, now), &mut out)
+            == partition_recovery::PartitionCheck::Partitioned
+        {
+            self.actions.push_front(out);
+            return StateSender::Peer;
+        }
+        let SharedState { members, left, absences: away, .. } = state;
+        self.members.record_contact(sender, now);
+        out.extend(left.into_iter().filter(|left| left.peer().id != me.id).map(Action::RecordLeave));
+        if tells_of_itself && spare_rumour_capacity(self.swim.backlog()) > 0 {
+            out.push(Action::BroadcastMetadata(sender));
+        }
+        out.push(Action::AddMember(MemberState::new(sender, 0, SwimStatus::Alive)));
+        let (mine, others): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|member| member.peer.id == me.id);
+        let others = others.into_iter().filter(|member| self.members.is_proven(&member.peer)).collect();
+        out.extend([Action::MergeMembers(others, telling), Action::RecordAbsence(away)]);
+        out.extend(mine.into_iter().take(1).map(Action::HandleOwnEntry));
+        self.actions.push_front(out);
+        StateSender::Peer
+    }
+}

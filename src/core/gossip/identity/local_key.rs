@@ -1,0 +1,136 @@
+//! This node's signing key, the statements signed with it, and detection of other processes that hold the same key.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use rand::rngs::StdRng;
+
+use super::{
+    duplicate_challenge::{
+        Challenge, ChallengeOutcome, ChallengeProof, Challenger, DuplicateProcess, PendingChallenges,
+    },
+    duplicates::DuplicateTracker,
+    peer::Peer,
+    signed_record::{GenerationProof, LeaveMessage, Record, Stamp, UnverifiedProof},
+};
+use crate::{
+    gossip::encoding::metadata::MetadataTooLarge,
+    membership::Metadata,
+    node::{ClusterName, Epoch, NodeId},
+    signing::{Domain, Forged, NodeKey, SignatureWithKey},
+};
+
+/// This node's signing identity and its duplicate detection state.
+#[derive(Debug)]
+pub(crate) struct LocalKey {
+    key: NodeKey,
+    cluster: ClusterName,
+    /// Random instance id, which distinguishes processes that share a node key.
+    instance: u64,
+    /// Epoch of the previous run, according to this node's persistent state.
+    previous_epoch: Option<Epoch>,
+    /// True once this node has seen a generation of itself that its persistent state does not account for.
+    has_seen_foreign: bool,
+    challenges: PendingChallenges,
+    /// State of any other process that holds this node's key.
+    pub(crate) duplicates: DuplicateTracker,
+}
+
+impl LocalKey {
+    pub(crate) fn new(key: NodeKey, cluster: ClusterName, instance: u64, former: Option<Epoch>) -> Self {
+        Self {
+            key,
+            cluster,
+            instance,
+            previous_epoch: former,
+            has_seen_foreign: false,
+            challenges: PendingChallenges::default(),
+            duplicates: DuplicateTracker::default(),
+        }
+    }
+
+    /// Creates this node's signed metadata record for its current generation.
+    ///
+    /// # Errors
+    /// Fails if the encoded metadata exceeds the size limit.
+    pub(crate) fn record(
+        &self,
+        addr: SocketAddr,
+        stamp: Stamp,
+        metadata: Metadata,
+    ) -> Result<Arc<Record>, MetadataTooLarge> {
+        Record::write(&self.key, &self.cluster, (addr, stamp, self.instance), metadata)
+    }
+
+    /// Signs a leave message for the given generation of this node.
+    pub(crate) fn sign_leave(&self, life: Peer) -> LeaveMessage {
+        LeaveMessage::sign(&self.key, &self.cluster, life)
+    }
+
+    /// Signs a message, binding it to the recipient `to`.
+    pub(crate) fn sign_message(&self, to: NodeId, message: &[u8]) -> SignatureWithKey {
+        self.key.sign(Domain::Message, &self.cluster, &bind_to_recipient(to, message))
+    }
+
+    /// Returns the node that signed a message addressed to this node.
+    ///
+    /// # Errors
+    /// Fails if the signature is invalid or the message was signed for another recipient.
+    pub(crate) fn verify_sender(&self, seal: SignatureWithKey, message: &[u8]) -> Result<NodeId, Forged> {
+        seal.signer(Domain::Message, &self.cluster, &bind_to_recipient(self.key.id(), message))
+    }
+
+    /// Checks a generation that another process signed with this node's key. Returns true for the first one that is
+    /// unknown to the persistent state, which means that the state directory was copied or rolled back.
+    pub(crate) fn record_foreign(&mut self, generation: &GenerationProof) -> bool {
+        let is_known = self.previous_epoch.is_some_and(|former| generation.stamp().epoch <= former);
+        !is_known && !std::mem::replace(&mut self.has_seen_foreign, true)
+    }
+
+    /// Creates a challenge for the process at `to`, or returns `None` if too many are pending.
+    pub(crate) fn challenge(&mut self, to: SocketAddr, me: Peer, rng: &mut StdRng) -> Option<Challenge> {
+        let Self { key, cluster, instance, .. } = self;
+        self.challenges.begin(to, (me, *instance), (key, cluster), rng)
+    }
+
+    /// Identifies the sender of a challenge. Returns `None` unless the sender holds this node's key.
+    pub(crate) fn challenger(&mut self, challenge: &Challenge) -> Option<Challenger> {
+        if self.challenges.record_arrival(challenge) {
+            return Some(Challenger::Myself);
+        }
+        challenge.challenger(&self.key, &self.cluster).map(Challenger::Duplicate)
+    }
+
+    /// Signs this process's response to a challenge.
+    pub(crate) fn prove(&self, challenge: &Challenge, life: Peer, has_stopped: bool) -> ChallengeProof {
+        ChallengeProof::sign(
+            &self.key,
+            &self.cluster,
+            challenge,
+            &DuplicateProcess { peer: life, instance: self.instance, has_stopped },
+        )
+    }
+
+    /// Completes the pending challenge for `to`, verifying the proof if there is one.
+    pub(crate) fn end_challenge(
+        &mut self,
+        to: SocketAddr,
+        proof: Option<ChallengeProof>,
+    ) -> ChallengeOutcome {
+        self.challenges.end(to, proof, &self.key, &self.cluster)
+    }
+
+    /// Returns true if this process must yield to a duplicate because it started later. Address and instance id break
+    /// ties.
+    pub(crate) fn is_later_than(&self, me: &Peer, twin: &DuplicateProcess) -> bool {
+        (me.epoch(), me.addr(), self.instance) > (twin.peer.epoch(), twin.peer.addr(), twin.instance)
+    }
+
+    /// Returns true if a record has this node's id but was written by another process.
+    pub(crate) fn is_from_other_process(&self, account: &UnverifiedProof) -> bool {
+        account.owner == self.key.id() && account.instance != self.instance
+    }
+}
+
+fn bind_to_recipient(to: NodeId, message: &[u8]) -> Vec<u8> {
+    [to.as_bytes(), message].concat()
+}

@@ -1,0 +1,246 @@
+//! Signed statements that a node makes about itself: metadata records and leave messages. A record is replaced as a
+//! whole, and the newest one wins.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use sha2::{Digest as _, Sha256};
+
+use super::peer::{Peer, put_generation, socket_bytes};
+use crate::{
+    gossip::encoding::metadata::{MetadataError, MetadataTooLarge, decode_with_version, encode_with_version},
+    membership::Metadata,
+    node::{ClusterName, Epoch, NodeId},
+    signing::{Domain, NodeKey, SignatureWithKey},
+};
+
+/// The version of a node's metadata, ordered by epoch and then by a counter within that epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stamp {
+    /// Epoch in which the metadata was written.
+    pub(crate) epoch: Epoch,
+    /// Update counter within the epoch, starting at 1.
+    pub(crate) version: u32,
+}
+
+/// A node's signed metadata record: the original bytes, the decoded metadata and the owner's signature. Every record
+/// has a valid signature, so no node can forge another node's generation.
+#[derive(Debug, Clone)]
+pub struct Record {
+    life: GenerationProof,
+    bytes: Vec<u8>,
+    metadata: Arc<Metadata>,
+    agent_version: Option<Arc<str>>,
+}
+
+/// A verified statement, signed by a node, of its epoch, its gossip address and the digest of its metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct GenerationProof(UnverifiedProof);
+
+/// A node's signed statement of its epoch, address and metadata digest, before verification.
+#[derive(Debug, Clone, Copy)]
+pub struct UnverifiedProof {
+    /// The node that supposedly signed the statement.
+    pub owner: NodeId,
+    /// The node's gossip address in this epoch.
+    pub addr: SocketAddr,
+    /// Epoch and version of the metadata.
+    pub stamp: Stamp,
+    /// Random instance id of the process that signed the statement.
+    pub instance: u64,
+    /// SHA-256 of the metadata.
+    pub digest: [u8; DIGEST_LEN],
+    /// Signature of the owner.
+    pub seal: SignatureWithKey,
+}
+
+/// Length of a SHA-256 digest in bytes.
+pub(crate) const DIGEST_LEN: usize = 32;
+
+impl UnverifiedProof {
+    /// Returns the signed bytes: port, IP, epoch, version, instance id and metadata digest.
+    fn signed_bytes(&self) -> Vec<u8> {
+        let Stamp { epoch, version } = self.stamp;
+        let numbers = [&epoch.0.to_be_bytes()[..], &version.to_be_bytes(), &self.instance.to_be_bytes()];
+        [&socket_bytes(self.addr)[..], &numbers.concat(), &self.digest].concat()
+    }
+}
+
+impl GenerationProof {
+    /// Verifies the signature of a node's statement about itself.
+    ///
+    /// # Errors
+    /// Fails if the statement is not signed by its owner.
+    pub fn verify(cluster: &ClusterName, claimed: UnverifiedProof) -> Result<Self, MetadataError> {
+        let signer = claimed.seal.signer(Domain::Life, cluster, &claimed.signed_bytes());
+        if signer == Ok(claimed.owner) {
+            Ok(Self(claimed))
+        } else {
+            Err(MetadataError("it is not signed by its owner".to_owned()))
+        }
+    }
+
+    /// Returns the node that signed the proof.
+    pub fn owner(&self) -> NodeId {
+        self.0.owner
+    }
+
+    /// Returns the epoch and version of the metadata.
+    pub fn stamp(&self) -> Stamp {
+        self.0.stamp
+    }
+
+    /// Returns the proof's raw fields, for encoding.
+    pub fn claimed(&self) -> UnverifiedProof {
+        self.0
+    }
+
+    /// Returns the peer identity that this proof covers, with a renewal count of zero.
+    pub(crate) fn peer(&self) -> Peer {
+        Peer::new(self.0.owner, self.0.addr, self.0.stamp.epoch, 0)
+    }
+
+    /// Returns true if this proof matches the peer's id, epoch and address.
+    pub(crate) fn proves(&self, life: &Peer) -> bool {
+        self.0.owner == life.id && self.0.stamp.epoch == life.epoch() && self.0.addr == life.addr()
+    }
+}
+
+impl Record {
+    /// Verifies and decodes a received metadata record.
+    ///
+    /// # Errors
+    /// Fails if the record is not signed by its owner or the metadata is invalid.
+    pub fn read(
+        cluster: &ClusterName,
+        claimed: UnverifiedProof,
+        bytes: &[u8],
+    ) -> Result<Arc<Self>, MetadataError> {
+        let generation = GenerationProof::verify(
+            cluster,
+            UnverifiedProof { digest: Sha256::digest(bytes).into(), ..claimed },
+        )?;
+        let (metadata, agent_version) = decode_with_version(bytes)?;
+        Ok(Self { life: generation, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
+    }
+
+    /// Encodes and signs a node's own metadata record.
+    ///
+    /// # Errors
+    /// Fails if the encoded metadata exceeds the size limit.
+    pub fn write(
+        key: &NodeKey,
+        cluster: &ClusterName,
+        (addr, stamp, instance): (SocketAddr, Stamp, u64),
+        metadata: Metadata,
+    ) -> Result<Arc<Self>, MetadataTooLarge> {
+        let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
+        // Omit the agent version if the metadata would otherwise exceed the size limit.
+        let (bytes, version) = encode(Some(env!("CARGO_PKG_VERSION"))).or_else(|_| encode(None))?;
+        let (digest, seal) =
+            (Sha256::digest(&bytes).into(), SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]));
+        let unsigned = UnverifiedProof { owner: key.id(), addr, stamp, instance, digest, seal };
+        let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
+        let generation = GenerationProof(UnverifiedProof { seal, ..unsigned });
+        Ok(Self { life: generation, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }
+            .into())
+    }
+
+    /// Returns the signed proof of the owner's epoch and address.
+    pub fn life(&self) -> &GenerationProof {
+        &self.life
+    }
+
+    /// Returns the node that the record describes.
+    pub fn owner(&self) -> NodeId {
+        self.life.owner()
+    }
+
+    /// Returns the record's epoch and version.
+    pub fn stamp(&self) -> Stamp {
+        self.life.stamp()
+    }
+
+    /// Returns the decoded metadata.
+    pub fn metadata(&self) -> &Arc<Metadata> {
+        &self.metadata
+    }
+
+    /// The version of the owner's agent, if it reports one.
+    pub(crate) fn agent_version(&self) -> Option<&Arc<str>> {
+        self.agent_version.as_ref()
+    }
+
+    /// Returns the encoded metadata exactly as its owner signed it.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A function that verifies and decodes a metadata record. Normally [`Record::read`]; a simulation of thousands of
+/// nodes in one process substitutes one that shares identical records.
+pub type ReadRecord = fn(&ClusterName, UnverifiedProof, &[u8]) -> Result<Arc<Record>, MetadataError>;
+
+/// A verifier for the signed records and leave messages of one cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct RecordVerifier {
+    cluster: ClusterName,
+    read: ReadRecord,
+}
+
+impl RecordVerifier {
+    pub(crate) fn new(cluster: ClusterName, read: ReadRecord) -> Self {
+        Self { cluster, read }
+    }
+
+    /// Verifies and decodes a metadata record.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Record::read`].
+    pub(crate) fn read(&self, claimed: UnverifiedProof, bytes: &[u8]) -> Result<Arc<Record>, MetadataError> {
+        (self.read)(&self.cluster, claimed, bytes)
+    }
+
+    /// Verifies the proof of a generation without its metadata.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`GenerationProof::verify`].
+    pub(crate) fn verify_proof(&self, claimed: UnverifiedProof) -> Result<GenerationProof, MetadataError> {
+        GenerationProof::verify(&self.cluster, claimed)
+    }
+
+    /// Verifies a leave message. Returns `None` unless the leaving node signed it.
+    pub(crate) fn verify_leave(&self, life: Peer, seal: SignatureWithKey) -> Option<LeaveMessage> {
+        let signer = seal.signer(Domain::Goodbye, &self.cluster, &leave_signed_bytes(&life));
+        (signer == Ok(life.id)).then_some(LeaveMessage { peer: life, seal })
+    }
+}
+
+/// A leave message for one generation of a node, signed by that node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LeaveMessage {
+    peer: Peer,
+    seal: SignatureWithKey,
+}
+
+impl LeaveMessage {
+    /// Signs a leave message for a generation of the node that owns `key`.
+    pub(crate) fn sign(key: &NodeKey, cluster: &ClusterName, life: Peer) -> Self {
+        Self { peer: life, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&life)) }
+    }
+
+    /// Returns the generation that has left.
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    /// Returns the leaving node's signature.
+    pub(crate) fn seal(&self) -> SignatureWithKey {
+        self.seal
+    }
+}
+
+fn leave_signed_bytes(life: &Peer) -> Vec<u8> {
+    let mut content = Vec::new();
+    put_generation(life, &mut content);
+    content
+}

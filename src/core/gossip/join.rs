@@ -1,0 +1,539 @@
+//! Joining and rejoining the cluster. A node without members retries all known addresses indefinitely, and a node with
+//! members keeps dialling the addresses that are missing from its cluster.
+
+#[cfg(test)]
+mod model_check;
+mod protocol_checks;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use rand::{
+    RngExt as _,
+    rngs::StdRng,
+    seq::{IteratorRandom as _, SliceRandom as _},
+};
+
+use self::protocol_checks::ProtocolChecks;
+use super::{
+    action::{Action, DialPurpose, OutboundRequest},
+    context::GossipContext,
+    output::{Event, JoinId},
+    timers::{TimerDelay, TimerEvent},
+    timing::Timing,
+};
+use crate::bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults};
+
+/// Number of seeds that a joining node tries to reach. Each costs a connection, but too few would be a single point of
+/// failure.
+const TARGET_SEEDS: usize = 3;
+/// Maximum number of concurrent join dials. A round with more addresses waits for some dials to finish.
+const MAX_OUTSTANDING: usize = 96;
+/// Maximum number of scheduled join rounds. Startup schedules one, and each provider's first seed list adds another.
+const MAX_SCHEDULED_ROUNDS: usize = 4;
+
+/// Maximum number of operator-supplied join addresses to remember. The oldest is evicted first.
+const MAX_OPERATOR_ADDRS: usize = 1_024;
+/// Time for which an operator-supplied address is retried without a response, long enough for a host to return from
+/// repair.
+const OPERATOR_ADDR_TTL: Duration = Duration::from_secs(3_600);
+/// Maximum number of addresses, in addition to the seeds, that are remembered as having responded.
+const MAX_ANSWERED: usize = 1_024;
+
+/// Join state: candidate addresses, the current round of dials, and operators' pending join requests.
+#[derive(Debug)]
+pub(super) struct JoinState {
+    /// Addresses that the discovery providers currently list.
+    seeds: BTreeSet<SocketAddr>,
+    /// Addresses that an operator asked to join, each with the time of the last request or response.
+    operator_addrs: BTreeMap<SocketAddr, Instant>,
+    /// Member addresses from the previous run, loaded from the state directory.
+    cached: BTreeSet<SocketAddr>,
+    /// Addresses that turned out to be this node.
+    own: BTreeSet<SocketAddr>,
+    /// Addresses at which an agent has responded, whatever address it advertises.
+    answered: BTreeSet<SocketAddr>,
+    /// Seeds whose latest response named another cluster.
+    other_cluster: BTreeSet<SocketAddr>,
+    protocol_checks: ProtocolChecks,
+    round: Option<JoinAttempt>,
+    /// Number of unfinished join dials, including those from earlier rounds.
+    outstanding: usize,
+    /// Number of scheduled rounds that have not started.
+    scheduled_rounds: usize,
+    /// Number of consecutive rounds that reached no agent.
+    failed_rounds: u32,
+    /// Operators' pending join requests.
+    joins: BTreeMap<JoinId, OperatorJoin>,
+    next_join: u64,
+}
+
+/// An operator's request to join a set of addresses.
+#[derive(Debug)]
+struct OperatorJoin {
+    outstanding: usize,
+    /// Addresses whose dial has finished, each with its error if it failed.
+    ended: Vec<(SocketAddr, Option<String>)>,
+}
+
+/// One join attempt over the candidate addresses. It dials them in batches of doubling size until enough have
+/// responded.
+#[derive(Debug)]
+struct JoinAttempt {
+    /// All addresses of this round; `None` if they fit into one batch.
+    all_addrs: Option<BTreeSet<SocketAddr>>,
+    /// Addresses not dialled yet, popped from the end.
+    waiting: Vec<SocketAddr>,
+    reached: usize,
+    batch_size: usize,
+}
+
+impl JoinState {
+    /// Creates the join state for a node at `own`, with the member addresses cached from its previous run. The first
+    /// round counts as scheduled.
+    pub(super) fn new(own: SocketAddr, cached: Vec<SocketAddr>) -> Self {
+        Self {
+            seeds: BTreeSet::new(),
+            operator_addrs: BTreeMap::new(),
+            cached: cached.into_iter().collect(),
+            own: [own].into(),
+            answered: BTreeSet::new(),
+            other_cluster: BTreeSet::new(),
+            protocol_checks: ProtocolChecks::default(),
+            round: None,
+            outstanding: 0,
+            scheduled_rounds: 1,
+            failed_rounds: 0,
+            joins: BTreeMap::new(),
+            next_join: 0,
+        }
+    }
+
+    /// Replaces the seed addresses. Returns true if there is a new one that is not this node's own address.
+    pub(super) fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>) -> bool {
+        let seeds: BTreeSet<_> = seeds.into_iter().collect();
+        let any_new = seeds.difference(&self.seeds).any(|addr| !self.own.contains(addr));
+        self.other_cluster.retain(|addr| seeds.contains(addr));
+        self.seeds.difference(&seeds).for_each(|addr| self.protocol_checks.forget_seed(*addr));
+        self.seeds = seeds;
+        any_new
+    }
+
+    /// Dials `addrs` at an operator's request and remembers them for later join rounds.
+    pub(super) fn join(
+        &mut self,
+        addrs: impl IntoIterator<Item = SocketAddr>,
+        now: Instant,
+        out: &mut Vec<Action>,
+    ) -> JoinId {
+        let id = JoinId(self.next_join);
+        self.next_join += 1;
+        let addrs: BTreeSet<_> = addrs.into_iter().collect();
+        self.joins.insert(id, OperatorJoin { outstanding: addrs.len(), ended: Vec::new() });
+        self.add_operator_addrs(&addrs, now);
+        for to in addrs {
+            out.push(Action::Dial {
+                to,
+                question: OutboundRequest::State,
+                purpose: DialPurpose::OperatorJoin(id),
+            });
+        }
+        self.finish_join(id, out);
+        id
+    }
+
+    fn add_operator_addrs(&mut self, addrs: &BTreeSet<SocketAddr>, now: Instant) {
+        self.operator_addrs.extend(addrs.iter().map(|addr| (*addr, now)));
+        let too_many = self.operator_addrs.len().saturating_sub(MAX_OPERATOR_ADDRS);
+        if too_many > 0 {
+            let mut oldest: Vec<_> = self.operator_addrs.iter().map(|(addr, at)| (*at, *addr)).collect();
+            oldest.sort_unstable();
+            for (_, addr) in &oldest[..too_many] {
+                self.operator_addrs.remove(addr);
+            }
+        }
+    }
+
+    /// Removes operator-supplied addresses that have not responded within `OPERATOR_ADDR_TTL`.
+    fn expire_operator_addrs(&mut self, now: Instant) {
+        self.operator_addrs.retain(|_, at| now.saturating_duration_since(*at) < OPERATOR_ADDR_TTL);
+    }
+
+    /// Records the result for one address of an operator's join request.
+    pub(super) fn end_operator_dial(
+        &mut self,
+        id: JoinId,
+        to: SocketAddr,
+        outcome: Result<(), String>,
+        out: &mut Vec<Action>,
+    ) {
+        if let Some(join) = self.joins.get_mut(&id) {
+            join.outstanding -= 1;
+            join.ended.push((to, outcome.err()));
+        }
+        self.finish_join(id, out);
+    }
+
+    fn finish_join(&mut self, id: JoinId, out: &mut Vec<Action>) {
+        if self.joins.get(&id).is_some_and(|join| join.outstanding == 0)
+            && let Some(join) = self.joins.remove(&id)
+        {
+            out.push(Action::Emit(Event::JoinEnded(id, join.ended)));
+        }
+    }
+
+    /// Marks `addr` as this node's own address, so that join rounds skip it.
+    pub(super) fn mark_own(&mut self, addr: SocketAddr) {
+        self.own.insert(addr);
+        self.protocol_checks.clear(addr);
+    }
+
+    /// Returns true if `addr` is known to be one of this node's own addresses.
+    pub(super) fn is_own(&self, addr: SocketAddr) -> bool {
+        self.own.contains(&addr)
+    }
+
+    /// Records that an agent responded at `addr`. This is remembered at least as long as a provider lists the address.
+    pub(super) fn mark_answered(&mut self, addr: SocketAddr, now: Instant) {
+        if let Some(at) = self.operator_addrs.get_mut(&addr) {
+            *at = now;
+        }
+        if self.answered.len() > self.seeds.len() + MAX_ANSWERED {
+            self.answered.retain(|addr| self.seeds.contains(addr));
+        }
+        self.answered.insert(addr);
+        self.protocol_checks.clear(addr);
+    }
+
+    /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding, because the
+    /// address may have been reassigned.
+    pub(super) fn record_cluster(
+        &mut self,
+        addr: SocketAddr,
+        is_other: bool,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        if !is_other {
+            self.other_cluster.remove(&addr);
+            return;
+        }
+        self.protocol_checks.clear(addr);
+        if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
+            // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been dialled.
+            let unanswered = self.seeds.iter().copied().filter(|seed| !self.has_answered(*seed));
+            out.extend(unanswered.sample(rng, TARGET_SEEDS).into_iter().map(Action::exchange));
+        }
+    }
+
+    /// Records that a dial of `addr` has ended, or that an incompatible agent has called from there.
+    pub(super) fn record_protocol(
+        &mut self,
+        addr: SocketAddr,
+        mismatch: Option<PeerProtocolMismatch>,
+        now: Instant,
+    ) {
+        let is_seed = self.seeds.contains(&addr);
+        if is_seed {
+            self.protocol_checks.record_dial(addr, now);
+        }
+        if let Some(mismatch) = mismatch.filter(|_| !self.own.contains(&addr)) {
+            self.protocol_checks.record_mismatch(addr, mismatch, is_seed, now);
+        }
+    }
+
+    /// Dials the seeds whose check is due. While this node is alone, its round makes the first dial of each.
+    pub(super) fn check_protocols(
+        &mut self,
+        due: &[(SocketAddr, Instant)],
+        is_alone: bool,
+        out: &mut Vec<Action>,
+    ) -> ProtocolCheckResults {
+        let unchecked = self.protocol_checks.await_dials(due);
+        let to_dial = unchecked.iter().filter(|seed| !is_alone || self.protocol_checks.was_dialled(**seed));
+        out.extend(to_dial.copied().map(Action::exchange));
+        ProtocolCheckResults { incompatible: self.protocol_checks.incompatible().collect(), unchecked }
+    }
+
+    /// True if the results of the checks have changed since this was last called.
+    pub(super) fn take_protocols_changed(&mut self) -> bool {
+        self.protocol_checks.take_changed()
+    }
+
+    /// True if an agent of this cluster or another has answered at `addr`.
+    pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
+        self.answered.contains(&addr) || self.own.contains(&addr) || self.other_cluster.contains(&addr)
+    }
+
+    /// Starts a join round over all known addresses, including those of failed members, and schedules the next round.
+    pub(super) fn begin_round(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        self.expire_operator_addrs(context.now);
+        let failed = context.members.failed(context.me().id).map(|peer| peer.addr());
+        if self.try_begin_round(failed, rng) {
+            self.dial_next_batch(context.timing, out);
+        }
+        if self.try_reserve_round() {
+            let wait = context.timing.join_backoff.wait(self.failed_rounds, rng);
+            out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), TimerEvent::JoinRound));
+        }
+    }
+
+    /// Starts a round in random order and returns true, unless a large round is still running. Such a round takes
+    /// minutes if no host responds, and restarting it would never reach its last addresses. It therefore continues,
+    /// with new addresses dialled next.
+    fn try_begin_round(&mut self, failed: impl Iterator<Item = SocketAddr>, rng: &mut StdRng) -> bool {
+        let known = self.seeds.iter().chain(self.operator_addrs.keys()).chain(&self.cached).copied();
+        let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.own.contains(addr)).collect();
+        self.failed_rounds = self.failed_rounds.saturating_add(1);
+        if let Some(JoinAttempt { all_addrs: Some(of), waiting, .. }) = &mut self.round
+            && !waiting.is_empty()
+        {
+            waiting.retain(|addr| all.contains(addr));
+            let mut new: Vec<_> = all.difference(of).copied().collect();
+            new.shuffle(rng);
+            of.extend(&new);
+            waiting.extend(new);
+            return false;
+        }
+        let mut waiting: Vec<_> = all.iter().copied().collect();
+        waiting.shuffle(rng);
+        let long = (waiting.len() > MAX_OUTSTANDING).then_some(all);
+        if long.is_some() {
+            // Dial addresses that have had an agent first, because they are more likely to have one now.
+            waiting.sort_by_key(|addr| self.cached.contains(addr) || self.answered.contains(addr));
+        }
+        self.round = Some(JoinAttempt { all_addrs: long, waiting, reached: 0, batch_size: TARGET_SEEDS });
+        true
+    }
+
+    /// Reserves one more scheduled round. Returns false if the limit has been reached.
+    fn try_reserve_round(&mut self) -> bool {
+        let may = self.scheduled_rounds < MAX_SCHEDULED_ROUNDS;
+        self.scheduled_rounds += usize::from(may);
+        may
+    }
+
+    /// Schedules a join round immediately, because the SWIM engine has no active members left.
+    pub(super) fn schedule_round_now(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        if self.try_reserve_round() {
+            out.push(Action::ScheduleAt(context.now, TimerEvent::JoinRound));
+        }
+    }
+
+    /// Records that a scheduled round's timer has fired.
+    pub(super) fn on_round_timer(&mut self) {
+        self.scheduled_rounds = self.scheduled_rounds.saturating_sub(1);
+    }
+
+    /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
+    /// finished.
+    pub(super) fn dial_next_batch(&mut self, timing: &Timing, out: &mut Vec<Action>) {
+        let Some(addrs) = self.next_batch() else { return };
+        let ask = |to| Action::Dial { to, question: OutboundRequest::State, purpose: DialPurpose::JoinRound };
+        out.extend(addrs.into_iter().map(ask));
+        out.push(Action::ScheduleAfter(TimerDelay::Exactly(timing.widen_after), TimerEvent::NextJoinBatch));
+    }
+
+    /// Returns the next batch of addresses, which is empty while too many dials are unfinished, or `None` if the round
+    /// has finished.
+    fn next_batch(&mut self) -> Option<Vec<SocketAddr>> {
+        let round = self.round.as_mut()?;
+        if round.reached >= TARGET_SEEDS || round.waiting.is_empty() {
+            self.round = None;
+            return None;
+        }
+        let free = MAX_OUTSTANDING.saturating_sub(self.outstanding);
+        let count = round.batch_size.min(free).min(round.waiting.len());
+        round.batch_size = (2 * round.batch_size).min(MAX_OUTSTANDING);
+        self.outstanding += count;
+        Some(round.waiting.split_off(round.waiting.len() - count))
+    }
+
+    /// Records the result of one dial in a join round.
+    pub(super) fn record_dial_result(&mut self, dial: JoinDialResult) {
+        if dial == JoinDialResult::Reached {
+            self.failed_rounds = 0;
+        }
+        self.outstanding = self.outstanding.saturating_sub(1);
+        if let Some(round) = &mut self.round {
+            round.reached += usize::from(dial == JoinDialResult::Reached);
+        }
+    }
+
+    /// Dials at most one missing address, to heal partitions. A failed member may have recovered, and a seed that is
+    /// not a member may belong to another half of the cluster.
+    pub(super) fn heal(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+        self.expire_operator_addrs(context.now);
+        self.protocol_checks.expire(&self.seeds, context);
+        let active = context.swim.members().map(|peer| peer.addr());
+        let failed = context.members.failed(context.me().id).map(|peer| peer.addr());
+        if let Some(to) = self.choose_missing(active, failed, rng) {
+            out.push(Action::exchange(to));
+        }
+    }
+
+    /// Picks at most one missing address. The probability is chosen so that all `active` nodes together dial each
+    /// address about once per period.
+    fn choose_missing(
+        &self,
+        active: impl Iterator<Item = SocketAddr>,
+        failed: impl Iterator<Item = SocketAddr>,
+        rng: &mut StdRng,
+    ) -> Option<SocketAddr> {
+        let mut missing: BTreeSet<_> = self.seeds.iter().chain(self.operator_addrs.keys()).copied().collect();
+        // Remove members from the seed set instead of collecting them: there are usually far more members than seeds.
+        let mut count = 0;
+        for addr in active {
+            count += 1;
+            missing.remove(&addr);
+        }
+        missing.extend(failed);
+        missing.extend(
+            self.protocol_checks
+                .incompatible()
+                .map(|(addr, _)| addr)
+                .filter(|addr| self.cached.contains(addr)),
+        );
+        missing.retain(|addr| !self.own.contains(addr));
+        // The set is small enough for a linear scan.
+        let nth = rng.random_range(0..missing.len().max(count).max(1));
+        missing.into_iter().nth(nth)
+    }
+}
+
+/// The result of one dial in a join round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JoinDialResult {
+    /// An agent responded.
+    Reached,
+    /// The dial failed or was skipped.
+    Failed,
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+    use crate::gossip::{
+        fixture::{ClusterFixture, peer, start},
+        swim::member::MemberState,
+    };
+
+    fn addr(port: u16) -> SocketAddr {
+        ([10, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn round_doubles_batches_until_three_seeds_respond() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut joining = JoinState::new(addr(1), vec![]);
+        joining.set_seeds((1..=51).map(addr));
+        joining.try_begin_round(std::iter::empty(), &mut rng);
+        let first = joining.next_batch().unwrap();
+        assert_eq!(first.len(), 3);
+        assert!(!first.contains(&addr(1)), "a node never dials itself");
+        let sizes: Vec<_> = (0..4).map(|_| joining.next_batch().unwrap().len()).collect();
+        assert_eq!(sizes, [6, 12, 24, 5], "fifty addresses are dialled in five steps");
+
+        joining.try_begin_round(std::iter::empty(), &mut rng);
+        joining.next_batch();
+        (0..3).for_each(|_| joining.record_dial_result(JoinDialResult::Reached));
+        assert_eq!(joining.next_batch(), None, "three are enough");
+    }
+
+    #[test]
+    fn large_round_survives_restart_and_limits_outstanding_dials() {
+        let mut rng = StdRng::seed_from_u64(3);
+        let mut joining = JoinState::new(addr(1), vec![addr(77)]);
+        joining.set_seeds((2..=20_001).map(addr));
+        assert!(joining.try_begin_round(std::iter::empty(), &mut rng));
+        let (mut dialled, mut silent) = (Vec::new(), 0);
+        while let Some(addrs) = joining.next_batch() {
+            silent += addrs.len();
+            dialled.extend(addrs);
+            assert!(silent <= MAX_OUTSTANDING);
+            // Let a random number of dials time out, possibly none.
+            let over = rng.random_range(0..=silent.min(40));
+            (0..over).for_each(|_| joining.record_dial_result(JoinDialResult::Failed));
+            silent -= over;
+            if dialled.len() > 10_000 && joining.set_seeds((3..=20_002).map(addr)) {
+                assert!(!joining.try_begin_round(std::iter::empty(), &mut rng));
+                assert_eq!(joining.round.as_ref().unwrap().waiting.last(), Some(&addr(20_002)), "it is new");
+            }
+        }
+        assert!(dialled[..TARGET_SEEDS].contains(&addr(77)), "it was a member");
+        let every: BTreeSet<_> = dialled.iter().copied().collect();
+        assert_eq!(every.len(), dialled.len(), "twice");
+        assert!((3..=20_002).all(|port| every.contains(&addr(port))));
+    }
+
+    #[test]
+    fn cluster_dials_missing_address_about_once_per_period() {
+        let mut rng = StdRng::seed_from_u64(2);
+        let joining = JoinState::new(addr(1), vec![]);
+        let dials = (0..10_000)
+            .filter(|_| {
+                joining.choose_missing((1..=100).map(addr), [addr(999)].into_iter(), &mut rng).is_some()
+            })
+            .count();
+        assert!((80..120).contains(&dials), "{dials} of 10,000, expected one in a hundred");
+    }
+
+    #[test]
+    fn operator_join_dials_each_address_once_and_ends_after_last() {
+        let (mut joining, mut out) = (JoinState::new(addr(1), vec![]), vec![]);
+        let id = joining.join([addr(2), addr(3), addr(2)], start(), &mut out);
+        let dialled: Vec<_> = out.iter().map(|action| format!("{action:?}")).collect();
+        let ask =
+            |port| format!("Dial {{ to: 10.0.0.1:{port}, question: State, purpose: OperatorJoin({id:?}) }}");
+        assert_eq!(dialled, [ask(2), ask(3)]);
+        out.clear();
+        joining.end_operator_dial(id, addr(2), Ok(()), &mut out);
+        assert!(out.is_empty());
+        joining.end_operator_dial(id, addr(3), Err("silent".to_owned()), &mut out);
+        let ended = vec![(addr(2), None), (addr(3), Some("silent".to_owned()))];
+        assert!(matches!(&out[..], [Action::Emit(Event::JoinEnded(of, how))] if *of == id && *how == ended));
+    }
+
+    #[test]
+    fn scheduled_rounds_are_limited() {
+        let view = ClusterFixture::of([]);
+        let mut joining = JoinState::new(addr(1), vec![]);
+        let plan = |joining: &mut JoinState| {
+            let mut out = vec![];
+            joining.schedule_round_now(&view.context(), &mut out);
+            out.len()
+        };
+        let planned: Vec<_> = (0..5).map(|_| plan(&mut joining)).collect();
+        assert_eq!(planned, [1, 1, 1, 0, 0], "the first is planned from the start");
+        joining.on_round_timer();
+        assert_eq!(plan(&mut joining), 1);
+    }
+
+    #[test]
+    fn heal_dials_failed_members_and_non_member_seeds() {
+        let mut view = ClusterFixture::of([2]);
+        view.apply(MemberState::down(peer(2)));
+        let mut joining = JoinState::new(peer(1).addr(), vec![]);
+        joining.set_seeds([peer(1).addr(), addr(9)]);
+        let mut dialled = BTreeSet::new();
+        for seed in 0..50 {
+            let mut out = vec![];
+            joining.heal(&view.context(), &mut StdRng::seed_from_u64(seed), &mut out);
+            let [Action::Dial { to, purpose: DialPurpose::Exchange, .. }] = &out[..] else {
+                panic!("{out:?}")
+            };
+            dialled.insert(*to);
+        }
+        assert_eq!(dialled, [peer(2).addr(), addr(9)].into());
+    }
+}

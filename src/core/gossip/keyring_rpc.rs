@@ -1,0 +1,203 @@
+//! Cluster-wide keyring operations: sends list and change requests to all members and collects their responses.
+//!
+//! This module only emits a change as an event; the running agent applies it to its key file. A member responds with
+//! its current keyring, so the requester must repeat the request until every member has applied the change.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use super::{
+    action::{Action, DialPurpose, OutboundRequest},
+    context::GossipContext,
+    encoding::{
+        cbor,
+        keyring_messages::{KeyReply, KeyRequest, KeyringOperation},
+        tcp_messages::{Reply, Request},
+    },
+    identity::peer::Peer,
+    output::{Event, KeysId},
+};
+use crate::{
+    node::NodeId,
+    wire::{KeyChange, KeyState, Keyring, Kind, MemberKeys, OpenedPacket, WireError},
+};
+
+/// Pending keyring requests, and this node's last keyring error.
+#[derive(Debug, Default)]
+pub(super) struct KeyringRpc {
+    pending: BTreeMap<KeysId, PendingKeyRequest>,
+    next_id: u64,
+    /// The error that prevented the last keyring update. It is reported to every member that asks.
+    error: Option<String>,
+}
+
+/// A keyring request to all members, with the responses received so far.
+#[derive(Debug)]
+struct PendingKeyRequest {
+    outstanding: usize,
+    responses: Vec<MemberKeys>,
+}
+
+impl KeyringRpc {
+    /// Clears the keyring error after a successful update.
+    pub(super) fn clear_error(&mut self) {
+        self.error = None;
+    }
+
+    /// Records why the keyring could not be updated.
+    pub(super) fn set_error(&mut self, problem: String) {
+        self.error = Some(problem);
+    }
+
+    /// Returns the key ids in `keyring` together with this node's last keyring error.
+    pub(super) fn state(&self, keyring: &Keyring) -> KeyState {
+        KeyState { keys: keyring.ids().collect(), trouble: self.error.clone() }
+    }
+
+    /// Queries the keyring of every member that has not left and, if `change` is given, asks them and this node to
+    /// apply it.
+    pub(super) fn request_all(
+        &mut self,
+        change: Option<KeyChange>,
+        own: &Keyring,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) -> KeysId {
+        let id = KeysId(self.next_id);
+        self.next_id += 1;
+        let members = context.swim.states().map(|member| member.peer);
+        let members: Vec<_> = members.filter(|peer| !context.members.has_left(peer)).collect();
+        self.pending.insert(id, PendingKeyRequest { outstanding: members.len(), responses: Vec::new() });
+        for peer in members {
+            let request = OutboundRequest::Ready(Request::Keys(KeyRequest::new(change.as_ref())));
+            out.push(Action::Dial {
+                to: peer.addr(),
+                question: request,
+                purpose: DialPurpose::Keys(id, peer.id),
+            });
+        }
+        if let Some(change) = change {
+            self.change(change, out);
+        }
+        self.finish(id, Some(own), &context.me(), out);
+        id
+    }
+
+    /// Emits the event that makes the agent apply a key change, and clears any earlier error, which is unrelated to
+    /// this change.
+    fn change(&mut self, change: KeyChange, out: &mut Vec<Action>) {
+        self.error = None;
+        out.push(Action::Emit(Event::ChangeKeys(change)));
+    }
+
+    /// Answers another member's keyring request. Returns `None` if the request is malformed.
+    pub(super) fn answer(
+        &mut self,
+        request: &KeyRequest,
+        own: &Keyring,
+        out: &mut Vec<Action>,
+    ) -> Option<KeyReply> {
+        match request.read()? {
+            KeyringOperation::State => {}
+            KeyringOperation::Change(change) => self.change(change, out),
+        }
+        Some(KeyReply::new(&self.state(own)))
+    }
+
+    /// Records one member's response or error, and emits the result once all members are accounted for.
+    pub(super) fn end(
+        &mut self,
+        id: KeysId,
+        answer: MemberKeys,
+        own: Option<&Keyring>,
+        me: &Peer,
+        out: &mut Vec<Action>,
+    ) {
+        if let Some(request) = self.pending.get_mut(&id) {
+            request.outstanding -= 1;
+            request.responses.push(answer);
+        }
+        self.finish(id, own, me, out);
+    }
+
+    fn finish(&mut self, id: KeysId, own: Option<&Keyring>, me: &Peer, out: &mut Vec<Action>) {
+        if self.pending.get(&id).is_some_and(|request| request.outstanding == 0)
+            && let Some(PendingKeyRequest { responses: mut answers, .. }) = self.pending.remove(&id)
+        {
+            if let Some(own) = own {
+                answers.push(MemberKeys { id: me.id, addr: me.addr(), state: Ok(self.state(own)) });
+            }
+            out.push(Action::Emit(Event::KeysAnswered(id, answers)));
+        }
+    }
+}
+
+/// Decodes a member's response to a keyring request.
+pub(super) fn decode_response(
+    id: NodeId,
+    addr: SocketAddr,
+    answer: Result<OpenedPacket<'_>, String>,
+) -> MemberKeys {
+    MemberKeys { id, addr, state: answer.and_then(|opened| read_state(&opened)) }
+}
+
+fn read_state(opened: &OpenedPacket<'_>) -> Result<KeyState, String> {
+    if opened.kind != Kind::Reply {
+        return Err(WireError::Foreign.to_string());
+    }
+    match cbor::read(&opened.payload).map_err(|error| error.to_string())? {
+        Reply::Keys(keys) => Ok(keys.read()),
+        Reply::Declined => Err(super::encoding::tcp_messages::DECLINED_ERROR.to_owned()),
+        Reply::State(_) | Reply::Same | Reply::Ack | Reply::Swim(_) | Reply::Differ(_) | Reply::Proof(_) => {
+            Err(WireError::Foreign.to_string())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        gossip::fixture::{ClusterFixture, peer, signed_leave},
+        wire::Key,
+    };
+
+    fn keyring() -> Keyring {
+        Keyring::single(Key::new(zeroize::Zeroizing::new([1; Key::LEN])))
+    }
+
+    fn answered(out: &[Action]) -> Option<usize> {
+        out.iter().find_map(|action| {
+            let Action::Emit(Event::KeysAnswered(_, answers)) = action else { return None };
+            Some(answers.len())
+        })
+    }
+
+    #[test]
+    fn keyring_request_skips_left_members_and_includes_this_node() {
+        let mut view = ClusterFixture::of([2, 3]);
+        view.members.record_leave(signed_leave(3));
+        let (mut keyrings, own, mut out) = (KeyringRpc::default(), keyring(), vec![]);
+        let change = KeyChange::Use(own.sending().id());
+        let id = keyrings.request_all(Some(change), &own, &view.context(), &mut out);
+        let [Action::Dial { to, purpose, .. }, Action::Emit(Event::ChangeKeys(_))] = &out[..] else {
+            panic!("{out:?}")
+        };
+        assert_eq!((*to, *purpose), (peer(2).addr(), DialPurpose::Keys(id, peer(2).id)));
+        let mut out = vec![];
+        let answer = decode_response(peer(2).id, peer(2).addr(), Err("unreachable".to_owned()));
+        keyrings.end(id, answer, Some(&own), &peer(1), &mut out);
+        assert_eq!(answered(&out), Some(2));
+    }
+
+    #[test]
+    fn keyring_error_is_reported_until_next_change() {
+        let (mut keyrings, own) = (KeyringRpc::default(), keyring());
+        keyrings.set_error("read-only".to_owned());
+        assert_eq!(keyrings.state(&own).trouble.as_deref(), Some("read-only"));
+        let mut out = vec![];
+        let change = KeyRequest::new(Some(&KeyChange::Remove(own.sending().id())));
+        keyrings.answer(&change, &own, &mut out);
+        assert!(matches!(out[..], [Action::Emit(Event::ChangeKeys(KeyChange::Remove(_)))]));
+        assert_eq!(keyrings.state(&own).trouble, None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Graceful leave: the leave message is sent directly to members, then gossiped for a few rounds.
+
+use std::net::SocketAddr;
+
+use rand::{rngs::StdRng, seq::IteratorRandom as _};
+
+use super::{
+    action::Action,
+    context::GossipContext,
+    identity::{
+        peer::{Peer, get_generation, put_generation},
+        signed_record::LeaveMessage,
+    },
+    output::Event,
+    timers::{TimerDelay, TimerEvent},
+};
+use crate::signing::SignatureWithKey;
+
+/// Number of gossip rounds for the leave message. At three recipients per round, five rounds cover a dozen members and
+/// start the rumour in any larger cluster.
+const LEAVE_ROUNDS: u8 = 5;
+/// The round in which the leave message is sent directly to members a second time.
+const RESEND_ROUND: u8 = 2;
+/// Maximum number of members that are sent the leave message directly. The rest learn it through gossip.
+const MAX_DIRECT_RECIPIENTS: usize = 128;
+
+/// Sends the leave message directly to up to `MAX_DIRECT_RECIPIENTS` randomly chosen members.
+pub(super) fn send_directly(context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    let listeners: Vec<SocketAddr> =
+        context.swim.members().map(Peer::addr).sample(rng, MAX_DIRECT_RECIPIENTS);
+    out.push(Action::SendLeave(listeners));
+}
+
+/// Gossips the leave message for one more round, or emits `Event::Left` if all rounds are done or no members remain.
+pub(super) fn run_round(round: u8, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    if round >= LEAVE_ROUNDS || context.others() == 0 {
+        return out.push(Action::Emit(Event::Left));
+    }
+    if round == RESEND_ROUND {
+        send_directly(context, rng, out);
+    }
+    out.push(Action::Gossip);
+    out.push(schedule_next_round(round, context));
+}
+
+/// Returns the action that schedules the leave round after `round`.
+pub(super) fn schedule_next_round(round: u8, context: &GossipContext<'_>) -> Action {
+    Action::ScheduleAfter(
+        TimerDelay::Exactly(context.timing.gossip_period),
+        TimerEvent::LeaveRound(round + 1),
+    )
+}
+
+/// Encodes a leave message as a datagram payload.
+pub(super) fn payload(leave: &LeaveMessage) -> Vec<u8> {
+    let mut payload = Vec::new();
+    put_generation(leave.peer(), &mut payload);
+    payload.extend(leave.seal().to_bytes());
+    payload
+}
+
+/// Decodes a leave message into the leaving peer and its unverified signature.
+pub(super) fn read(payload: &[u8]) -> Option<(Peer, SignatureWithKey)> {
+    let mut bytes = payload;
+    let life = get_generation(&mut bytes).ok()?;
+    Some((life, SignatureWithKey::from_bytes(bytes.first_chunk()?)))
+}

@@ -1,0 +1,628 @@
+//! The local membership view: each member's generation, status, metadata and time of last contact. It is updated
+//! incrementally, because rebuilding a large cluster's view on every update would dominate CPU time.
+
+mod entries;
+mod liveness;
+mod metadata_quota;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use litemap::LiteMap;
+
+use self::{
+    entries::{MemberEntries, MemberTableEntry, insert_all},
+    metadata_quota::MetadataQuota,
+};
+pub(super) use self::{
+    entries::{MemberSnapshot, MemberTransition, RefreshResult},
+    liveness::{LastContact, MemberLiveness},
+};
+use super::{
+    encoding::{
+        packet::UpdateDisposition,
+        tcp_messages::{EntryHash, MAX_MEMBERS},
+    },
+    identity::{
+        peer::{GenerationNumber, Peer},
+        signed_record::{GenerationProof, LeaveMessage, Record, Stamp},
+    },
+    swim::{
+        foca_adapter::{FocaAdapter, TouchedMembers},
+        member::{MemberState, SwimStatus},
+    },
+};
+use crate::{
+    membership::{Member, MemberStatus, Metadata},
+    node::NodeId,
+};
+
+/// Minimum number of non-members whose metadata and leave messages are kept, since both may arrive before the member
+/// itself is known.
+const MIN_NON_MEMBERS: usize = 64;
+
+/// Everything that this node knows about the members. foca decides who is a member; the roster is synchronised with it
+/// after each call into foca.
+#[derive(Debug)]
+pub(super) struct MemberTable {
+    entries: MemberEntries,
+    /// Metadata of each node, including this one. Some of these nodes may not be members yet.
+    records: LiteMap<NodeId, Arc<Record>>,
+    /// Bytes of the metadata quota in use.
+    room: MetadataQuota,
+    /// Signed proofs of generations whose metadata has not arrived yet.
+    proofs: BTreeMap<NodeId, GenerationProof>,
+    /// The latest leave message from each node.
+    left: BTreeMap<NodeId, LeaveMessage>,
+    /// For each node that an operator has removed with `forget`, the latest generation removed.
+    forgotten: BTreeMap<NodeId, GenerationNumber>,
+    /// Last direct contact with each node.
+    heard: BTreeMap<NodeId, LastContact>,
+    /// Members to re-evaluate at the next refresh, because information held outside foca (such as a leave message) may
+    /// have changed their status.
+    outdated: BTreeSet<NodeId>,
+    /// Number of stale entries that incremental updates missed and a full audit found.
+    stale_entries: u64,
+}
+
+impl MemberTable {
+    /// Creates an empty roster. The first refresh adds this node, `me`.
+    pub(super) fn new(me: NodeId) -> Self {
+        Self {
+            entries: MemberEntries::new(),
+            records: LiteMap::new_vec(),
+            room: MetadataQuota::default(),
+            proofs: BTreeMap::new(),
+            left: BTreeMap::new(),
+            forgotten: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            outdated: [me].into(),
+            stale_entries: 0,
+        }
+    }
+
+    /// Synchronises with foca the entries in `touched` and those marked as outdated. `own` is this node's status.
+    pub(super) fn refresh(
+        &mut self,
+        touched: Option<TouchedMembers>,
+        swim: &FocaAdapter,
+        own: MemberStatus,
+        now: Instant,
+    ) -> RefreshResult {
+        let TouchedMembers { mut ids, all } = touched.unwrap_or_default();
+        ids.append(&mut self.outdated);
+        if all {
+            self.refresh_all(swim, own, now)
+        } else if ids.is_empty() {
+            RefreshResult::default()
+        } else {
+            self.refresh_some(&ids.into_iter().collect::<Vec<_>>(), swim, own, now)
+        }
+    }
+
+    /// Synchronises every entry with foca and counts those that were stale. Any stale entry indicates a bug in the
+    /// agent.
+    pub(super) fn audit(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+        let refreshed = self.refresh_all(swim, own, now);
+        if refreshed.differing > 0 {
+            self.stale_entries += refreshed.differing as u64;
+            tracing::warn!(
+                overlooked = refreshed.differing,
+                "the member list had stale entries; this is a bug in the agent, please report it"
+            );
+        }
+        refreshed
+    }
+
+    fn refresh_all(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+        let seen = self.observe(|_| true, swim, own, now);
+        let mut refreshed = self.upsert(&seen);
+        if seen.len() < self.entries.len() {
+            let present: BTreeSet<_> = seen.iter().map(|sight| sight.peer.id).collect();
+            let ids = self.entries.iter().map(|(id, _)| *id);
+            refreshed.gone = ids.filter(|id| !present.contains(id)).collect();
+            refreshed.differing += refreshed.gone.len();
+            self.remove(&refreshed.gone);
+        }
+        refreshed
+    }
+
+    /// Synchronises the entries for `ids` with foca. `ids` must be sorted.
+    fn refresh_some(
+        &mut self,
+        ids: &[NodeId],
+        swim: &FocaAdapter,
+        own: MemberStatus,
+        now: Instant,
+    ) -> RefreshResult {
+        // A datagram usually updates one or two members, for which a linear scan costs half as much as a binary search.
+        let among =
+            |id: &NodeId| if ids.len() <= 4 { ids.contains(id) } else { ids.binary_search(id).is_ok() };
+        let seen = self.observe(among, swim, own, now);
+        let mut refreshed = self.upsert(&seen);
+        // Few entries are removed at a time, so a linear search for each is cheap enough.
+        if seen.len() < ids.len() {
+            let is_gone =
+                |id: &&NodeId| self.entries.contains(id) && !seen.iter().any(|it| it.peer.id == **id);
+            refreshed.gone = ids.iter().filter(is_gone).copied().collect();
+            self.remove(&refreshed.gone);
+        }
+        refreshed
+    }
+
+    /// Returns the current state of the members selected by `among`, according to foca. Skips this node's earlier
+    /// generations, which foca also lists.
+    fn observe(
+        &self,
+        among: impl Fn(&NodeId) -> bool,
+        swim: &FocaAdapter,
+        own: MemberStatus,
+        now: Instant,
+    ) -> Vec<MemberSnapshot> {
+        let me = swim.me();
+        let others = swim.states().filter(|member| among(&member.peer.id) && member.peer.id != me.id);
+        let mut seen: Vec<_> = others.map(|member| self.snapshot_of(&member, now)).collect();
+        if among(&me.id) {
+            seen.push(MemberSnapshot { peer: me, status: own, incarnation: 0, since: now });
+        }
+        seen
+    }
+
+    fn snapshot_of(&self, member: &MemberState, now: Instant) -> MemberSnapshot {
+        let status = match member.status {
+            SwimStatus::Alive => MemberStatus::Alive,
+            SwimStatus::Suspect => MemberStatus::Suspect,
+            SwimStatus::Down if self.has_left(&member.peer) => MemberStatus::Left,
+            SwimStatus::Down => MemberStatus::Failed,
+        };
+        MemberSnapshot { peer: member.peer, status, incarnation: member.incarnation, since: now }
+    }
+
+    /// Inserts or updates the entries for the observed members, and returns what changed.
+    fn upsert(&mut self, seen: &[MemberSnapshot]) -> RefreshResult {
+        let new: Vec<_> = seen.iter().filter(|sight| !self.entries.contains(&sight.peer.id)).collect();
+        self.entries.insert_new(&new);
+        new.iter().for_each(|sight| self.record_change(sight.peer.id));
+        let mut refreshed = RefreshResult { differing: new.len(), ..RefreshResult::default() };
+        for sight in seen {
+            if let Some((change, differs)) = self.entries.update(sight) {
+                refreshed.changes.push(change);
+                if differs {
+                    self.record_change(sight.peer.id);
+                    refreshed.differing += 1;
+                }
+            }
+        }
+        refreshed
+    }
+
+    /// Sets or clears a member's degraded flag.
+    pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) {
+        if self.entries.set_degraded(id, degraded) {
+            self.record_change(id);
+        }
+    }
+
+    /// Records a change to a member that is visible to readers of the view.
+    fn record_change(&mut self, id: NodeId) {
+        let stamp = self.records.get(&id).map(|record| record.stamp());
+        self.entries.record_change(id, stamp);
+    }
+
+    fn remove(&mut self, gone: &[NodeId]) {
+        gone.iter().for_each(|id| self.entries.remove(*id));
+        if !gone.is_empty() {
+            let entries = &self.entries;
+            self.heard.retain(|id, _| entries.contains(id));
+        }
+    }
+
+    /// Returns how long ago this generation of a member failed or left. Returns zero if it is active or not in the
+    /// view, such as an earlier generation of this node.
+    pub(super) fn absent_for(&self, life: &Peer, now: Instant) -> Duration {
+        self.entries.absent_since(life).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
+    }
+
+    /// Backdates the time at which a member failed or left to `since`. Returns the member's current generation if the
+    /// time was changed.
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
+        self.entries.backdate_absence(id, since)
+    }
+
+    /// Drops the metadata, proofs and leave messages of non-members once too many have accumulated.
+    pub(super) fn prune_non_members(&mut self) {
+        let entries = &self.entries;
+        let limit = 2 * entries.len() + MIN_NON_MEMBERS;
+        if self.records.len() > limit {
+            self.records.retain(|id, _| entries.contains(id));
+            self.room.recount(self.records.values().map(|record| &**record));
+        }
+        if self.left.len().max(self.proofs.len()) > limit {
+            self.left.retain(|id, _| entries.contains(id));
+            self.proofs.retain(|id, _| entries.contains(id));
+        }
+    }
+
+    /// Records a node's leave message.
+    pub(super) fn record_leave(&mut self, left: LeaveMessage) {
+        let id = left.peer().id;
+        if !self.has_left(left.peer()) {
+            self.left.insert(id, left);
+        }
+        self.outdated.insert(id);
+    }
+
+    /// Returns true if this generation of the node, or a later one, has sent a leave message.
+    pub(super) fn has_left(&self, peer: &Peer) -> bool {
+        self.left.get(&peer.id).is_some_and(|left| left.peer().generation() >= peer.generation())
+    }
+
+    /// Returns the latest leave message from each node.
+    pub(super) fn left(&self) -> impl Iterator<Item = &LeaveMessage> {
+        self.left.values()
+    }
+
+    /// Returns true if the node's own signature proves this generation.
+    pub(super) fn is_proven(&self, life: &Peer) -> bool {
+        self.records.get(&life.id).is_some_and(|record| record.life().proves(life))
+            || self.proofs.get(&life.id).is_some_and(|proof| proof.proves(life))
+    }
+
+    /// Stores the signed proof of a generation until that generation's metadata arrives.
+    pub(super) fn store_proof(&mut self, generation: GenerationProof) {
+        let known = self.records.get(&generation.owner()).map(|record| record.stamp());
+        if self.proofs.get(&generation.owner()).map(GenerationProof::stamp).max(known)
+            < Some(generation.stamp())
+        {
+            self.proofs.insert(generation.owner(), generation);
+        }
+    }
+
+    /// Records that an operator has removed this generation of a node, and all earlier ones, with `forget`.
+    pub(super) fn mark_forgotten(&mut self, life: &Peer) {
+        let known = self.forgotten.entry(life.id).or_insert(life.generation());
+        *known = life.generation().max(*known);
+    }
+
+    /// Returns true if an operator has removed this generation of the node, or a later one, with `forget`.
+    pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
+        self.forgotten.get(&peer.id).is_some_and(|generation| *generation >= peer.generation())
+    }
+
+    /// Records that a message arrived directly from this generation of a node.
+    pub(super) fn record_contact(&mut self, life: Peer, now: Instant) {
+        self.heard.insert(life.id, LastContact { at: now, peer: life });
+    }
+
+    /// Returns the last direct contact with a node, if there was any.
+    pub(super) fn heard(&self, id: &NodeId) -> Option<LastContact> {
+        self.heard.get(id).copied()
+    }
+
+    /// Returns true if a message arrived directly from the node after `since`.
+    pub(super) fn was_heard_since(&self, id: &NodeId, since: Instant) -> bool {
+        self.heard.get(id).is_some_and(|heard| heard.at > since)
+    }
+
+    /// Returns the time of the last direct contact with any node, or `None` if there was none.
+    pub(super) fn last_contact(&self) -> Option<Instant> {
+        self.heard.values().map(|heard| heard.at).max()
+    }
+
+    /// Returns the time elapsed since the last direct contact with any node, or `None` if there was none.
+    pub(super) fn silence(&self, now: Instant) -> Option<Duration> {
+        self.last_contact().map(|at| now.saturating_duration_since(at))
+    }
+
+    /// Returns the liveness state of this specific generation of a node.
+    pub(super) fn liveness(&self, peer: &Peer) -> MemberLiveness {
+        let Some(entry) = self.entries.get(&peer.id) else { return MemberLiveness::Unknown };
+        if entry.slot.with_id(peer.id) != *peer {
+            return MemberLiveness::OtherGeneration;
+        }
+        let MemberTableEntry { status, incarnation, since, .. } = *entry;
+        match status {
+            MemberStatus::Alive => MemberLiveness::Alive { incarnation },
+            MemberStatus::Suspect => MemberLiveness::Suspect { incarnation, since },
+            MemberStatus::Failed => MemberLiveness::Failed,
+            MemberStatus::Left => MemberLiveness::Left,
+        }
+    }
+
+    /// Returns the member's current generation and address, or `None` if the node is not a member.
+    pub(super) fn peer(&self, id: &NodeId) -> Option<Peer> {
+        self.entries.get(id).map(|entry| entry.slot.with_id(*id))
+    }
+
+    /// Returns a member's SWIM state.
+    pub(super) fn member_state(&self, id: &NodeId) -> Option<MemberState> {
+        let entry = self.entries.get(id)?;
+        let state = match entry.status {
+            MemberStatus::Alive => SwimStatus::Alive,
+            MemberStatus::Suspect => SwimStatus::Suspect,
+            MemberStatus::Failed | MemberStatus::Left => SwimStatus::Down,
+        };
+        Some(MemberState::new(entry.slot.with_id(*id), entry.incarnation, state))
+    }
+
+    /// Returns a member's SWIM state, if this generation of it is alive or suspect.
+    pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState> {
+        if self.liveness(life).is_active() { self.member_state(&life.id) } else { None }
+    }
+
+    /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
+    /// declaration. Filtering matters because foca scans all members for each update, and most updates in a datagram
+    /// contain nothing new.
+    pub(super) fn classify_update(&self, update: &MemberState) -> UpdateDisposition {
+        let known = self.liveness(&update.peer);
+        if update.status == SwimStatus::Down && known.is_active() {
+            return UpdateDisposition::Declaration;
+        }
+        let repeats = match known {
+            MemberLiveness::Alive { incarnation } => {
+                update.status == SwimStatus::Alive && update.incarnation == incarnation
+            }
+            MemberLiveness::Suspect { incarnation, .. } => {
+                update.status == SwimStatus::Suspect && update.incarnation == incarnation
+            }
+            // Failed and left are final states for a generation.
+            MemberLiveness::Failed | MemberLiveness::Left => true,
+            // This node may already have reaped the member. Anti-entropy sync will report it along with how long it has
+            // been down.
+            MemberLiveness::Unknown => update.status == SwimStatus::Down,
+            MemberLiveness::OtherGeneration => false,
+        };
+        if repeats { UpdateDisposition::Drop } else { UpdateDisposition::Keep }
+    }
+
+    /// Returns true if any generation of the node is a member.
+    pub(super) fn contains(&self, id: &NodeId) -> bool {
+        self.entries.contains(id)
+    }
+
+    /// Returns true if the member limit has been reached.
+    pub(super) fn is_full(&self) -> bool {
+        self.room() == 0
+    }
+
+    /// Returns how many more members fit within the member limit.
+    pub(super) fn room(&self) -> usize {
+        MAX_MEMBERS.saturating_sub(self.entries.len())
+    }
+
+    /// Returns true if the node is already a member or can be added within the member limit.
+    pub(super) fn has_room_for(&self, id: &NodeId) -> bool {
+        !self.is_full() || self.contains(id)
+    }
+
+    /// Returns the other members that have failed, excluding those that left gracefully.
+    pub(super) fn failed(&self, me: NodeId) -> impl Iterator<Item = Peer> {
+        let failed =
+            self.entries.iter().filter(move |(id, entry)| entry.status == MemberStatus::Failed && **id != me);
+        failed.map(|(id, entry)| entry.slot.with_id(*id))
+    }
+
+    /// Returns the members that are alive or suspect, including this node, in id order.
+    pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
+        let active = self.entries.iter().filter(|(_, entry)| entry.status.is_active());
+        active.map(|(id, entry)| entry.slot.with_id(*id))
+    }
+
+    /// Returns the last direct contact with each node.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = LastContact> {
+        self.heard.values().copied()
+    }
+
+    /// Returns true if metadata with this stamp is newer than what is stored for `owner`. Always false for this node,
+    /// which alone writes its own metadata.
+    pub(super) fn wants_record(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
+        owner != me && self.records.get(&owner).is_none_or(|known| known.stamp() < stamp)
+    }
+
+    /// Stores metadata records, as far as the quota allows. Each must be newer than the stored one. Their owners need
+    /// not be members yet.
+    pub(super) fn store_records(&mut self, mut records: Vec<Arc<Record>>) {
+        // Sort so that the newer of two records from the same owner comes last and wins.
+        records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
+        records.retain(|record| {
+            self.room.try_reserve(record, self.records.get(&record.owner()).map(|known| &**known))
+        });
+        let owners: Vec<_> = records.iter().map(|record| record.owner()).collect();
+        insert_all(&mut self.records, records.into_iter().map(|record| (record.owner(), record)));
+        for owner in owners {
+            let newest = self.records.get(&owner).map(|record| record.stamp());
+            if self.proofs.get(&owner).is_some_and(|proof| Some(proof.stamp()) <= newest) {
+                self.proofs.remove(&owner);
+            }
+            if self.contains(&owner) {
+                self.record_change(owner);
+            }
+        }
+    }
+
+    /// Stores this node's own metadata.
+    pub(super) fn store_own_record(&mut self, record: Arc<Record>) {
+        let owner = record.owner();
+        self.records.insert(owner, record);
+        self.record_change(owner);
+    }
+
+    /// Returns a node's metadata record, which includes its version stamp.
+    pub(super) fn record(&self, id: &NodeId) -> Option<&Arc<Record>> {
+        self.records.get(id)
+    }
+
+    /// Returns all metadata records, ordered by owner.
+    pub(super) fn records(&self) -> impl Iterator<Item = (&NodeId, &Arc<Record>)> {
+        self.records.iter()
+    }
+
+    /// Returns the digest of all entries, which is equal on two nodes whose views agree.
+    pub(super) fn digest(&self) -> EntryHash {
+        self.entries.digest()
+    }
+
+    /// Returns the hash of each member's entry.
+    pub(super) fn hashes(&self) -> impl Iterator<Item = (NodeId, EntryHash)> {
+        self.entries.iter().map(|(id, entry)| (*id, entry.hash))
+    }
+
+    /// Returns the view's version, which increases with each visible change.
+    pub(super) fn index(&self) -> u64 {
+        self.entries.index()
+    }
+
+    /// Returns the next member with an unreported change, and marks that change as reported.
+    pub(super) fn poll_change(&mut self) -> Option<NodeId> {
+        self.entries.poll_change()
+    }
+
+    /// Returns the number of stale entries that incremental updates missed and a full audit found.
+    pub(super) fn stale_entries(&self) -> u64 {
+        self.stale_entries
+    }
+
+    /// Returns a member's status, or `None` if the node is not a member.
+    pub(super) fn status(&self, id: &NodeId) -> Option<MemberStatus> {
+        self.entries.get(id).map(|entry| entry.status)
+    }
+
+    /// Returns the status of each member, in id order.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
+        self.entries.iter().map(|(id, entry)| (*id, entry.status))
+    }
+
+    /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
+    /// unset.
+    pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
+        let MemberTableEntry { slot: place, status, degraded, since, .. } = *self.entries.get(id)?;
+        let peer = place.with_id(*id);
+        let metadata = self.record(id).map(|record| Arc::clone(record.metadata()));
+        Some(Member {
+            id: *id,
+            addr: peer.addr(),
+            status,
+            metadata: metadata.unwrap_or_else(|| Metadata::placeholder(*id).into()),
+            epoch: peer.epoch(),
+            since,
+            last_heard: None,
+            degraded,
+            rtt: None,
+            reach: None,
+            coordinate: None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        gossip::fixture::{ClusterFixture, peer, record, signed_leave},
+        node::Epoch,
+    };
+
+    #[test]
+    fn liveness_reports_state_of_each_generation() {
+        let mut view = ClusterFixture::of([2, 3, 4]);
+        let begin = view.now;
+        view.advance(Duration::from_secs(1));
+        view.suspect(3, 0);
+        view.members.record_leave(signed_leave(4));
+        view.apply(MemberState::down(peer(4)));
+        view.apply(MemberState::down(peer(2)));
+        let state = |peer: Peer| view.members.liveness(&peer);
+        assert_eq!(state(peer(1)), MemberLiveness::Alive { incarnation: 0 }, "this node itself");
+        assert_eq!(state(peer(2)), MemberLiveness::Failed);
+        assert_eq!(state(peer(2).with_generation(Epoch(1), 1)), MemberLiveness::OtherGeneration);
+        assert_eq!(state(peer(3)), MemberLiveness::Suspect { incarnation: 0, since: view.now });
+        assert!(begin < view.now);
+        assert_eq!(state(peer(4)), MemberLiveness::Left);
+        assert_eq!(state(peer(9)), MemberLiveness::Unknown);
+        assert_eq!(view.members.failed(peer(1).id).collect::<Vec<_>>(), [peer(2)]);
+    }
+
+    #[test]
+    fn classifies_updates_against_known_state() {
+        let mut view = ClusterFixture::of([2, 3]);
+        view.suspect(3, 4);
+        let fate = |number, incarnation, state| {
+            view.members.classify_update(&MemberState::new(peer(number), incarnation, state))
+        };
+        assert_eq!(fate(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
+        assert_eq!(fate(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
+        assert_eq!(fate(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
+        assert_eq!(fate(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
+        assert_eq!(fate(3, 5, SwimStatus::Alive), UpdateDisposition::Keep, "it refutes");
+        assert_eq!(fate(3, 4, SwimStatus::Down), UpdateDisposition::Declaration);
+        assert_eq!(
+            fate(9, 0, SwimStatus::Alive),
+            UpdateDisposition::Keep,
+            "of a stranger the engine is told"
+        );
+        assert_eq!(
+            fate(9, 0, SwimStatus::Down),
+            UpdateDisposition::Drop,
+            "unless it is gone: comparisons say for how long"
+        );
+    }
+
+    #[test]
+    fn reports_how_long_failed_member_has_been_absent() {
+        let mut view = ClusterFixture::of([2, 3]);
+        view.apply(MemberState::down(peer(2)));
+        view.advance(Duration::from_secs(7));
+        // foca also lists this node's earlier generations, which are not in the view.
+        let told = [peer(1), peer(2)].map(|life| (life.id, view.members.absent_for(&life, view.now)));
+        assert_eq!(told, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
+    }
+
+    #[test]
+    fn digest_is_independent_of_update_order_and_suspicions() {
+        let (mut a, mut b) = (ClusterFixture::of([2, 3, 4]), ClusterFixture::of([4, 2]));
+        assert_ne!(a.members.digest(), b.members.digest());
+        b.apply(MemberState::alive(peer(3)));
+        assert_eq!(a.members.digest(), b.members.digest());
+        for view in [&mut a, &mut b] {
+            view.members.store_records(vec![record(2, 1)]);
+        }
+        assert_eq!(a.members.digest(), b.members.digest());
+        a.suspect(3, 0);
+        assert_eq!(a.members.digest(), b.members.digest(), "suspicions come and go");
+        a.members.store_records(vec![record(2, 2)]);
+        assert_ne!(a.members.digest(), b.members.digest());
+    }
+
+    #[test]
+    fn changes_are_reported_once_and_audit_finds_stale_entries() {
+        let mut view = ClusterFixture::of([2]);
+        while view.members.poll_change().is_some() {}
+        let index = view.members.index();
+        view.suspect(2, 0);
+        assert_eq!((view.members.poll_change(), view.members.poll_change()), (Some(peer(2).id), None));
+        assert!(view.members.index() > index);
+        let audit = |view: &mut ClusterFixture| {
+            view.members.audit(&view.swim, MemberStatus::Alive, view.now);
+            view.members.stale_entries()
+        };
+        assert_eq!(audit(&mut view), 0);
+        view.swim.apply(MemberState::alive(peer(3)), crate::gossip::action::Dissemination::LocalOnly);
+        let _unread = view.swim.take_touched();
+        assert_eq!((audit(&mut view), audit(&mut view)), (1, 1));
+    }
+
+    #[test]
+    fn leave_messages_of_non_members_are_pruned_at_limit() {
+        let mut view = ClusterFixture::of([2]);
+        view.members.record_leave(signed_leave(2));
+        for number in 101..=200 {
+            view.members.record_leave(signed_leave(number));
+            view.members.prune_non_members();
+        }
+        assert!(view.members.left().count() <= 2 * 2 + MIN_NON_MEMBERS);
+        assert!(view.members.has_left(&peer(2)), "it is a member");
+    }
+}

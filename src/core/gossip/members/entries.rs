@@ -1,0 +1,210 @@
+//! Stores the entries of the membership view, and maintains its digest, version and set of changed members.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use litemap::LiteMap;
+
+use crate::{
+    gossip::{
+        encoding::tcp_messages::{self, EntryHash},
+        identity::{
+            peer::{Peer, PeerSlot},
+            signed_record::Stamp,
+        },
+    },
+    membership::MemberStatus,
+    node::NodeId,
+};
+
+/// Time within which all nodes learn that a member has failed or left. Two departure times closer than this are treated
+/// as the same.
+const PROPAGATION_TIME: Duration = Duration::from_secs(5);
+
+/// Table of members, by id.
+#[derive(Debug)]
+pub(super) struct MemberEntries {
+    table: LiteMap<NodeId, MemberTableEntry>,
+    /// XOR of the hashes of all entries.
+    digest: EntryHash,
+    /// Version of the view, incremented on each change that is visible to readers.
+    index: u64,
+    /// Members with changes that `poll_change` has not returned yet.
+    changes: BTreeSet<NodeId>,
+}
+
+/// One member's entry, without its id. Kept small because every node stores one per member, in clusters of 10,000.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MemberTableEntry {
+    pub(super) slot: PeerSlot,
+    pub(super) status: MemberStatus,
+    pub(super) incarnation: u16,
+    pub(super) degraded: bool,
+    /// Time at which the status last changed.
+    pub(super) since: Instant,
+    /// Hash of the entry and its metadata.
+    pub(super) hash: EntryHash,
+}
+
+/// A member's state before and after a change.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemberTransition {
+    pub(crate) before: MemberSnapshot,
+    pub(crate) after: MemberSnapshot,
+}
+
+/// The result of synchronising the roster with foca.
+#[derive(Debug, Default)]
+pub(crate) struct RefreshResult {
+    /// Changes to members that were already known.
+    pub(crate) changes: Vec<MemberTransition>,
+    /// Nodes that foca has removed from its member table.
+    pub(crate) gone: Vec<NodeId>,
+    /// Number of entries that were added, removed, or changed in generation or status.
+    pub(super) differing: usize,
+}
+
+/// A snapshot of one member's state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemberSnapshot {
+    pub(crate) peer: Peer,
+    pub(crate) status: MemberStatus,
+    pub(crate) incarnation: u16,
+    /// Time at which the member entered this status.
+    pub(crate) since: Instant,
+}
+
+impl MemberTableEntry {
+    fn new(sight: &MemberSnapshot) -> Self {
+        let MemberSnapshot { peer: Peer { slot: place, .. }, status, incarnation, since } = *sight;
+        Self { slot: place, status, incarnation, degraded: false, since, hash: 0 }
+    }
+
+    pub(super) fn snapshot(&self, id: NodeId) -> MemberSnapshot {
+        let Self { slot: place, status, incarnation, since, .. } = *self;
+        MemberSnapshot { peer: place.with_id(id), status, incarnation, since }
+    }
+}
+
+impl MemberEntries {
+    /// Creates an empty table.
+    pub(super) fn new() -> Self {
+        Self { table: LiteMap::new_vec(), digest: 0, index: 0, changes: BTreeSet::new() }
+    }
+
+    /// Inserts entries for members that are not in the table yet.
+    pub(super) fn insert_new(&mut self, new: &[&MemberSnapshot]) {
+        insert_all(&mut self.table, new.iter().map(|sight| (sight.peer.id, MemberTableEntry::new(sight))));
+    }
+
+    /// Updates an existing entry. Returns the change and whether the generation or status differs (rather than just the
+    /// incarnation), or `None` if nothing changed.
+    pub(super) fn update(&mut self, seen: &MemberSnapshot) -> Option<(MemberTransition, bool)> {
+        let id = seen.peer.id;
+        let entry = self.table.get_mut(&id)?;
+        let before = entry.snapshot(id);
+        let same_status = before.status == seen.status && before.peer.epoch() == seen.peer.epoch();
+        let same = same_status && before.peer == seen.peer;
+        if same && before.incarnation == seen.incarnation {
+            return None;
+        }
+        let since = if same_status { before.since } else { seen.since };
+        let after = MemberSnapshot { since, ..*seen };
+        *entry =
+            MemberTableEntry { degraded: entry.degraded, hash: entry.hash, ..MemberTableEntry::new(&after) };
+        Some((MemberTransition { before, after }, !same))
+    }
+
+    /// Returns when this generation of a member failed or left, or `None` if it is active or not in the table.
+    pub(super) fn absent_since(&self, life: &Peer) -> Option<Instant> {
+        let entry = self.table.get(&life.id).filter(|entry| !entry.status.is_active());
+        entry.filter(|entry| entry.slot.with_id(life.id) == *life).map(|entry| entry.since)
+    }
+
+    /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
+    /// current generation if the time was changed.
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
+        let entry = self.table.get_mut(&id).filter(|entry| !entry.status.is_active())?;
+        (since + PROPAGATION_TIME < entry.since).then(|| entry.since = since)?;
+        Some(entry.slot.with_id(id))
+    }
+
+    /// Sets or clears a member's degraded flag. Returns true if the flag changed.
+    pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) -> bool {
+        let entry = self.table.get_mut(&id).filter(|entry| entry.degraded != degraded);
+        entry.map(|entry| entry.degraded = degraded).is_some()
+    }
+
+    /// Records a visible change to a member, and updates the view's version and digest. `stamp` is the version of the
+    /// member's metadata.
+    pub(super) fn record_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
+        self.changes.insert(id);
+        self.index += 1;
+        if let Some(entry) = self.table.get_mut(&id) {
+            let hash = tcp_messages::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
+            self.digest ^= std::mem::replace(&mut entry.hash, hash) ^ hash;
+        }
+    }
+
+    /// Removes a member's entry.
+    pub(super) fn remove(&mut self, id: NodeId) {
+        self.digest ^= self.table.remove(&id).map_or(0, |entry| entry.hash);
+        self.record_change(id, None);
+    }
+
+    /// Returns a member's entry.
+    pub(super) fn get(&self, id: &NodeId) -> Option<&MemberTableEntry> {
+        self.table.get(id)
+    }
+
+    /// Returns all entries in id order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &MemberTableEntry)> {
+        self.table.iter()
+    }
+
+    /// Returns true if the table has an entry for the node.
+    pub(super) fn contains(&self, id: &NodeId) -> bool {
+        self.table.contains_key(id)
+    }
+
+    /// Returns the number of entries.
+    pub(super) fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    /// Returns the digest of all entries, which is equal on two nodes whose views agree.
+    pub(super) fn digest(&self) -> EntryHash {
+        self.digest
+    }
+
+    /// Returns the view's version, which increases with each visible change.
+    pub(super) fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// Returns the next member with an unreported change, and marks that change as reported.
+    pub(super) fn poll_change(&mut self) -> Option<NodeId> {
+        self.changes.pop_first()
+    }
+}
+
+/// Inserts `entries` into a possibly large map; for duplicate keys the later entry wins. To save memory, capacity grows
+/// by an eighth instead of doubling.
+pub(super) fn insert_all<V>(
+    map: &mut LiteMap<NodeId, V>,
+    entries: impl ExactSizeIterator<Item = (NodeId, V)>,
+) {
+    let mut sorted = std::mem::take(map).into_tuple_vec();
+    if sorted.capacity() - sorted.len() < entries.len() {
+        sorted.reserve_exact(entries.len() + sorted.len() / 8);
+    }
+    *map = LiteMap::from_sorted_store_unchecked(sorted);
+    // A single insert shifts half the map on average, whereas a bulk insert sorts all of it.
+    if entries.len() <= 4 {
+        entries.for_each(|(id, value)| drop(map.insert(id, value)));
+    } else {
+        map.extend(entries);
+    }
+}

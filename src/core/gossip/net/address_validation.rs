@@ -1,0 +1,313 @@
+//! Address validation, which prevents UDP amplification attacks. Without encryption, a peer can claim any address.
+//! Until an address has echoed a cookie or responded over TCP, replies to it are no larger than the request and go only
+//! to the request's source, except for relayed indirect probes. An attacker therefore cannot make an agent send a third
+//! party more bytes than the attacker sent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use bytes::Buf as _;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    gossip::swim::{
+        codec::{SHORTENED_BY, get_header, put_item},
+        message::MessageType,
+    },
+    wire::MAX_PAYLOAD,
+};
+
+/// Type tags of the cookie and echo items. They share their numbering with the tags in `rumours`.
+const COOKIE: u8 = 9;
+const ECHO: u8 = 10;
+/// Cookie length in bytes. A 64-bit cookie cannot be guessed.
+const COOKIE_LEN: usize = 8;
+/// Encoded length of a cookie or echo item, including its length prefix.
+const ITEM_LEN: usize = 2 + 1 + COOKIE_LEN;
+/// Maximum number of validated addresses to remember. An evicted address is validated again.
+const MAX_VALIDATED: usize = 32_768;
+/// Maximum number of cookies waiting to be echoed, and of unvalidated addresses to track.
+const MAX_PENDING_ADDRS: usize = 4_096;
+/// Number of full unsolicited messages sent to an unvalidated address, enough for the first minute of gossip in a
+/// 100-node cluster. After that only headers are sent, which are a twentieth of the size.
+const MAX_FULL_MESSAGES: u8 = 64;
+/// Number of unsolicited messages to an unvalidated address after which every message carries a cookie. Until then only
+/// pings do, because they get a reply.
+const ALWAYS_COOKIE_AFTER: u8 = 4;
+
+type Cookie = [u8; COOKIE_LEN];
+
+/// Address validation state: validated addresses, pending cookies and the current reply budget.
+#[derive(Debug)]
+pub(crate) struct AddressValidator {
+    secret: u64,
+    /// Number of bytes that the packet envelope adds to a message.
+    envelope: usize,
+    validated: BTreeSet<SocketAddr>,
+    /// Cookies received from peers, to be echoed in the next message to each.
+    pending_echoes: BTreeMap<SocketAddr, Cookie>,
+    /// Number of unsolicited messages sent to each unvalidated address.
+    unsolicited: BTreeMap<SocketAddr, u8>,
+    /// The datagram currently being answered, if any.
+    budget: Option<ReplyBudget>,
+    /// Number of messages truncated or suppressed since startup.
+    withheld: u64,
+}
+
+/// The source of the datagram being answered, and the remaining byte budget for replies to it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplyBudget {
+    from: SocketAddr,
+    allowance: usize,
+}
+
+impl AddressValidator {
+    pub(crate) fn new(secret: u64, envelope: usize) -> Self {
+        Self {
+            secret,
+            envelope,
+            validated: BTreeSet::new(),
+            pending_echoes: BTreeMap::new(),
+            unsolicited: BTreeMap::new(),
+            budget: None,
+            withheld: 0,
+        }
+    }
+
+    /// Starts answering a datagram from `from`, with its size, `bytes`, as the reply budget.
+    pub(crate) fn begin(&mut self, from: SocketAddr, bytes: usize) {
+        self.budget = Some(ReplyBudget { from, allowance: bytes });
+    }
+
+    /// Finishes answering the current datagram. Later messages count as unsolicited.
+    pub(crate) fn end(&mut self) {
+        self.budget = None;
+    }
+
+    /// Suspends the reply budget so that messages count as unsolicited. Returns the state to pass to `resume`.
+    pub(crate) fn pause(&mut self) -> Option<ReplyBudget> {
+        self.budget.take()
+    }
+
+    /// Restores the reply budget that `pause` suspended.
+    pub(crate) fn resume(&mut self, answering: Option<ReplyBudget>) {
+        self.budget = answering;
+    }
+
+    /// Marks an address as validated.
+    pub(crate) fn mark_validated(&mut self, addr: SocketAddr) {
+        if self.validated.len() >= MAX_VALIDATED && !self.validated.contains(&addr) {
+            self.validated.pop_first();
+        }
+        self.validated.insert(addr);
+        self.unsolicited.remove(&addr);
+    }
+
+    /// Returns true if an address has been validated.
+    pub(crate) fn is_validated(&self, addr: SocketAddr) -> bool {
+        self.validated.contains(&addr)
+    }
+
+    /// Returns true if a cookie from `addr` is waiting to be echoed.
+    pub(crate) fn has_pending_echo(&self, addr: SocketAddr) -> bool {
+        self.pending_echoes.contains_key(&addr)
+    }
+
+    /// Processes a cookie or echo item from the node at `addr`. Ignores other items.
+    pub(crate) fn handle_item(&mut self, addr: SocketAddr, item: &[u8]) {
+        match (item.split_first(), item.get(1..).and_then(|rest| rest.try_into().ok())) {
+            (Some((&COOKIE, _)), Some(cookie))
+                if self.pending_echoes.len() < MAX_PENDING_ADDRS
+                    || self.pending_echoes.contains_key(&addr) =>
+            {
+                self.pending_echoes.insert(addr, cookie);
+            }
+            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => self.mark_validated(addr),
+            _ => {}
+        }
+    }
+
+    /// Returns the size of the datagram that carries a message of this length.
+    fn cost(&self, length: usize) -> usize {
+        (length + self.envelope).saturating_sub(SHORTENED_BY)
+    }
+
+    fn cookie(&self, addr: SocketAddr) -> Cookie {
+        let digest =
+            Sha256::new_with_prefix(self.secret.to_be_bytes()).chain_update(addr.to_string()).finalize();
+        digest.first_chunk().copied().unwrap_or_default()
+    }
+
+    /// Applies the amplification limits to a message for `to`. Returns the full message or only its header, with any
+    /// cookie and echo that fit, or `None` if nothing may be sent.
+    pub(crate) fn limit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+        let is_known = self.validated.contains(&to);
+        let echo = self.pending_echoes.get(&to).map(|cookie| (ECHO, *cookie));
+        let mut fitted = match self.budget {
+            _ if is_known => copy_with_update_list(message),
+            Some(answering) => self.limit_reply(answering, to, message)?,
+            None => self.limit_unsolicited(to, message),
+        };
+        let allowance = self.budget.filter(|_| !is_known).map_or(usize::MAX, |answering| answering.allowance);
+        // Pings always carry a cookie, because they get a reply that can echo it.
+        let asks =
+            is_ping(message) || self.unsolicited.get(&to).is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
+        let cookie = (!is_known && asks).then(|| (COOKIE, self.cookie(to)));
+        for (kind, bytes) in echo.into_iter().chain(cookie) {
+            let length = fitted.len() + ITEM_LEN;
+            if length <= MAX_PAYLOAD && self.cost(length) <= allowance {
+                put_item(&[&[kind][..], &bytes].concat(), &mut fitted);
+                if kind == ECHO {
+                    self.pending_echoes.remove(&to);
+                }
+            }
+        }
+        let cost = self.cost(fitted.len());
+        if let Some(answering) = self.budget.as_mut().filter(|_| !is_known) {
+            answering.allowance = answering.allowance.saturating_sub(cost);
+        }
+        Some(fitted)
+    }
+
+    fn limit_reply(&mut self, answering: ReplyBudget, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+        let ReplyBudget { from, allowance } = answering;
+        let may = from == to || is_relayed(message);
+        let fits = |message: &Vec<u8>| may && self.cost(message.len()) <= allowance;
+        let fitted = Some(copy_with_update_list(message)).filter(fits);
+        let is_whole = fitted.is_some();
+        let fitted = fitted.or_else(|| strip_to_header(message).filter(fits));
+        self.withheld += u64::from(!is_whole);
+        fitted
+    }
+
+    fn limit_unsolicited(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
+        if self.unsolicited.len() >= MAX_PENDING_ADDRS && !self.unsolicited.contains_key(&to) {
+            self.unsolicited.pop_first();
+        }
+        let asked = self.unsolicited.entry(to).or_default();
+        *asked = asked.saturating_add(1);
+        if *asked <= MAX_FULL_MESSAGES {
+            return copy_with_update_list(message);
+        }
+        self.withheld += 1;
+        strip_to_header(message).unwrap_or_else(|| copy_with_update_list(message))
+    }
+
+    /// Returns the number of messages truncated or suppressed since startup.
+    pub(crate) fn withheld(&self) -> u64 {
+        self.withheld
+    }
+}
+
+/// Returns true if a piggybacked item is an address validation cookie or its echo.
+pub(crate) fn is_echo_or_cookie(item: &[u8]) -> bool {
+    matches!(item, [COOKIE | ECHO, ..])
+}
+
+/// Copies a message, adding an empty update list if it has none, so that items can be appended.
+fn copy_with_update_list(message: &[u8]) -> Vec<u8> {
+    let ends_with_header = strip_to_header(message).is_none_or(|bare| bare.len() > message.len());
+    if ends_with_header { [message, &[0, 0]].concat() } else { message.to_vec() }
+}
+
+/// Returns true for a relayed indirect probe or ack. These necessarily go to a third node, at the address that it
+/// advertises as a member.
+fn is_relayed(mut message: &[u8]) -> bool {
+    let header = get_header(&mut message);
+    header.is_ok_and(|header| {
+        matches!(header.message, MessageType::IndirectPing { .. } | MessageType::ForwardedAck { .. })
+    })
+}
+
+fn is_ping(mut message: &[u8]) -> bool {
+    let header = get_header(&mut message);
+    header.is_ok_and(|header| matches!(header.message, MessageType::Ping(_)))
+}
+
+/// Returns a message's header followed by an empty update list.
+fn strip_to_header(message: &[u8]) -> Option<Vec<u8>> {
+    let mut rest = message;
+    get_header(&mut rest).ok()?;
+    let head = &message[..message.len() - rest.remaining()];
+    Some([head, &[0, 0]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::{
+        encoding::packet::SwimPacket,
+        fixture::peer,
+        swim::{codec::put_header, message::SwimHeader},
+    };
+
+    const ENVELOPE: usize = 40;
+    /// Number of bytes by which a datagram is longer than its message.
+    const OVERHEAD: usize = ENVELOPE - SHORTENED_BY;
+
+    fn message(more: usize) -> Vec<u8> {
+        let header =
+            SwimHeader { src: peer(1), src_incarnation: 0, dst: peer(2), message: MessageType::Ping(1) };
+        let mut bytes = Vec::new();
+        put_header(&header, &mut bytes);
+        bytes.extend([0, 0]);
+        if more > 0 {
+            put_item(&vec![77; more], &mut bytes);
+        }
+        bytes
+    }
+
+    fn items(message: &[u8]) -> Vec<Vec<u8>> {
+        SwimPacket::decode(message).unwrap().items().map(<[u8]>::to_vec).collect()
+    }
+
+    #[test]
+    fn reply_is_no_larger_than_request_and_goes_only_to_its_source() {
+        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+        for received in 0..400 {
+            for more in [0, 30, 300] {
+                let mut echoes = AddressValidator::new(1, ENVELOPE);
+                echoes.begin(to, received);
+                let sent = echoes.limit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
+                assert!(sent <= received, "{sent} for {received}");
+            }
+        }
+        echoes.begin(peer(3).addr(), 1_200);
+        assert_eq!(echoes.limit(to, &message(0)), None, "another's address");
+        echoes.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
+        assert!(echoes.limit(to, &message(0)).is_some());
+        assert_eq!(echoes.limit(to, &message(0)), None, "one answer has used it up");
+    }
+
+    #[test]
+    fn echoed_cookie_lifts_amplification_limits() {
+        let (mut echoes, mut other) =
+            (AddressValidator::new(1, ENVELOPE), AddressValidator::new(2, ENVELOPE));
+        let (me, to) = (peer(1).addr(), peer(2).addr());
+        let asked = echoes.limit(to, &message(0)).unwrap();
+        items(&asked).iter().for_each(|item| other.handle_item(me, item));
+        other.begin(me, asked.len() + OVERHEAD);
+        let answer = other.limit(me, &message(0)).unwrap();
+        assert!(answer.len() <= asked.len());
+        for (addr, is_there) in [(peer(3).addr(), false), (to, true)] {
+            items(&answer).iter().for_each(|item| echoes.handle_item(addr, item));
+            assert_eq!(echoes.validated.contains(&addr), is_there, "a cookie is of one address");
+        }
+        echoes.begin(to, 0);
+        assert_eq!(echoes.limit(to, &message(300)).unwrap(), message(300));
+    }
+
+    #[test]
+    fn unvalidated_address_eventually_gets_only_headers() {
+        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+        let lengths: Vec<_> =
+            (0..=MAX_FULL_MESSAGES).map(|_| echoes.limit(to, &message(300)).unwrap().len()).collect();
+        assert_eq!(lengths[0], message(300).len() + ITEM_LEN);
+        assert_eq!(lengths[usize::from(MAX_FULL_MESSAGES)], message(0).len() + ITEM_LEN);
+        assert_eq!(echoes.withheld(), 1);
+        echoes.mark_validated(to);
+        assert_eq!(echoes.limit(to, &message(300)).unwrap().len(), message(300).len());
+    }
+}

@@ -1,0 +1,328 @@
+//! The queue of outbound connections: concurrency limits, priorities, and which requests to drop on overflow. Dials
+//! caused by untrusted peers, operators or seed lists cannot starve connections to members.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use crate::gossip::{action::DialPurpose, output::ExchangeId};
+
+/// Connect timeout, enough for three intercontinental round trips and one lost packet.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Maximum number of concurrent outbound connections. With an intercontinental round trip of 0.3 s, this allows 200
+/// dials a second if hosts respond, and 40 if none does.
+const MAX_IN_FLIGHT: usize = 64;
+/// Maximum number of concurrent dials for seeds, operators and untrusted peers together. The remaining slots are
+/// reserved for members.
+const MAX_NON_MEMBER_DIALS: usize = MAX_IN_FLIGHT - 8;
+/// Maximum number of concurrent dials to addresses supplied by untrusted peers.
+const MAX_UNTRUSTED_DIALS: usize = 4;
+/// Maximum number of queued dials: four times the concurrency limit, or six seconds of work if no host responds.
+const MAX_WAITING: usize = 256;
+/// Limit on the bytes of in-flight frames, including copies kept for retries. One frame may overshoot it. The state of
+/// a 10,000-node cluster is below 10 MB.
+const MAX_BYTES: usize = 12 << 20;
+/// Burst size of the rate limit on dials that untrusted peers trigger, enough for a mass join. The sustained rate is
+/// four a second.
+const UNTRUSTED_BURST: u32 = 16;
+const UNTRUSTED_REFILL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Queued and in-flight outbound connections.
+#[derive(Debug, Default)]
+pub(crate) struct DialQueue {
+    /// Queued dials, in one queue per category.
+    waiting: [VecDeque<QueuedDial>; DialCategory::ALL.len()],
+    in_flight: BTreeMap<ExchangeId, ActiveDial>,
+    /// Dials dropped from the queue, which the caller must complete with an error.
+    dropped: VecDeque<ExchangeId>,
+    untrusted_limiter: DialRateLimiter,
+    /// Number of dials dropped from the queue since startup.
+    dropped_total: u64,
+}
+
+/// Statistics about this node's outbound gossip connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DialStats {
+    /// Number of connections in flight.
+    pub in_flight: usize,
+    /// Number of queued dials.
+    pub waiting: usize,
+    /// Number of dials dropped since startup, because of queue overflow, rate limiting or leaving.
+    pub given_up: u64,
+}
+
+impl DialStats {
+    /// Maximum number of connections in flight.
+    pub const MAX_IN_FLIGHT: usize = MAX_IN_FLIGHT;
+    /// Maximum number of queued dials.
+    pub const MAX_WAITING: usize = MAX_WAITING;
+}
+
+/// A queued dial.
+#[derive(Debug)]
+pub(crate) struct QueuedDial {
+    pub(crate) exchange: ExchangeId,
+    pub(crate) to: SocketAddr,
+    pub(crate) purpose: DialPurpose,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ActiveDial {
+    to: SocketAddr,
+    is_exclusive: bool,
+    category: DialCategory,
+    bytes: usize,
+}
+
+/// The category of a dial, by who caused it. It determines priority and concurrency limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum DialCategory {
+    Member,
+    Seed,
+    Operator,
+    Untrusted,
+}
+
+impl DialCategory {
+    const ALL: [Self; 4] = [Self::Member, Self::Seed, Self::Operator, Self::Untrusted];
+
+    fn of(purpose: DialPurpose) -> Self {
+        match purpose {
+            DialPurpose::JoinRound => Self::Seed,
+            DialPurpose::OperatorJoin(_) => Self::Operator,
+            DialPurpose::DuplicateCheck => Self::Untrusted,
+            DialPurpose::Exchange
+            | DialPurpose::SyncDigest
+            | DialPurpose::SyncEntries
+            | DialPurpose::Bootstrap
+            | DialPurpose::Keys(..)
+            | DialPurpose::Ping(_)
+            | DialPurpose::Check(_) => Self::Member,
+        }
+    }
+}
+
+/// Returns true if the connection is of a kind, mainly state transfers, that is limited to one per address at a time.
+/// Probes and bootstrap messages are exempt: they are small, go only to members, and are not redundant.
+fn brings_state(purpose: DialPurpose) -> bool {
+    match purpose {
+        DialPurpose::JoinRound
+        | DialPurpose::OperatorJoin(_)
+        | DialPurpose::Exchange
+        | DialPurpose::SyncDigest
+        | DialPurpose::SyncEntries
+        | DialPurpose::DuplicateCheck => true,
+        DialPurpose::Ping(_) | DialPurpose::Check(_) | DialPurpose::Bootstrap | DialPurpose::Keys(..) => {
+            false
+        }
+    }
+}
+
+impl DialQueue {
+    /// Queues a dial. If the queue is full, drops the oldest dial of the category with the most queued.
+    pub(crate) fn push(&mut self, waiting: QueuedDial) {
+        if self.count_waiting() >= MAX_WAITING {
+            let oldest =
+                self.waiting.iter_mut().max_by_key(|queue| queue.len()).and_then(VecDeque::pop_front);
+            self.drop_dial(oldest);
+        }
+        self.waiting[DialCategory::of(waiting.purpose) as usize].push_back(waiting);
+    }
+
+    /// Queues a dial at the front of its category, because it continues an exchange already in progress.
+    pub(crate) fn push_first(&mut self, waiting: QueuedDial) {
+        self.waiting[DialCategory::of(waiting.purpose) as usize].push_front(waiting);
+    }
+
+    fn count_waiting(&self) -> usize {
+        self.waiting.iter().map(VecDeque::len).sum()
+    }
+
+    fn drop_dial(&mut self, waiting: Option<QueuedDial>) {
+        self.dropped_total += u64::from(waiting.is_some());
+        self.dropped.extend(waiting.map(|waiting| waiting.exchange));
+    }
+
+    /// Drops all queued dials.
+    pub(crate) fn drop_all(&mut self) {
+        while let Some(waiting) = self.waiting.iter_mut().find_map(VecDeque::pop_front) {
+            self.drop_dial(Some(waiting));
+        }
+    }
+
+    /// Returns the next dial that the limits allow. Dials to members come first, then the category with the fewest in
+    /// flight.
+    pub(crate) fn next(&mut self) -> Option<QueuedDial> {
+        if self.in_flight.len() >= MAX_IN_FLIGHT || self.count_waiting() == 0 || self.bytes() >= MAX_BYTES {
+            return None;
+        }
+        let mut errands =
+            DialCategory::ALL.map(|errand| (errand != DialCategory::Member, self.count(errand), errand));
+        errands.sort_unstable();
+        let next = errands.into_iter().find_map(|(.., errand)| {
+            let may = self.has_slot(errand);
+            let queue = &mut self.waiting[errand as usize];
+            let at = queue.iter().position(|it| {
+                let is_busy = |flight: &ActiveDial| flight.to == it.to && flight.is_exclusive;
+                may && !(brings_state(it.purpose) && self.in_flight.values().any(is_busy))
+            })?;
+            queue.remove(at)
+        })?;
+        let (brings_state, errand) = (brings_state(next.purpose), DialCategory::of(next.purpose));
+        self.in_flight.insert(
+            next.exchange,
+            ActiveDial { to: next.to, is_exclusive: brings_state, category: errand, bytes: 0 },
+        );
+        Some(next)
+    }
+
+    fn has_slot(&self, errand: DialCategory) -> bool {
+        let of_others =
+            self.in_flight.values().filter(|flight| flight.category != DialCategory::Member).count();
+        match errand {
+            DialCategory::Member => true,
+            DialCategory::Seed | DialCategory::Operator => of_others < MAX_NON_MEMBER_DIALS,
+            DialCategory::Untrusted => {
+                of_others < MAX_NON_MEMBER_DIALS && self.count(DialCategory::Untrusted) < MAX_UNTRUSTED_DIALS
+            }
+        }
+    }
+
+    fn count(&self, errand: DialCategory) -> usize {
+        self.in_flight.values().filter(|flight| flight.category == errand).count()
+    }
+
+    fn bytes(&self) -> usize {
+        self.in_flight.values().map(|flight| flight.bytes).sum()
+    }
+
+    /// Records how many bytes an in-flight connection holds for its frame.
+    pub(crate) fn set_frame_bytes(&mut self, exchange: ExchangeId, bytes: usize) {
+        if let Some(flight) = self.in_flight.get_mut(&exchange) {
+            flight.bytes = bytes;
+        }
+    }
+
+    /// Releases the slot of a finished connection.
+    pub(crate) fn end(&mut self, exchange: ExchangeId) {
+        self.in_flight.remove(&exchange);
+    }
+
+    /// Returns the next dial that was dropped from the queue.
+    pub(crate) fn poll_dropped(&mut self) -> Option<ExchangeId> {
+        self.dropped.pop_front()
+    }
+
+    /// Returns true if a dropped dial is waiting to be polled.
+    pub(crate) fn has_dropped(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
+    /// Takes a token for a dial that an untrusted peer triggered. Returns false if the rate limit is exceeded.
+    pub(crate) fn try_take_untrusted_token(&mut self, now: Instant) -> bool {
+        self.untrusted_limiter.try_take(now)
+    }
+
+    /// Returns the current dial statistics.
+    pub(crate) fn stats(&self) -> DialStats {
+        let given_up = self.dropped_total + self.untrusted_limiter.refused;
+        DialStats { in_flight: self.in_flight.len(), waiting: self.count_waiting(), given_up }
+    }
+}
+
+/// A token bucket that rate-limits dials triggered by untrusted peers.
+#[derive(Debug, Default)]
+struct DialRateLimiter {
+    /// Number of tokens taken and not yet refilled.
+    granted: u32,
+    /// Time from which the next refill is measured.
+    since: Option<Instant>,
+    refused: u64,
+}
+
+impl DialRateLimiter {
+    fn try_take(&mut self, now: Instant) -> bool {
+        let since = self.since.unwrap_or(now);
+        let passed = now.saturating_duration_since(since);
+        let back =
+            u32::try_from(passed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+        self.granted = self.granted.saturating_sub(back);
+        self.since = Some(if self.granted == 0 { now } else { since + UNTRUSTED_REFILL_INTERVAL * back });
+        let may = self.granted < UNTRUSTED_BURST;
+        self.granted += u32::from(may);
+        self.refused += u64::from(!may);
+        may
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::{
+        fixture::{peer, start},
+        output::JoinId,
+    };
+
+    fn waiting(number: u64, port: u16, purpose: DialPurpose) -> QueuedDial {
+        QueuedDial { exchange: ExchangeId(number), to: ([10, 0, 0, 1], port).into(), purpose }
+    }
+
+    #[test]
+    fn dial_flood_is_limited_and_leaves_slots_for_members() {
+        let mut dials = DialQueue::default();
+        for number in 0..10_000_u16 {
+            dials.push(waiting(number.into(), number, DialPurpose::OperatorJoin(JoinId(0))));
+            while dials.next().is_some() {}
+        }
+        let (in_flight, waiting_now) = (MAX_NON_MEMBER_DIALS, MAX_WAITING);
+        let given_up = 10_000 - (in_flight + waiting_now) as u64;
+        assert_eq!(dials.stats(), DialStats { in_flight, waiting: waiting_now, given_up });
+        assert_eq!(dials.poll_dropped(), Some(ExchangeId(56)), "the oldest that waited");
+        dials.push(waiting(10_001, 1, DialPurpose::Ping(peer(2))));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_001));
+        assert!(dials.next().is_none());
+        dials.end(ExchangeId(0));
+        dials.push(waiting(10_002, 20_000, DialPurpose::JoinRound));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_002), "seeds have none under way");
+    }
+
+    #[test]
+    fn limits_state_transfers_per_address_and_untrusted_dials() {
+        let mut dials = DialQueue::default();
+        dials.push(waiting(1, 7, DialPurpose::Exchange));
+        dials.push(waiting(2, 7, DialPurpose::SyncDigest));
+        dials.push(waiting(3, 7, DialPurpose::Check(peer(2))));
+        assert_eq!([1, 3].map(ExchangeId), [dials.next(), dials.next()].map(|next| next.unwrap().exchange));
+        assert!(dials.next().is_none());
+        dials.end(ExchangeId(1));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(2));
+        (10..20).for_each(|number| dials.push(waiting(number.into(), number, DialPurpose::DuplicateCheck)));
+        assert_eq!(std::iter::from_fn(|| dials.next()).count(), MAX_UNTRUSTED_DIALS);
+    }
+
+    #[test]
+    fn in_flight_byte_limit_delays_further_dials() {
+        let mut dials = DialQueue::default();
+        for number in 1..5 {
+            dials.push(waiting(number.into(), number, DialPurpose::Exchange));
+        }
+        for number in 1..=2 {
+            assert!(dials.next().is_some());
+            dials.set_frame_bytes(ExchangeId(number), MAX_BYTES - 1);
+        }
+        assert!(dials.next().is_none());
+        dials.end(ExchangeId(1));
+        dials.end(ExchangeId(2));
+        assert!(dials.next().is_some());
+    }
+
+    #[test]
+    fn untrusted_dials_get_burst_then_four_per_second() {
+        let (mut favours, begin) = (DialRateLimiter::default(), start());
+        let granted = (0..1_000).filter(|_| favours.try_take(begin)).count();
+        let more = (1..=10_000).filter(|ms| favours.try_take(begin + Duration::from_millis(*ms))).count();
+        assert_eq!((granted, more), (UNTRUSTED_BURST as usize, 40));
+    }
+}

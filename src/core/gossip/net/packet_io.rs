@@ -1,0 +1,610 @@
+//! The network boundary: encodes and encrypts outgoing packets, decodes incoming ones, tracks outbound connections, and
+//! reports senders whose packets cannot be decrypted.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use super::{
+    address_validation::AddressValidator,
+    dial_queue::{CONNECT_TIMEOUT, DialQueue, DialStats, QueuedDial},
+    retry::{AttemptOutcome, RequestRetries},
+    tcp_exchange::{FinishedDial, InboundRequest},
+};
+use crate::{
+    bootstrap::incompatible_peers::PeerProtocolMismatch,
+    counters::Counters,
+    gossip::{
+        action::DialPurpose,
+        encoding::{cbor, protocol_version, tcp_messages::Reply},
+        output::{Dial, DialError, ExchangeId, Transmit},
+        swim::codec::shorten,
+    },
+    wire::{
+        ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId, PacketOrigin,
+        ReplayCheck, Wire, WireError,
+    },
+};
+
+/// Minimum interval between log warnings about packets that cannot be decrypted.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Error message used when encryption is on and the peer closes the connection without responding.
+const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the connection without an answer, as an agent \
+                         does that has no key in common with this one; compare `chronik-agent info` on both";
+
+/// The packet and connection state of the gossip layer.
+#[derive(Debug)]
+pub(crate) struct Link {
+    wire: Wire,
+    /// Outbound requests that are queued or in flight.
+    exchanges: BTreeMap<ExchangeId, PendingExchange>,
+    next_exchange: u64,
+    /// Datagrams to send.
+    transmits: VecDeque<Transmit>,
+    /// The dial queue, which limits concurrent outbound connections.
+    dials: DialQueue,
+    /// Datagrams collected while answering a SWIM message received over TCP, to be returned on the same connection.
+    tcp_reply: Option<TcpReplyBuffer>,
+    /// Address validation state. Without encryption, traffic to an address is limited until it is validated.
+    validator: AddressValidator,
+    /// The most recent sender that shares no encryption key with this node.
+    foreign_sender: Option<ForeignSender>,
+    /// Time of the last log warning about a packet that could not be decrypted.
+    last_warning: Option<Instant>,
+    counters: Counters,
+}
+
+/// An outbound request that is queued or in flight.
+#[derive(Debug)]
+struct PendingExchange {
+    to: SocketAddr,
+    purpose: DialPurpose,
+    /// Packet id of the request. With encryption, the response is bound to it.
+    packet_id: Option<PacketId>,
+    /// The retries to make if this attempt gets no response.
+    retries: Option<RequestRetries>,
+    /// The request to send, kept until the connection is opened.
+    content: Option<DialContent>,
+}
+
+/// The request of a queued dial. The full state is encoded only when the connection opens, so the queue never holds
+/// copies of it.
+#[derive(Debug)]
+pub(crate) enum DialContent {
+    /// This node's full state.
+    State,
+    /// The digest of this node's state.
+    Digest,
+    /// An already encoded request.
+    Payload(Vec<u8>),
+    /// A retry of an earlier request.
+    Retry(RequestRetries),
+}
+
+/// Datagrams for one peer, collected for a TCP response.
+#[derive(Debug)]
+struct TcpReplyBuffer {
+    to: SocketAddr,
+    datagrams: Vec<Bytes>,
+}
+
+/// A datagram that has been decoded and, with encryption, authenticated.
+#[derive(Debug)]
+pub(crate) struct Datagram<'a> {
+    pub(crate) opened: OpenedPacket<'a>,
+    pub(crate) freshness: Freshness,
+}
+
+impl Link {
+    /// Creates the link. `secret` must be random; address validation cookies are derived from it.
+    pub(crate) fn new(wire: Wire, secret: u64) -> Self {
+        let echoes = AddressValidator::new(secret, wire.plain_overhead());
+        Self {
+            wire,
+            validator: echoes,
+            exchanges: BTreeMap::new(),
+            next_exchange: 0,
+            transmits: VecDeque::new(),
+            dials: DialQueue::default(),
+            tcp_reply: None,
+            foreign_sender: None,
+            last_warning: None,
+            counters: Counters::default(),
+        }
+    }
+
+    /// Decodes and decrypts a datagram. Returns `None` if it is invalid or a replay.
+    pub(crate) fn open_datagram<'a>(
+        &mut self,
+        from: SocketAddr,
+        datagram: &'a [u8],
+        now: Instant,
+    ) -> Option<Datagram<'a>> {
+        self.counters.datagrams_in += 1;
+        self.counters.bytes_in += datagram.len() as u64;
+        let opened =
+            if datagram.len() > MAX_DATAGRAM { Err(WireError::Foreign) } else { self.wire.open(datagram) };
+        let opened = opened.inspect_err(|error| self.refuse(from, error, now)).ok()?;
+        let freshness = self.wire.check_and_mark(opened.origin);
+        if freshness == Freshness::Replayed {
+            self.reject_replay(from);
+            return None;
+        }
+        Some(Datagram { opened, freshness })
+    }
+
+    /// Counts a datagram that was rejected as a possible replay.
+    pub(crate) fn reject_replay(&mut self, from: SocketAddr) {
+        self.counters.replayed += 1;
+        tracing::debug!(%from, "datagram refused: it may be a replay");
+    }
+
+    /// Starts tracking packet numbers, for replay protection, of a sender that was unknown until now.
+    pub(crate) fn admit(&mut self, origin: Option<PacketOrigin>) {
+        self.wire.admit(origin);
+    }
+
+    /// Records which encryption key a peer uses.
+    pub(crate) fn record_key(&mut self, from: SocketAddr, origin: Option<PacketOrigin>) {
+        self.wire.record_key(from, origin);
+    }
+
+    /// Decrypts and decodes an inbound request frame. Handles freshness challenges, cluster name queries and
+    /// unsupported versions itself.
+    pub(crate) fn open_request(
+        &mut self,
+        from: SocketAddr,
+        frame: &mut [u8],
+        now: Instant,
+    ) -> InboundRequest {
+        self.counters.exchanges_in += 1;
+        let opened = match self.wire.open_in_place(frame, None) {
+            Ok(opened) if opened.kind == Kind::Request => opened,
+            Ok(OpenedPacket { kind: Kind::Refusal, origin: Some(query), .. }) => {
+                return InboundRequest::Answered(Some(self.wire.seal_name(query)));
+            }
+            Ok(_) => {
+                self.count_refused();
+                return InboundRequest::Answered(None);
+            }
+            Err(error) => {
+                self.refuse(from, &error, now);
+                if self.is_later_envelope(&error) {
+                    return self.unsupported(None);
+                }
+                let known = matches!(error, WireError::OtherCluster(_));
+                return InboundRequest::Answered(
+                    known.then(|| self.wire.seal_reply(Kind::Refusal, &[], None)),
+                );
+            }
+        };
+        let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
+            self.counters.challenged += 1;
+            return InboundRequest::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
+        };
+        // Without encryption, accept an advertised address only if its IP matches the connection's source.
+        let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
+        if let Some(addr) = protocol_version::older_sender(payload).filter(is_credible) {
+            self.count_refused();
+            return InboundRequest::Incompatible(addr, PeerProtocolMismatch::Older);
+        }
+        match minicbor::decode(payload).inspect_err(|error| tracing::debug!(%error, "request refused")) {
+            Err(error) if error.is_unknown_variant() => {
+                self.count_refused();
+                self.unsupported(opened.origin)
+            }
+            request => InboundRequest::Request(request.ok(), opened.origin),
+        }
+    }
+
+    /// True for an unknown envelope version. With encryption such a packet is unauthenticated, so it proves nothing.
+    fn is_later_envelope(&self, error: &WireError) -> bool {
+        matches!(error, WireError::Version(_)) && self.wire.keyring().is_none()
+    }
+
+    fn unsupported(&mut self, request: Option<PacketOrigin>) -> InboundRequest {
+        InboundRequest::Answered(Some(self.wire.seal_reply(
+            Kind::Reply,
+            &protocol_version::unsupported(),
+            request,
+        )))
+    }
+
+    /// Encodes a reply and, with encryption, encrypts it and binds it to the request identified by `origin`.
+    pub(crate) fn seal_reply(&mut self, reply: &Reply, origin: Option<PacketOrigin>) -> Bytes {
+        self.wire.seal_reply(Kind::Reply, &cbor::write(reply), origin)
+    }
+
+    /// Completes an outbound request with its response or error. Returns `None` if the request is unknown or is being
+    /// retried.
+    pub(crate) fn end<'a>(
+        &mut self,
+        exchange: ExchangeId,
+        reply: Result<&'a mut [u8], DialError>,
+        now: Instant,
+    ) -> Option<FinishedDial<'a>> {
+        let PendingExchange { to, purpose, packet_id: stamp, retries: again, .. } =
+            self.exchanges.remove(&exchange)?;
+        self.dials.end(exchange);
+        let failure = reply.as_ref().err().cloned();
+        let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
+        let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        let mismatch = match &reply {
+            Ok(Ok(opened)) => {
+                protocol_version::mismatch(opened, again.as_ref().is_some_and(RequestRetries::is_probe))
+            }
+            Ok(Err(error)) => self.is_later_envelope(error).then_some(PeerProtocolMismatch::Newer),
+            Err(_) => None,
+        };
+        let answer = match reply {
+            _ if let Some(it) = mismatch => Err(format!("incompatible agent ({it}): {}", it.remedy())),
+            Ok(opened) => opened.map_err(|error| error.to_string()),
+            Err(DialError::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+        let unanswered = match &answer {
+            Ok(opened) if opened.kind == Kind::Challenge => AttemptOutcome::Challenged,
+            _ if failure == Some(DialError::Closed) => AttemptOutcome::Closed,
+            Ok(_) | Err(_) => AttemptOutcome::Final,
+        };
+        if let Some(next) = again.and_then(|again| again.next(unanswered)) {
+            self.queue_retry(to, purpose, next);
+            return None;
+        }
+        Some(FinishedDial { to, purpose, response: answer, failure, is_other_cluster, mismatch })
+    }
+
+    /// Decodes and decrypts a response. A valid response is newer than its request, so it also validates the peer's
+    /// address.
+    fn open_reply<'a>(
+        &mut self,
+        to: SocketAddr,
+        request: Option<PacketId>,
+        frame: &'a mut [u8],
+        now: Instant,
+    ) -> Result<OpenedPacket<'a>, WireError> {
+        let opened = self.wire.open_reply(frame, request).inspect_err(|error| self.refuse(to, error, now))?;
+        self.wire.record_response(to, opened.origin);
+        self.validator.mark_validated(to);
+        Ok(opened)
+    }
+
+    /// Decodes a SWIM datagram embedded in a response. It needs no replay check, because the response is known to be
+    /// fresh.
+    pub(crate) fn open_embedded<'a>(&self, datagram: &'a [u8]) -> Option<OpenedPacket<'a>> {
+        self.wire.open(datagram).ok().filter(|opened| opened.kind == Kind::Swim)
+    }
+
+    /// Sends a SWIM message, applying amplification limits if the address has not been validated.
+    pub(crate) fn send_swim(&mut self, to: SocketAddr, message: &[u8]) {
+        // A TCP response goes to the host that opened the connection, and with encryption only members can send, so
+        // neither needs limits.
+        if self.is_unlimited(to) && (self.is_replying_over_tcp(to) || !self.validator.has_pending_echo(to)) {
+            self.send(to, Kind::Swim, &shorten(message));
+        } else if let Some(fitted) = self.validator.limit(to, message) {
+            self.send(to, Kind::Swim, &shorten(&fitted));
+        }
+    }
+
+    /// Returns true if messages to `to` are currently being collected for a TCP response.
+    fn is_replying_over_tcp(&self, to: SocketAddr) -> bool {
+        self.tcp_reply.as_ref().is_some_and(|answering| answering.to == to)
+    }
+
+    /// Returns true if messages to `to` are exempt from amplification limits.
+    pub(crate) fn is_unlimited(&self, to: SocketAddr) -> bool {
+        self.is_replying_over_tcp(to) || self.wire.keyring().is_some() || self.validator.is_validated(to)
+    }
+
+    /// Marks a peer's advertised address `addr` as validated if the peer has connected over TCP from the same IP.
+    pub(crate) fn validate_by_connection(&mut self, from: SocketAddr, addr: SocketAddr) {
+        if is_same_host(from, addr) {
+            self.validator.mark_validated(addr);
+        }
+    }
+
+    /// Returns the number of messages truncated or suppressed by amplification limits.
+    pub(crate) fn withheld(&self) -> u64 {
+        self.validator.withheld()
+    }
+
+    /// Returns statistics about outbound connections.
+    pub(crate) fn dial_stats(&self) -> DialStats {
+        self.dials.stats()
+    }
+
+    /// Sends a SWIM message as unsolicited, outside the reply budget, even if a datagram triggered it. Used to notify a
+    /// suspect and for rare replies.
+    pub(crate) fn send_unsolicited(&mut self, to: SocketAddr, message: &[u8]) {
+        let answering = self.validator.pause();
+        self.send_swim(to, message);
+        self.validator.resume(answering);
+    }
+
+    /// Returns the address validation state.
+    pub(crate) fn validator(&mut self) -> &mut AddressValidator {
+        &mut self.validator
+    }
+
+    /// Wraps a payload in a datagram and queues it, or adds it to the TCP response being built for `to`.
+    pub(crate) fn send(&mut self, to: SocketAddr, kind: Kind, payload: &[u8]) {
+        let payload = self.wire.seal(to, kind, payload);
+        self.counters.datagrams_out += 1;
+        self.counters.bytes_out += payload.len() as u64;
+        match &mut self.tcp_reply {
+            Some(answering) if answering.to == to => answering.datagrams.push(payload),
+            Some(_) | None => self.transmits.push_back(Transmit { to, payload }),
+        }
+    }
+
+    /// Starts collecting datagrams for `to`, to be returned over the TCP connection that it opened.
+    pub(crate) fn begin_tcp_reply(&mut self, to: SocketAddr) {
+        self.tcp_reply = Some(TcpReplyBuffer { to, datagrams: Vec::new() });
+    }
+
+    /// Stops collecting datagrams for a TCP response and returns them. Later ones are sent over UDP again.
+    pub(crate) fn end_tcp_reply(&mut self) -> Vec<Bytes> {
+        self.tcp_reply.take().map(|answering| answering.datagrams).unwrap_or_default()
+    }
+
+    /// Queues an outbound request.
+    pub(crate) fn queue_request(&mut self, to: SocketAddr, purpose: DialPurpose, content: DialContent) {
+        let exchange = self.register_exchange(to, purpose, content);
+        self.dials.push(QueuedDial { exchange, to, purpose });
+    }
+
+    fn queue_retry(&mut self, to: SocketAddr, purpose: DialPurpose, request: RequestRetries) {
+        let exchange = self.register_exchange(to, purpose, DialContent::Retry(request));
+        self.dials.push_first(QueuedDial { exchange, to, purpose });
+    }
+
+    fn register_exchange(
+        &mut self,
+        to: SocketAddr,
+        purpose: DialPurpose,
+        content: DialContent,
+    ) -> ExchangeId {
+        let exchange = ExchangeId(self.next_exchange);
+        self.next_exchange += 1;
+        let entered = PendingExchange { to, purpose, packet_id: None, retries: None, content: Some(content) };
+        self.exchanges.insert(exchange, entered);
+        exchange
+    }
+
+    /// Returns the next queued dial that may start, and its request.
+    pub(crate) fn next_dial(&mut self) -> Option<(QueuedDial, DialContent)> {
+        let waiting = self.dials.next()?;
+        let content = self.exchanges.get_mut(&waiting.exchange)?.content.take()?;
+        Some((waiting, content))
+    }
+
+    /// Builds the dial for a request's first attempt, and plans its retries.
+    pub(crate) fn open_stream(&mut self, waiting: &QueuedDial, payload: Vec<u8>) -> Dial {
+        let mut untried = self.wire.keys_for(waiting.to);
+        match untried.pop() {
+            Some(key) => {
+                self.open_retry(waiting, RequestRetries::new(payload, key, &untried, waiting.purpose))
+            }
+            None => {
+                let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
+                self.build_dial(waiting, frame, stamp, RequestRetries::plain(waiting.purpose))
+            }
+        }
+    }
+
+    /// Builds the dial for the current attempt of a retryable request.
+    pub(crate) fn open_retry(&mut self, waiting: &QueuedDial, again: RequestRetries) -> Dial {
+        let (frame, stamp) = again.seal(&mut self.wire, waiting.to);
+        self.build_dial(waiting, frame, stamp, Some(again))
+    }
+
+    fn build_dial(
+        &mut self,
+        waiting: &QueuedDial,
+        frame: Bytes,
+        stamp: Option<PacketId>,
+        again: Option<RequestRetries>,
+    ) -> Dial {
+        let QueuedDial { exchange, to, .. } = *waiting;
+        self.counters.exchanges_out += 1;
+        let kept = again.as_ref().map_or(0, RequestRetries::kept_bytes);
+        self.dials.set_frame_bytes(exchange, frame.len() + kept);
+        if let Some(opened) = self.exchanges.get_mut(&exchange) {
+            (opened.packet_id, opened.retries) = (stamp, again);
+        }
+        Dial { exchange, to, frame, stamp, connect_within: CONNECT_TIMEOUT }
+    }
+
+    /// Returns the dial queue.
+    pub(crate) fn dials(&mut self) -> &mut DialQueue {
+        &mut self.dials
+    }
+
+    /// Returns true if a request to `to` with this purpose is queued or in flight.
+    pub(crate) fn is_pending(&self, to: SocketAddr, purpose: DialPurpose) -> bool {
+        self.exchanges.values().any(|exchange| exchange.to == to && exchange.purpose == purpose)
+    }
+
+    /// Returns true if an anti-entropy sync with any node is in progress.
+    pub(crate) fn is_syncing(&self) -> bool {
+        let comparing = |exchange: &PendingExchange| {
+            matches!(exchange.purpose, DialPurpose::SyncDigest | DialPurpose::SyncEntries)
+        };
+        self.exchanges.values().any(comparing)
+    }
+
+    /// Counts a packet whose envelope was valid but whose content was rejected.
+    pub(crate) fn count_refused(&mut self) {
+        self.counters.refused += 1;
+    }
+
+    /// Counts a packet whose envelope was rejected. A key or version mismatch is also logged as a rate-limited warning.
+    /// Nothing is sent to the sender.
+    fn refuse(&mut self, from: SocketAddr, error: &WireError, now: Instant) {
+        self.count_refused();
+        let is_unread = match error {
+            WireError::OtherCluster(_) => {
+                self.counters.foreign += 1;
+                false
+            }
+            WireError::Encrypted
+            | WireError::Plain
+            | WireError::UnknownKey(_)
+            | WireError::Forged(_)
+            | WireError::Version(_) => true,
+            WireError::Foreign | WireError::Damaged => false,
+        };
+        if is_unread {
+            self.counters.undecryptable += 1;
+        }
+        if is_unread && self.record_foreign_sender(from, error, now) {
+            tracing::warn!(%from, %error, "packet refused (logged at most once a minute)");
+        } else {
+            tracing::debug!(%from, %error, "packet refused");
+        }
+    }
+
+    /// Records a sender that shares no encryption key with this node. Returns true if a log warning is due.
+    fn record_foreign_sender(&mut self, from: SocketAddr, why: &WireError, now: Instant) -> bool {
+        self.foreign_sender = Some(ForeignSender { from, why: why.clone(), at: now });
+        let is_due = self.last_warning.is_none_or(|at| now.saturating_duration_since(at) >= WARNING_INTERVAL);
+        if is_due {
+            self.last_warning = Some(now);
+        }
+        is_due
+    }
+
+    /// Returns the most recent sender that shares no encryption key with this node.
+    pub(crate) fn foreign_sender(&self) -> Option<&ForeignSender> {
+        self.foreign_sender.as_ref()
+    }
+
+    /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
+    pub(crate) fn set_keyring(&mut self, keyring: Keyring) {
+        self.wire.set_keyring(keyring);
+    }
+
+    /// Returns the gossip encryption keys, or `None` if encryption is off.
+    pub(crate) fn keyring(&self) -> Option<&Keyring> {
+        self.wire.keyring()
+    }
+
+    /// Returns the packet envelope codec, which holds the cluster name and the keys.
+    pub(crate) fn wire(&self) -> &Wire {
+        &self.wire
+    }
+
+    /// Returns the next datagram to send.
+    pub(crate) fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.transmits.pop_front()
+    }
+
+    /// Returns the packet and connection counters, accumulated since startup.
+    pub(crate) fn counters(&self) -> Counters {
+        self.counters
+    }
+}
+
+fn is_same_host(one: SocketAddr, other: SocketAddr) -> bool {
+    one.ip().to_canonical() == other.ip().to_canonical()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        gossip::{
+            encoding::tcp_messages::Request,
+            fixture::{peer, start},
+        },
+        wire::{Encryption, Key, Keyring},
+    };
+
+    /// Returns the next dial. Panics if its request needs state from other components.
+    fn poll_dial(link: &mut Link) -> Option<Dial> {
+        let (waiting, content) = link.next_dial()?;
+        Some(match content {
+            DialContent::Payload(payload) => link.open_stream(&waiting, payload),
+            DialContent::Retry(again) => link.open_retry(&waiting, again),
+            DialContent::State | DialContent::Digest => panic!("{waiting:?}"),
+        })
+    }
+
+    fn link_with(keys: Option<&[u8]>) -> Link {
+        let line = |byte: &u8| Key::new(zeroize::Zeroizing::new([*byte; Key::LEN])).to_text();
+        let encryption = keys.map(|keys| {
+            let lines: Vec<String> = keys.iter().map(|byte| line(byte).to_string()).collect();
+            Encryption { keyring: Keyring::parse(&lines.join("\n")).unwrap(), boot: [keys[0]; 16] }
+        });
+        Link::new(Wire::new("test".parse().unwrap(), encryption), 1)
+    }
+
+    #[test]
+    fn datagrams_for_tcp_requester_return_over_its_connection() {
+        let mut link = link_with(None);
+        let (asker, other) = (peer(2).addr(), peer(3).addr());
+        link.begin_tcp_reply(asker);
+        link.send(asker, Kind::Goodbye, b"a");
+        link.send(other, Kind::Goodbye, b"b");
+        assert_eq!(link.end_tcp_reply().len(), 1);
+        link.send(asker, Kind::Goodbye, b"c");
+        let sent: Vec<_> = std::iter::from_fn(|| link.poll_transmit()).map(|transmit| transmit.to).collect();
+        assert_eq!(sent, [other, asker]);
+        assert_eq!(link.counters().datagrams_out, 3);
+    }
+
+    #[test]
+    fn request_is_retried_with_each_key_then_fails() {
+        let mut link = link_with(Some(&[1, 2]));
+        let (to, now) = (peer(2).addr(), start());
+        link.queue_request(
+            to,
+            DialPurpose::SyncDigest,
+            DialContent::Payload(cbor::write(&Request::SyncDigest(7))),
+        );
+        assert!(link.is_pending(to, DialPurpose::SyncDigest) && link.is_syncing());
+        let first = poll_dial(&mut link).unwrap();
+        assert!(link.end(first.exchange, Err(DialError::Closed), now).is_none(), "there is another key");
+        let second = poll_dial(&mut link).unwrap();
+        let ended = link.end(second.exchange, Err(DialError::Closed), now).unwrap();
+        assert_eq!(
+            (ended.to, ended.purpose, ended.failure),
+            (to, DialPurpose::SyncDigest, Some(DialError::Closed))
+        );
+        assert_eq!(ended.response.unwrap_err(), WRONG_KEY);
+        assert!(!link.is_syncing() && poll_dial(&mut link).is_none());
+        link.queue_request(
+            to,
+            DialPurpose::SyncDigest,
+            DialContent::Payload(cbor::write(&Request::SyncDigest(7))),
+        );
+        let refused = poll_dial(&mut link).unwrap();
+        assert!(
+            link.end(refused.exchange, Err(DialError::Refused), now).unwrap().failure
+                == Some(DialError::Refused),
+            "no key would help"
+        );
+    }
+
+    #[test]
+    fn wrong_cluster_and_key_are_counted_separately_and_logged_once_a_minute() {
+        let (mut link, now) = (link_with(None), start());
+        let foreign = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
+        assert!(link.open_datagram(peer(2).addr(), &foreign, now).is_none());
+        let mut stranger = link_with(Some(&[1]));
+        let sealed = stranger.wire.seal(peer(2).addr(), Kind::Swim, b"");
+        assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
+        let Counters { datagrams_in, refused, foreign, undecryptable, .. } = link.counters();
+        assert_eq!([datagrams_in, refused, foreign, undecryptable], [2, 2, 1, 1]);
+        assert_eq!(link.foreign_sender().map(|stranger| stranger.from), Some(peer(3).addr()));
+        let mut told = |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
+        assert_eq!(
+            [WARNING_INTERVAL / 2, WARNING_INTERVAL, WARNING_INTERVAL].map(&mut told),
+            [false, true, false]
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! Results of TCP exchanges: a decoded inbound request, and a finished outbound dial.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use crate::{
+    bootstrap::incompatible_peers::PeerProtocolMismatch,
+    gossip::{action::DialPurpose, encoding::tcp_messages::Request, output::DialError},
+    wire::{OpenedPacket, PacketOrigin},
+};
+
+/// Error message for a dial that was dropped from the queue.
+pub(crate) const DIAL_DROPPED_ERROR: &str =
+    "not dialled: too many addresses were requested at once; try again with fewer";
+
+/// The result of decoding an inbound request frame.
+#[derive(Debug)]
+pub(crate) enum InboundRequest {
+    /// A request to handle, or `None` if it is malformed, and the origin to which the response must be bound.
+    Request(Option<Request>, Option<PacketOrigin>),
+    /// The request needs no further handling. Holds the response frame to send, if any.
+    Answered(Option<Bytes>),
+    /// The request comes from an incompatible agent that gossips at this address.
+    Incompatible(SocketAddr, PeerProtocolMismatch),
+}
+
+/// The result of a finished outbound request.
+#[derive(Debug)]
+pub(crate) struct FinishedDial<'a> {
+    pub(crate) to: SocketAddr,
+    pub(crate) purpose: DialPurpose,
+    /// The peer's response, or an error message.
+    pub(crate) response: Result<OpenedPacket<'a>, String>,
+    /// The connection-level failure, if any, which is evidence about the peer's host.
+    pub(crate) failure: Option<DialError>,
+    /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
+    pub(crate) is_other_cluster: bool,
+    /// Set if the peer has shown that it is incompatible. With encryption, that answer is authenticated.
+    pub(crate) mismatch: Option<PeerProtocolMismatch>,
+}
+
+impl FinishedDial<'_> {
+    /// Returns false if the request was dropped from the queue without being dialled.
+    pub(crate) fn was_dialled(&self) -> bool {
+        !matches!(&self.failure, Some(DialError::Failed(why)) if why == DIAL_DROPPED_ERROR)
+    }
+}

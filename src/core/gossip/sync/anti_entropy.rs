@@ -1,0 +1,337 @@
+//! Anti-entropy (push/pull) sync over TCP, which repairs what gossip missed. If so many nodes join at once that the
+//! network cannot carry all the rumours, sync does most of the dissemination.
+
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+use rand::{rngs::StdRng, seq::IndexedRandom as _};
+
+use crate::{
+    gossip::{
+        action::Action,
+        context::GossipContext,
+        encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
+        identity::peer::Peer,
+        members::MemberTable,
+        swim::foca_adapter::Backlog,
+        timers::{SyncScheduleId, TimerDelay, TimerEvent},
+        timing::Timing,
+    },
+    node::NodeId,
+};
+
+/// Rumour queue lengths at which new members are no longer gossiped and are left to anti-entropy sync. Each rumour is
+/// sent 12 to 24 times, and the `lan` profile sends 30 datagrams a second, each holding 33 updates or five signed
+/// metadata items. Either queue therefore drains in three to five seconds in the largest cluster. Without a limit, each
+/// of 10,000 nodes joining at once would gossip the others' joins for half an hour.
+const FULL_BACKLOG: Backlog = Backlog { updates: 128, items: 32 };
+/// Minimum delay between requests for missing records. A sync takes two round trips, of a quarter of a second at worst.
+const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
+/// Maximum delay between requests for missing records, similar to the retry interval of a join whose seeds do not
+/// respond.
+const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
+
+/// The schedule of anti-entropy syncs and of requests for missing metadata records.
+#[derive(Debug)]
+pub(crate) struct AntiEntropy {
+    /// Delay between the scheduled sync and the one after it.
+    interval: Duration,
+    /// Sequence number of the current schedule. Timers of earlier schedules are ignored.
+    schedule_id: SyncScheduleId,
+    /// Set while the rumour queue is full; new members are then announced by state comparison only.
+    is_backlog_full: bool,
+    missing: MissingRecords,
+    /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
+    pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
+}
+
+/// The next step of a sync whose difference did not fit in one exchange.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SyncStep {
+    /// Request the entries with these hashes.
+    Fetch(Vec<EntryHash>),
+    /// All entries have been requested. Compare digests again, because the peer may have learnt more in the meantime.
+    CompareAgain,
+}
+
+/// Retry state for fetching missing records: members' metadata, and signed proofs of generations that peers have
+/// mentioned.
+#[derive(Debug, Default)]
+struct MissingRecords {
+    /// True while a timer for the next request is scheduled.
+    is_scheduled: bool,
+    /// Address of the last peer that mentioned a generation for which this node has no proof.
+    mentioned_by: Option<SocketAddr>,
+    /// Number of records known at the last request.
+    known: usize,
+    /// Delay chosen after the last request.
+    wait: Duration,
+}
+
+impl MissingRecords {
+    /// Returns the delay before the next request. It doubles, up to a limit, while the number of known records stays
+    /// the same.
+    fn next_wait(&mut self, known: usize) -> Duration {
+        let has_changed = std::mem::replace(&mut self.known, known) != known;
+        self.wait = if has_changed { MIN_FETCH_DELAY } else { (self.wait * 2).min(MAX_FETCH_DELAY) };
+        self.wait
+    }
+}
+
+/// An anti-entropy sync to be scheduled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ScheduledSync {
+    pub(crate) after: Duration,
+    pub(crate) schedule_id: SyncScheduleId,
+}
+
+impl AntiEntropy {
+    /// Creates a schedule with one sync per `compare_period`.
+    pub(crate) fn new(timing: &Timing) -> Self {
+        Self {
+            interval: timing.compare_period,
+            schedule_id: SyncScheduleId::default(),
+            is_backlog_full: false,
+            missing: MissingRecords::default(),
+            pending_sync: None,
+        }
+    }
+
+    /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.
+    pub(crate) fn next(&mut self, timing: &Timing) -> ScheduledSync {
+        let after = self.interval;
+        self.interval = (after * 2).min(timing.compare_period);
+        ScheduledSync { after, schedule_id: self.schedule_id }
+    }
+
+    /// Restarts the schedule with short intervals and returns its first sync. Used after joining or after a difference
+    /// is found.
+    pub(crate) fn restart_schedule(&mut self, timing: &Timing) -> ScheduledSync {
+        self.schedule_id = SyncScheduleId(self.schedule_id.0 + 1);
+        // The first sync partner may lack the same entries, so the second sync also comes soon.
+        self.interval = timing.gossip_period * 5 / 2;
+        // Wait for one gossip round, which delivers most updates anyway.
+        ScheduledSync { after: timing.gossip_period, schedule_id: self.schedule_id }
+    }
+
+    /// Returns true if `chain` is the current schedule.
+    pub(crate) fn is_current(&self, chain: SyncScheduleId) -> bool {
+        chain == self.schedule_id
+    }
+
+    /// Checks the rumour queue. When it becomes full, new members are no longer gossiped, so an early sync is
+    /// scheduled.
+    pub(crate) fn check_backlog(&mut self, backlog: Backlog, out: &mut Vec<Action>) {
+        let crowded = spare_rumour_capacity(backlog) == 0;
+        if crowded != std::mem::replace(&mut self.is_backlog_full, crowded) && crowded {
+            out.push(Action::SyncSoon);
+        }
+    }
+
+    /// Schedules a request for a member's metadata, in case it does not arrive by gossip within one round.
+    pub(crate) fn on_missing_record(&mut self, timing: &Timing, out: &mut Vec<Action>) {
+        self.schedule_fetch(timing.gossip_period, out);
+    }
+
+    /// Records that `speaker` mentioned a generation with no signed proof, and schedules a request for the proof.
+    pub(crate) fn on_unproven_generation(
+        &mut self,
+        speaker: SocketAddr,
+        timing: &Timing,
+        out: &mut Vec<Action>,
+    ) {
+        self.missing.mentioned_by = Some(speaker);
+        self.schedule_fetch(timing.gossip_period, out);
+    }
+
+    /// Returns the first batch of entries to request from `to` and saves the rest for later exchanges. With 10,000
+    /// members, comparing hashes before each batch would cost three times as many bytes as the entries themselves.
+    pub(crate) fn first_batch(&mut self, to: SocketAddr, mut wanted: Vec<EntryHash>) -> Vec<EntryHash> {
+        let first = take_batch(&mut wanted);
+        self.pending_sync = (!wanted.is_empty()).then_some((to, wanted));
+        first
+    }
+
+    /// Returns the next step of the sync with `to` after it has responded, or `None` if the sync is finished. The sync
+    /// also ends if the last exchange changed nothing, because two nodes may keep different generations of the same
+    /// members.
+    pub(crate) fn next_step(&mut self, to: SocketAddr, brought_news: bool) -> Option<SyncStep> {
+        let (_, mut wanted) =
+            self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| brought_news)?;
+        if wanted.is_empty() {
+            return Some(SyncStep::CompareAgain);
+        }
+        let next = take_batch(&mut wanted);
+        self.pending_sync = Some((to, wanted));
+        Some(SyncStep::Fetch(next))
+    }
+
+    /// Picks a node to sync with in order to fetch missing records: a member whose metadata is missing, or the peer
+    /// that mentioned an unproven generation. Schedules a retry while there are candidates. After a mass join, one sync
+    /// supplies most of the missing records.
+    pub(crate) fn choose_fetch_peer(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) -> Option<SocketAddr> {
+        self.missing.is_scheduled = false;
+        let lacking = context.swim.members().filter(|peer| context.members.record(&peer.id).is_none());
+        let lacking: Vec<_> = lacking.map(Peer::addr).chain(self.missing.mentioned_by.take()).collect();
+        let wait = self.missing.next_wait(context.members.records().count());
+        let chosen = lacking.choose(rng).copied();
+        if chosen.is_some() {
+            self.schedule_fetch(wait, out);
+        }
+        chosen
+    }
+
+    fn schedule_fetch(&mut self, wait: Duration, out: &mut Vec<Action>) {
+        if !std::mem::replace(&mut self.missing.is_scheduled, true) {
+            out.push(Action::ScheduleAfter(TimerDelay::WideJitter(wait), TimerEvent::FetchRecords));
+        }
+    }
+}
+
+/// Returns how many more new members can be gossiped before the rumour queue counts as full.
+pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
+    FULL_BACKLOG.updates.saturating_sub(backlog.updates).min(FULL_BACKLOG.items.saturating_sub(backlog.items))
+}
+
+/// Compares the peer's sorted entry hashes with the local member table, and returns what each side lacks.
+///
+/// Each node starts at an offset derived from its id. If all nodes fetched the same entries first, they would all lack
+/// the same remainder and would have to fetch it from the one or two nodes that have it.
+pub(crate) fn difference(theirs: &[EntryHash], members: &MemberTable, me: NodeId) -> SyncDifference {
+    let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
+    ours.sort_unstable();
+    let lacking = members.hashes().filter(|(_, hash)| theirs.binary_search(hash).is_err());
+    let mut lacking = rotate_to(me, lacking.map(|(id, _)| id).collect());
+    let wanted = theirs.iter().copied().filter(|hash| ours.binary_search(hash).is_err());
+    let wanted = rotate_to(tcp_messages::start_offset(me), wanted.collect());
+    SyncDifference { lacking: take_batch(&mut lacking).into_iter().collect(), wanted }
+}
+
+/// Rotates a sorted list so that it starts at `place` and wraps around.
+fn rotate_to<T: Ord>(place: T, mut sorted: Vec<T>) -> Vec<T> {
+    let first = sorted.partition_point(|one| *one < place);
+    sorted.rotate_left(first);
+    sorted
+}
+
+/// Removes and returns as many leading elements as one frame may carry.
+fn take_batch<T>(all: &mut Vec<T>) -> Vec<T> {
+    all.drain(..all.len().min(MAX_BATCH_ENTRIES)).collect()
+}
+
+/// Returns the members whose entry hashes are in `wanted`, which must be sorted.
+pub(crate) fn find_requested(wanted: &[EntryHash], members: &MemberTable) -> BTreeSet<NodeId> {
+    let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return BTreeSet::new() };
+    // The hashes in one batch lie in a narrow range, so this check avoids the binary search for nearly all entries.
+    let near = members.hashes().filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
+    near.filter(|(_, hash)| wanted.binary_search(hash).is_ok()).map(|(id, _)| id).collect()
+}
+
+/// The difference between this node's state and a peer's.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SyncDifference {
+    /// Members whose entries the peer lacks, limited to one batch.
+    pub(crate) lacking: BTreeSet<NodeId>,
+    /// Hashes of all entries that this node lacks, in the order in which to request them.
+    pub(crate) wanted: Vec<EntryHash>,
+}
+
+/// Answers a peer's digest: either confirms that the states match or returns the hashes of all local entries.
+pub(crate) fn answer_digest(theirs: EntryHash, members: &MemberTable) -> Reply {
+    if theirs == members.digest() {
+        Reply::Same
+    } else {
+        Reply::Differ(tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+    use crate::gossip::fixture::ClusterFixture;
+
+    /// A record that never arrives must not delay requests for other records.
+    #[test]
+    fn fetch_backoff_resets_when_record_arrives() {
+        let mut missing = MissingRecords::default();
+        let waits: Vec<_> = [1, 1, 1, 1, 1, 2, 2].map(|known| missing.next_wait(known).as_millis()).into();
+        assert_eq!(waits, [250, 500, 1_000, 2_000, 2_000, 250, 500]);
+    }
+
+    #[test]
+    fn peer_that_mentions_unproven_generation_is_queried_once() {
+        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let (view, mut rng) = (ClusterFixture::of([]), StdRng::seed_from_u64(1));
+        let (speaker, mut out) = (([10, 0, 0, 2], 7946).into(), vec![]);
+        (0..3).for_each(|_| comparing.on_unproven_generation(speaker, &Timing::LAN, &mut out));
+        assert_eq!(out.len(), 1);
+        assert_eq!(comparing.choose_fetch_peer(&view.context(), &mut rng, &mut out), Some(speaker));
+        assert_eq!(comparing.choose_fetch_peer(&view.context(), &mut rng, &mut out), None);
+        assert_eq!(out.len(), 2);
+    }
+
+    /// If all nodes request the same entries first, only one node has the remainder. With 300 nodes joining at once,
+    /// that causes 1.8 GB of traffic in seven seconds.
+    #[test]
+    fn nodes_request_different_batches_of_large_difference() {
+        let view = ClusterFixture::of([]);
+        let theirs: Vec<EntryHash> = (0..2_000).map(|number| number << 53).collect();
+        let wanted = |first: u8| {
+            let me = [first; NodeId::LEN].try_into().unwrap();
+            let mut wanted = difference(&theirs, view.context().members, me).wanted;
+            assert_eq!(wanted.len(), theirs.len());
+            BTreeSet::from_iter(take_batch(&mut wanted))
+        };
+        assert!(wanted(1).is_disjoint(&wanted(100)));
+        // The order wraps around to the lowest hashes.
+        assert!(wanted(255).contains(&0));
+    }
+
+    #[test]
+    fn large_difference_is_fetched_in_batches_then_compared_again() {
+        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let [to, other] = [2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 7946)));
+        let all: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES + 5).collect();
+        let (first, second) = all.split_at(MAX_BATCH_ENTRIES);
+        assert_eq!(comparing.first_batch(to, all.clone()), first);
+        let rests = [other, to, to, to].map(|from| comparing.next_step(from, true));
+        assert_eq!(rests, [None, Some(SyncStep::Fetch(second.into())), Some(SyncStep::CompareAgain), None]);
+        comparing.first_batch(to, all.clone());
+        assert_eq!([false, true].map(|news| comparing.next_step(to, news)), [None, None]);
+        comparing.first_batch(to, first.into());
+        assert_eq!(comparing.next_step(to, true), None, "one trade was enough");
+    }
+
+    #[test]
+    fn restarted_sync_schedule_backs_off_and_supersedes_old_one() {
+        let timing = Timing::LAN;
+        let mut comparing = AntiEntropy::new(&timing);
+        let former = comparing.next(&timing);
+        assert_eq!(former.after, timing.compare_period);
+        let first = comparing.restart_schedule(&timing);
+        assert!(comparing.is_current(first.schedule_id) && !comparing.is_current(former.schedule_id));
+        let waits: Vec<_> = (0..9).map(|_| comparing.next(&timing).after.as_millis()).collect();
+        assert_eq!(
+            (first.after, waits),
+            (Duration::from_millis(100), vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000])
+        );
+    }
+
+    #[test]
+    fn full_rumour_queue_triggers_sync() {
+        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let mut begins = |items| {
+            let mut out = vec![];
+            comparing.check_backlog(Backlog { updates: 0, items }, &mut out);
+            out.len()
+        };
+        let full = FULL_BACKLOG.items;
+        assert_eq!([full - 1, full, full + 9, 5, full].map(&mut begins), [0, 1, 0, 0, 1]);
+    }
+}

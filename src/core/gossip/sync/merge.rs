@@ -1,0 +1,148 @@
+//! The rules for merging a peer's member list into the local one.
+
+use super::anti_entropy::spare_rumour_capacity;
+use crate::gossip::{
+    action::{Action, Dissemination},
+    context::GossipContext,
+    swim::member::{MemberState, SwimStatus},
+    timers::{TimerDelay, TimerEvent},
+};
+
+/// Maximum number of members dialled per merge because the peer lists them as alive while this node considers them
+/// failed.
+const MAX_DIALS_PER_MERGE: usize = 16;
+/// Maximum number of updates applied per merge, because the SWIM engine scans all members for each. Later syncs deliver
+/// the rest.
+const MAX_UPDATES_PER_MERGE: usize = 512;
+/// Maximum number of members suspected per merge because the peer lists them as failed. Each suspicion sends three
+/// messages.
+const MAX_SUSPICIONS_PER_MERGE: usize = 32;
+
+/// Merges the members from a peer's state. If `telling` allows it, gossips as many updates as the rumour queue has room
+/// for.
+pub(crate) fn merge_members(
+    theirs: Vec<MemberState>,
+    telling: Dissemination,
+    context: &GossipContext<'_>,
+    out: &mut Vec<Action>,
+) {
+    let (mut updates, mut suspects, mut unreached) = (Vec::new(), Vec::new(), Vec::new());
+    let mut capacity = context.members.room();
+    for member in theirs {
+        if updates.len() == MAX_UPDATES_PER_MERGE {
+            break;
+        }
+        let ours = context.members.member_state(&member.peer.id);
+        if ours.is_none() {
+            match capacity.checked_sub(1) {
+                Some(left) => capacity = left,
+                None => continue,
+            }
+        }
+        // Skip identical entries, because the SWIM engine would scan all members for each.
+        if ours.as_ref() == Some(&member) {
+            continue;
+        }
+        match decide_merge(&member, ours.as_ref()) {
+            MergeDecision::Apply(update) => updates.push(update),
+            MergeDecision::Suspect(suspect) => suspects.push(suspect),
+            MergeDecision::Contact => unreached.push(member.peer.addr()),
+            MergeDecision::Ignore => {}
+        }
+    }
+    let told = match telling {
+        Dissemination::Gossiped => spare_rumour_capacity(context.swim.backlog()),
+        Dissemination::LocalOnly => 0,
+    };
+    let quiet = updates.split_off(told.min(updates.len()));
+    out.extend([
+        Action::Apply(updates, Dissemination::Gossiped),
+        Action::Apply(quiet, Dissemination::LocalOnly),
+    ]);
+    out.extend(suspects.into_iter().take(MAX_SUSPICIONS_PER_MERGE).map(Action::SuspectDeclared));
+    let reach =
+        |to| Action::ScheduleAfter(TimerDelay::UpTo(context.timing.gossip_period), TimerEvent::Exchange(to));
+    out.extend(unreached.into_iter().take(MAX_DIALS_PER_MERGE).map(reach));
+}
+
+/// The result of merging one entry from a peer's state.
+#[derive(Debug, PartialEq, Eq)]
+enum MergeDecision {
+    /// Apply the peer's entry.
+    Apply(MemberState),
+    /// The peer lists the member as failed, but it is alive here. Suspect the member so that it can refute; a peer's
+    /// claim alone never marks a member failed.
+    Suspect(MemberState),
+    /// The member is failed here but active on the peer. Contact the member directly.
+    Contact,
+    /// Ignore the entry.
+    Ignore,
+}
+
+/// Decides how to merge a peer's entry for a member with the local entry.
+fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecision {
+    let Some(ours) = ours else {
+        return match theirs.status {
+            // Applying a suspicion about an unknown node would add it as an active member, and nothing would resolve
+            // the suspicion.
+            SwimStatus::Suspect => MergeDecision::Ignore,
+            SwimStatus::Alive | SwimStatus::Down => MergeDecision::Apply(*theirs),
+        };
+    };
+    let same_life = theirs.peer == ours.peer;
+    match (theirs.status, ours.status) {
+        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) if same_life => MergeDecision::Contact,
+        (SwimStatus::Down, SwimStatus::Alive) if same_life => {
+            let incarnation = theirs.incarnation.max(ours.incarnation);
+            MergeDecision::Suspect(MemberState::new(ours.peer, incarnation, SwimStatus::Suspect))
+        }
+        (SwimStatus::Down, SwimStatus::Suspect) if same_life => MergeDecision::Ignore,
+        _ => MergeDecision::Apply(*theirs),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{ClusterFixture, peer};
+
+    #[test]
+    fn merge_neither_fails_nor_revives_a_generation_directly() {
+        let mut view = ClusterFixture::of([2, 3, 4, 5]);
+        view.apply(MemberState::down(peer(4)));
+        let next = peer(5).with_generation(peer(5).epoch(), 1);
+        let theirs = [MemberState::alive(peer(2)), MemberState::down(peer(3)), MemberState::alive(peer(4))];
+        let theirs =
+            theirs.into_iter().chain([MemberState::alive(next), MemberState::alive(peer(6))]).collect();
+        let mut out = vec![];
+        merge_members(theirs, Dissemination::Gossiped, &view.context(), &mut out);
+        let [
+            Action::Apply(aloud, Dissemination::Gossiped),
+            Action::Apply(quiet, Dissemination::LocalOnly),
+            rest @ ..,
+        ] = &out[..]
+        else {
+            panic!("{out:?}")
+        };
+        assert_eq!(
+            (&aloud[..], &quiet[..]),
+            (&[MemberState::alive(next), MemberState::alive(peer(6))][..], &[][..])
+        );
+        let [Action::SuspectDeclared(doubted), Action::ScheduleAfter(_, TimerEvent::Exchange(reached))] =
+            rest
+        else {
+            panic!("{rest:?}")
+        };
+        assert_eq!((doubted.peer, *reached), (peer(3), peer(4).addr()));
+    }
+
+    #[test]
+    fn ignores_suspicion_of_unknown_node() {
+        let suspect = MemberState::new(peer(7), 0, SwimStatus::Suspect);
+        assert_eq!(decide_merge(&suspect, None), MergeDecision::Ignore);
+        assert_eq!(
+            decide_merge(&MemberState::down(peer(7)), None),
+            MergeDecision::Apply(MemberState::down(peer(7)))
+        );
+    }
+}

@@ -1,0 +1,391 @@
+//! Recovery from a network partition. When a partition heals, each side considers the other failed, and in the SWIM
+//! engine that state is final. Every node would have to start a new generation, and would be declared failed on its own
+//! side while doing so. Instead only the weaker side yields: its nodes restart their engines in a new generation that
+//! knows both sides, and the stronger side simply sees those members return.
+
+use std::{
+    cmp::Reverse,
+    time::{Duration, Instant},
+};
+
+use rand::{RngExt as _, rngs::StdRng};
+
+use super::rumours::Rumour;
+use crate::{
+    gossip::{
+        action::{Action, LocalConnectivity},
+        context::GossipContext,
+        encoding::tcp_messages::{QuorumConfidence, SharedState, SideStrength},
+        identity::peer::Peer,
+        members::{LastContact, MemberLiveness, MemberTable},
+        swim::member::{MemberState, SwimStatus},
+        timers::{TimerDelay, TimerEvent},
+    },
+    membership::MemberStatus,
+    node::NodeId,
+};
+
+/// Time after rejoining during which a node raises no suspicions from other nodes' failure declarations, because its
+/// former side may still consider the other side of the partition failed.
+const SETTLING_PERIOD: Duration = Duration::from_secs(30);
+/// Size of a partition's other side up to which all rejoining nodes contact the same node there. Above it, each picks
+/// one at random.
+const MAX_SMALL_SIDE: usize = 32;
+/// Maximum number of recent contacts counted towards a node's partition weight. Probes and gossip produce fewer, but a
+/// seed for thousands of nodes has heard from them all and would count them for every response.
+const MAX_COUNTED_CONTACTS: usize = 128;
+
+/// State used to decide which side yields when a partition heals.
+#[derive(Debug, Default)]
+pub(crate) struct PartitionHealer {
+    /// Voters of the bootstrapped cluster. Empty unless this node sees a quorum.
+    voters: Vec<NodeId>,
+    /// Number of voters required for a quorum.
+    required: usize,
+    /// Time at which this node last rejoined in a new generation.
+    last_renewal: Option<Instant>,
+    /// True if this node has declared members failed while it was hearing from no peer.
+    declared_while_isolated: bool,
+    /// Number of times that this node has started a new generation because peers declared it failed.
+    renewals: u64,
+}
+
+/// One node's view of another node's current generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GenerationStatus {
+    /// The current generation is marked failed.
+    Down,
+    /// An earlier generation is marked failed.
+    Renewed,
+    /// Neither the current generation nor an earlier one is marked failed.
+    Other,
+}
+
+impl GenerationStatus {
+    /// Classifies `peer`, given the entry `known` that the observing node has for the same id.
+    fn of(peer: &Peer, known: Option<&MemberState>) -> Self {
+        match known.filter(|member| member.status == SwimStatus::Down).map(|member| &member.peer) {
+            Some(known) if known == peer => Self::Down,
+            Some(known) if peer.is_later_than(known) => Self::Renewed,
+            Some(_) | None => Self::Other,
+        }
+    }
+}
+
+/// The result of checking a peer's state for a healed partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartitionCheck {
+    /// Neither node considers the other failed.
+    SameSide,
+    /// One node considers the other failed. One side must yield, and the peer's state is not merged further.
+    Partitioned,
+}
+
+/// The weight of one side of a partition; the lighter side yields. On a tie, the side with the smallest node id wins.
+/// If just two members consider each other failed, all others are on both sides, and the smaller of those two ids wins.
+type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
+
+fn weight(standing: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
+    let least = alive.chain([sender]).min().unwrap_or(sender);
+    (standing, Reverse(least), Reverse(sender))
+}
+
+impl PartitionHealer {
+    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires.
+    pub(crate) fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
+        (self.voters, self.required) = (voters, required);
+    }
+
+    /// Returns true if a node is a voter in the bootstrapped cluster.
+    pub(crate) fn is_voter(&self, id: &NodeId) -> bool {
+        self.voters.contains(id)
+    }
+
+    /// Records that this node declared a member failed, and whether it was isolated at the time.
+    pub(crate) fn record_declaration(&mut self, judge: LocalConnectivity) {
+        self.declared_while_isolated |= judge == LocalConnectivity::CutOff;
+    }
+
+    /// Records that this node has started a new generation, which discards its failure declarations.
+    pub(crate) fn record_renewal(&mut self, now: Instant) {
+        self.last_renewal = Some(now);
+        self.declared_while_isolated = false;
+        self.renewals += 1;
+    }
+
+    /// Returns the number of times that this node has started a new generation because peers declared it failed.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.renewals
+    }
+
+    /// Returns true if this node rejoined so recently that nodes on its former side may still consider the other side
+    /// failed.
+    pub(crate) fn is_settling(&self, now: Instant) -> bool {
+        self.last_renewal.is_some_and(|at| now.duration_since(at) < SETTLING_PERIOD)
+    }
+
+    /// Returns the strength of this node's side: whether it has a quorum, and how many members it has heard from within
+    /// `window`. Suspects do not count, and silent members do not count as certain, because failures are declared one
+    /// by one and the smaller side would otherwise look as large as the other. A fully isolated node counts only
+    /// itself.
+    pub(crate) fn side_strength(
+        &self,
+        me: &Peer,
+        members: &MemberTable,
+        window: Duration,
+        now: Instant,
+    ) -> SideStrength {
+        let is_recent = |heard: &LastContact| {
+            heard.at + window >= now && matches!(members.liveness(&heard.peer), MemberLiveness::Alive { .. })
+        };
+        let is_heard = |id: &NodeId| *id == me.id || members.heard(id).as_ref().is_some_and(is_recent);
+        let is_alive = |id: &NodeId| *id == me.id || members.status(id) == Some(MemberStatus::Alive);
+        let is_majority = |there: usize| there > 0 && there >= self.required;
+        let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
+        let perhaps = self.voters.iter().filter(|voter| is_alive(voter)).count();
+        let majority = match (is_majority(certain), is_majority(perhaps)) {
+            // This node was isolated when it declared failures, so its view of the others is unreliable.
+            _ if self.declared_while_isolated => QuorumConfidence::No,
+            (true, _) => QuorumConfidence::Certain,
+            (false, true) => QuorumConfidence::Possible,
+            (false, false) => QuorumConfidence::No,
+        };
+        // Such a node also does not count the peers heard from since, because they belong to the other side.
+        let others = members.contacts().filter(|heard| heard.peer.id != me.id && is_recent(heard));
+        let heard =
+            if self.declared_while_isolated { 1 } else { 1 + others.take(MAX_COUNTED_CONTACTS).count() };
+        SideStrength { majority, recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX) }
+    }
+
+    /// Resolves a healed partition: if this node or the sender of `theirs` considers the other failed, the weaker side
+    /// starts a new generation.
+    pub(crate) fn resolve(
+        &self,
+        theirs: &SharedState,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) -> PartitionCheck {
+        let me = context.me();
+        let ours =
+            GenerationStatus::of(&theirs.sender, context.members.member_state(&theirs.sender.id).as_ref());
+        let is_me = |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
+        let mine = GenerationStatus::of(&me, theirs.members.iter().find(is_me));
+        let standing =
+            || self.side_strength(&me, context.members, context.timing.isolation_timeout(), context.now);
+        let lighter = || {
+            let there = theirs.members.iter().filter(|member| member.status == SwimStatus::Alive);
+            let there = weight(theirs.strength, there.map(|member| member.peer.id), theirs.sender.id);
+            let here = context.swim.active_states().filter(|member| member.status == SwimStatus::Alive);
+            weight(standing(), here.map(|member| member.peer.id), me.id) < there
+        };
+        let here = || standing().majority != QuorumConfidence::No;
+        let there = theirs.strength.majority != QuorumConfidence::No;
+        let yields = match (mine, ours) {
+            // Each node declared the other failed, although one may have since learnt this and started a new
+            // generation.
+            (GenerationStatus::Down, GenerationStatus::Down | GenerationStatus::Renewed)
+            | (GenerationStatus::Renewed, GenerationStatus::Down) => lighter(),
+            // If only one node is considered failed, it was isolated or paused and its view is stale, so it yields. The
+            // exception is if only that node has a quorum: then the other node was the isolated one and has since been
+            // added as a new member.
+            (GenerationStatus::Down, GenerationStatus::Other) => there || !here(),
+            (GenerationStatus::Other, GenerationStatus::Down) => there && !here(),
+            (GenerationStatus::Renewed, GenerationStatus::Renewed | GenerationStatus::Other)
+            | (GenerationStatus::Other, GenerationStatus::Renewed | GenerationStatus::Other) => false,
+        };
+        if yields {
+            yield_to_other_side(&me, theirs, out);
+        }
+        if mine == GenerationStatus::Down || ours == GenerationStatus::Down {
+            PartitionCheck::Partitioned
+        } else {
+            PartitionCheck::SameSide
+        }
+    }
+
+    /// Handles the rumour that a node has yielded to the side containing `there`. If this node also considers `there`
+    /// failed, schedules a state exchange with that side.
+    pub(crate) fn handle_healed(
+        &self,
+        there: &Peer,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let failed: Vec<_> = context.members.failed(context.me().id).collect();
+        if !failed.contains(there) {
+            return;
+        }
+        let chosen =
+            if failed.len() <= MAX_SMALL_SIDE { *there } else { failed[rng.random_range(0..failed.len())] };
+        let wait = TimerDelay::UpTo(context.timing.gossip_period);
+        out.push(Action::ScheduleAfter(wait, TimerEvent::Exchange(chosen.addr())));
+    }
+
+    /// Handles contact with a member. If this node declared members failed while it was isolated, they may well be
+    /// alive, so it starts a new generation and relearns them.
+    pub(crate) fn handle_contact(&self, with: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        if self.declared_while_isolated
+            && context.members.liveness(with).is_active()
+            && let Some(me) = context.me().next_generation()
+        {
+            tracing::info!(
+                "peers are reachable again; this node is discarding its list of failed members and rejoining"
+            );
+            out.push(Action::Renew { me, there: vec![] });
+        }
+    }
+}
+
+/// Yields to the other side of a partition: starts a new generation that knows both sides, and prompts the rest of this
+/// side to do the same.
+fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
+    let Some(me) = me.next_generation() else { return };
+    tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");
+    let there = theirs.members.iter().copied().chain([MemberState::alive(theirs.sender)]).collect();
+    out.push(Action::Renew { me, there });
+    out.push(Action::Broadcast(Rumour::Healed { who: me, there: theirs.sender }));
+    out.push(Action::exchange(theirs.sender.addr()));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use rand::SeedableRng as _;
+
+    use crate::gossip::{
+        Gossip, Timing,
+        fixture::{ClusterFixture, peer},
+        tests::{exchange_all, joined_pair, start},
+    };
+    use crate::{gossip::action::Dissemination, node::Epoch};
+
+    /// Returns two nodes that both know a third member, which has the smallest id. All three are voters.
+    fn pair_with_third_voter(now: Instant) -> (Gossip, Gossip) {
+        let (mut a, mut b) = joined_pair(now);
+        let least = NodeId::try_from(1_u128.to_be_bytes()).unwrap();
+        let third = Peer::new(least, ([127, 0, 0, 3], 7946).into(), Epoch(1), 0);
+        let voters = vec![a.me().id, b.me().id, third.id];
+        for node in [&mut a, &mut b] {
+            apply(node, MemberState::alive(third), now);
+            node.set_voters(voters.clone(), 2);
+        }
+        (a, b)
+    }
+
+    /// Applies a member state to a node without gossiping it.
+    fn apply(node: &mut Gossip, belief: MemberState, now: Instant) {
+        node.parts.actions.push_front([Action::Apply(vec![belief], Dissemination::LocalOnly)]);
+        node.parts.dispatch(now);
+        while node.poll_transmit().is_some() {}
+    }
+
+    /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
+    /// generation.
+    fn meet(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
+        a.parts.actions.push_front([Action::exchange(b.me().addr())]);
+        a.parts.dispatch(now);
+        exchange_all(&mut a, &mut b, now + Duration::from_millis(1));
+        assert!(a.parts.members.liveness(b.me()).is_active() && b.parts.members.liveness(a.me()).is_active());
+        (a.me().bump(), b.me().bump())
+    }
+
+    /// Just as a partition ended, each node declared the other failed, but neither declared the third failed.
+    #[test]
+    fn two_nodes_that_declared_each_other_failed_reconnect() {
+        let now = start();
+        let (mut a, mut b) = pair_with_third_voter(now);
+        let (us, them) = (*a.me(), *b.me());
+        apply(&mut a, MemberState::down(them), now);
+        apply(&mut b, MemberState::down(us), now);
+        assert_eq!(meet(a, b, now), (0, 1));
+    }
+
+    /// The isolated node still lists the long-silent third member as alive, so it would otherwise appear to have a
+    /// quorum.
+    #[test]
+    fn node_that_declared_failures_while_isolated_yields() {
+        let now = start();
+        let (a, mut b) = pair_with_third_voter(now);
+        apply(&mut b, MemberState::down(*a.me()), now);
+        b.parts.partition.record_declaration(LocalConnectivity::CutOff);
+        let heard = b
+            .parts
+            .partition
+            .side_strength(b.me(), &b.parts.members, Timing::LAN.isolation_timeout(), now)
+            .recent_contacts;
+        assert_eq!(heard, 1, "the third that it has heard is of the other side");
+        assert_eq!(meet(a, b, now), (0, 1));
+    }
+
+    #[test]
+    fn classifies_failed_and_renewed_generations() {
+        let id = NodeId::try_from([7; 16]).unwrap();
+        let peer = Peer::new(id, ([127, 0, 0, 7], 7946).into(), Epoch(1), 0);
+        let next = peer.with_generation(Epoch(1), 1);
+        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::down(peer))), GenerationStatus::Down);
+        assert_eq!(GenerationStatus::of(&next, Some(&MemberState::down(peer))), GenerationStatus::Renewed);
+        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::down(next))), GenerationStatus::Other);
+        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::alive(peer))), GenerationStatus::Other);
+        assert_eq!(GenerationStatus::of(&peer, None), GenerationStatus::Other);
+    }
+
+    #[test]
+    fn healed_rumour_triggers_exchange_only_if_other_side_is_failed() {
+        let mut view = ClusterFixture::of([2, 3]);
+        let partition = PartitionHealer::default();
+        let hear = |view: &ClusterFixture| {
+            let mut out = vec![];
+            partition.handle_healed(&peer(2), &view.context(), &mut StdRng::seed_from_u64(1), &mut out);
+            out
+        };
+        assert!(hear(&view).is_empty(), "it is a member here");
+        view.apply(MemberState::down(peer(2)));
+        let reached = hear(&view);
+        assert!(
+            matches!(&reached[..], [Action::ScheduleAfter(_, TimerEvent::Exchange(to))] if *to == peer(2).addr())
+        );
+    }
+
+    #[test]
+    fn declarations_made_in_isolation_are_discarded_on_first_contact() {
+        let view = ClusterFixture::of([2]);
+        let mut partition = PartitionHealer::default();
+        let contact = |partition: &PartitionHealer| {
+            let mut out = vec![];
+            partition.handle_contact(&peer(2), &view.context(), &mut out);
+            out
+        };
+        partition.record_declaration(LocalConnectivity::Connected);
+        assert!(contact(&partition).is_empty());
+        partition.record_declaration(LocalConnectivity::CutOff);
+        let out = contact(&partition);
+        let [Action::Renew { me, there }] = &out[..] else { panic!("{out:?}") };
+        assert_eq!((me.bump(), there.len()), (1, 0));
+        partition.record_renewal(view.now);
+        assert!(contact(&partition).is_empty() && partition.is_settling(view.now));
+    }
+
+    #[test]
+    fn majority_needs_recent_contact_and_no_isolated_declarations() {
+        let mut view = ClusterFixture::of([2, 3]);
+        let mut partition = PartitionHealer::default();
+        let majority = |partition: &PartitionHealer, view: &ClusterFixture| {
+            partition.side_strength(&peer(1), &view.members, Duration::from_secs(2), view.now).majority
+        };
+        assert_eq!(majority(&partition, &view), QuorumConfidence::No, "nothing is founded");
+        partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), 2);
+        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible);
+        view.record_contact(2);
+        assert_eq!(majority(&partition, &view), QuorumConfidence::Certain);
+        view.advance(Duration::from_secs(3));
+        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "it hears nobody any more");
+        view.record_contact(2);
+        view.suspect(2, 0);
+        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "a suspect does not count");
+        partition.record_declaration(LocalConnectivity::CutOff);
+        assert_eq!(majority(&partition, &view), QuorumConfidence::No);
+    }
+}

@@ -1,0 +1,396 @@
+//! Items piggybacked on SWIM messages. Rumours (metadata, leave messages and accusations) are forwarded by each node
+//! that receives them for the first time. Point-to-point items use the same encoding but are not forwarded.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, mpsc},
+};
+
+use bytes::{Buf, BufMut};
+
+use crate::{
+    gossip::{
+        encoding::metadata::MAX_RUMOUR,
+        identity::{
+            peer::{Peer, PeerError, get_generation, get_peer, put_generation, put_peer},
+            signed_record::{
+                DIGEST_LEN, GenerationProof, LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof,
+            },
+        },
+        net::address_validation::is_echo_or_cookie,
+    },
+    membership::{Coordinate, ImpossibleCoordinate},
+    node::{Epoch, NodeId},
+    signing::SignatureWithKey,
+};
+
+/// An item piggybacked on a SWIM message: a rumour or a point-to-point item.
+#[derive(Debug, Clone)]
+pub(crate) enum Rumour {
+    /// A node's signed metadata record, which also introduces that node as a member.
+    Metadata(Peer, Arc<Record>),
+    /// A notice of new metadata that is too large to gossip and must be fetched over TCP. It still proves the node's
+    /// generation.
+    Announced(Peer, Box<GenerationProof>),
+    /// A signed leave message.
+    Left(Box<LeaveMessage>),
+    /// A report that one node suspects another.
+    Accused(Accusation),
+    /// A notice that one side of a healed partition is yielding to the other and rejoining.
+    Healed {
+        /// The node that has rejoined.
+        who: Peer,
+        /// A node on the other side of the partition.
+        there: Peer,
+    },
+    /// A request to probe a member in order to confirm a suspicion. Not forwarded.
+    Check {
+        /// The requesting node.
+        asker: Peer,
+        /// The suspected member.
+        accused: Peer,
+        /// Incarnation at which the member is suspected.
+        incarnation: u16,
+    },
+    /// A relay's report that the indirect probe with this sequence number got no ack. Not forwarded.
+    Nack(u8),
+    /// The sender's network coordinate. Not forwarded.
+    Coordinate(Peer, Coordinate),
+}
+
+/// The evidence that a member has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Evidence {
+    /// The member did not respond, or other nodes report that it did not.
+    Silent,
+    /// The member's host refused the connection, so no process is listening.
+    Refused,
+}
+
+/// A report that the node `from` suspects the member `accused`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Accusation {
+    pub(crate) from: NodeId,
+    pub(crate) accused: Peer,
+    pub(crate) incarnation: u16,
+    pub(crate) evidence: Evidence,
+}
+
+const METADATA: u8 = 1;
+const ANNOUNCED: u8 = 2;
+const LEFT: u8 = 3;
+const ACCUSED: u8 = 4;
+const CHECK: u8 = 5;
+const NACK: u8 = 6;
+const HEALED: u8 = 7;
+const COORDINATE: u8 = 8;
+
+impl Rumour {
+    /// Returns the highest epoch that the rumour mentions.
+    pub(crate) fn epoch(&self) -> Epoch {
+        match self {
+            Self::Metadata(owner, record) => owner.epoch().max(record.stamp().epoch),
+            Self::Announced(owner, generation) => owner.epoch().max(generation.stamp().epoch),
+            Self::Left(leave) => leave.peer().epoch(),
+            Self::Coordinate(peer, _) => peer.epoch(),
+            Self::Accused(said) => said.accused.epoch(),
+            Self::Healed { who, there } => who.epoch().max(there.epoch()),
+            Self::Check { asker, accused, .. } => asker.epoch().max(accused.epoch()),
+            Self::Nack(_) => Epoch(0),
+        }
+    }
+
+    /// Encodes the rumour. Metadata that is too large to gossip is encoded as an announcement with only its digest.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![self.kind()];
+        match self {
+            Self::Metadata(owner, record) => {
+                put_proof(owner, &record.life().claimed(), &mut out);
+                match self.kind() {
+                    METADATA => out.put_slice(record.bytes()),
+                    _ => out.put_slice(&record.life().claimed().digest),
+                }
+            }
+            Self::Announced(owner, generation) => {
+                put_proof(owner, &generation.claimed(), &mut out);
+                out.put_slice(&generation.claimed().digest);
+            }
+            Self::Left(leave) => {
+                put_generation(leave.peer(), &mut out);
+                out.put_slice(&leave.seal().to_bytes());
+            }
+            Self::Accused(Accusation { from, accused, incarnation, evidence }) => {
+                out.put_slice(from.as_bytes());
+                put_generation(accused, &mut out);
+                out.put_u16(*incarnation);
+                out.put_u8(u8::from(*evidence == Evidence::Refused));
+            }
+            Self::Healed { who, there } => {
+                put_generation(who, &mut out);
+                put_peer(there, &mut out);
+            }
+            Self::Check { accused, incarnation, .. } => {
+                put_generation(accused, &mut out);
+                out.put_u16(*incarnation);
+            }
+            Self::Nack(number) => out.put_u8(*number),
+            Self::Coordinate(_, coordinate) => out.put_slice(&coordinate.to_bytes()),
+        }
+        out
+    }
+
+    fn kind(&self) -> u8 {
+        match self {
+            Self::Metadata(_, record) if record.bytes().len() > MAX_RUMOUR => ANNOUNCED,
+            Self::Metadata(..) => METADATA,
+            Self::Announced(..) => ANNOUNCED,
+            Self::Left(_) => LEFT,
+            Self::Accused(_) => ACCUSED,
+            Self::Healed { .. } => HEALED,
+            Self::Check { .. } => CHECK,
+            Self::Nack(_) => NACK,
+            Self::Coordinate(..) => COORDINATE,
+        }
+    }
+}
+
+/// Encodes a generation proof without its metadata digest.
+fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
+    put_peer(&owner.with_generation(claimed.stamp.epoch, owner.bump()), out);
+    out.put_u32(claimed.stamp.version);
+    out.put_u64(claimed.instance);
+    out.put_slice(&claimed.seal.to_bytes());
+}
+
+/// Decodes the output of `put_proof`, leaving the digest zeroed.
+fn get_proof(bytes: &mut &[u8]) -> Result<(Peer, UnverifiedProof), PeerError> {
+    let (owner, stamp) = get_stamp(bytes)?;
+    let (instance, seal) = (bytes.try_get_u64()?, get_seal(bytes)?);
+    Ok((
+        owner,
+        UnverifiedProof {
+            owner: owner.id,
+            addr: owner.addr(),
+            stamp,
+            instance,
+            digest: [0; DIGEST_LEN],
+            seal,
+        },
+    ))
+}
+
+fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
+    let mut from = [0; NodeId::LEN];
+    bytes.try_copy_to_slice(&mut from).map_err(PeerError::from)?;
+    let from = NodeId::try_from(from).map_err(|_| PeerError::Invalid("nil id"))?;
+    let accused = get_generation(&mut bytes)?;
+    let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
+    let refused = bytes.try_get_u8().map_err(PeerError::from)? != 0;
+    let evidence = if refused { Evidence::Refused } else { Evidence::Silent };
+    Ok(Accusation { from, accused, incarnation, evidence })
+}
+
+/// Decodes the owner and version of a metadata record.
+fn get_stamp(bytes: &mut &[u8]) -> Result<(Peer, Stamp), PeerError> {
+    let owner = get_peer(bytes)?;
+    Ok((owner, Stamp { epoch: owner.epoch(), version: bytes.try_get_u32()? }))
+}
+
+/// Decodes one item received from `sender`, verifying its signature if it has one.
+pub(crate) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> Result<Rumour, RumourError> {
+    match bytes.try_get_u8().map_err(PeerError::from)? {
+        METADATA => {
+            let (owner, claimed) = get_proof(&mut bytes)?;
+            Ok(Rumour::Metadata(owner, reader.read(claimed, bytes)?))
+        }
+        ANNOUNCED => {
+            let (owner, mut claimed) = get_proof(&mut bytes)?;
+            bytes.try_copy_to_slice(&mut claimed.digest).map_err(PeerError::from)?;
+            Ok(Rumour::Announced(owner, reader.verify_proof(claimed)?.into()))
+        }
+        LEFT => {
+            let life = get_generation(&mut bytes)?;
+            let leave = reader.verify_leave(life, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
+            Ok(Rumour::Left(leave.into()))
+        }
+        ACCUSED => Ok(Rumour::Accused(read_accusation(bytes)?)),
+        CHECK => {
+            let accused = get_generation(&mut bytes)?;
+            let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
+            Ok(Rumour::Check { asker: *sender, accused, incarnation })
+        }
+        HEALED => {
+            let who = get_generation(&mut bytes)?;
+            Ok(Rumour::Healed { who, there: get_peer(&mut bytes)? })
+        }
+        NACK => Ok(Rumour::Nack(bytes.try_get_u8().map_err(PeerError::from)?)),
+        COORDINATE => {
+            let mut read = [0; Coordinate::LEN];
+            bytes.try_copy_to_slice(&mut read).map_err(PeerError::from)?;
+            Ok(Rumour::Coordinate(*sender, Coordinate::from_bytes(&read)?))
+        }
+        kind => Err(RumourError::Kind(kind)),
+    }
+}
+
+/// Returns the unverified owner and version in a metadata rumour or announcement, or `None` for any other item.
+pub(crate) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
+    let is_proof = matches!(bytes.try_get_u8().ok()?, METADATA | ANNOUNCED);
+    get_stamp(&mut bytes).ok().filter(|_| is_proof)
+}
+
+/// Decodes only a rumour's subject and version, for deduplication. Returns `None` for a point-to-point item.
+fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
+    let topic = |id, subject, stamp| Ok(Some(RumourKey { about: (id, subject), stamp }));
+    match bytes.try_get_u8().map_err(PeerError::from)? {
+        METADATA | ANNOUNCED => {
+            let (owner, stamp) = get_stamp(&mut bytes)?;
+            topic(owner.id, RumourSubject::Metadata, stamp)
+        }
+        LEFT => {
+            let life = get_generation(&mut bytes)?;
+            topic(life.id, RumourSubject::Leave, Stamp { epoch: life.epoch(), version: life.bump().into() })
+        }
+        ACCUSED => {
+            let Accusation { from, accused, incarnation, evidence } = read_accusation(bytes)?;
+            let version = (u32::from(accused.bump()) << 16 | u32::from(incarnation)) << 1;
+            let worse = u32::from(evidence == Evidence::Refused);
+            let stamp = Stamp { epoch: accused.epoch(), version: version | worse };
+            topic(accused.id, RumourSubject::Accused(from), stamp)
+        }
+        HEALED => {
+            let who = get_generation(&mut bytes)?;
+            topic(who.id, RumourSubject::Healed, Stamp { epoch: who.epoch(), version: who.bump().into() })
+        }
+        CHECK | NACK | COORDINATE => Ok(None),
+        kind => Err(RumourError::Kind(kind)),
+    }
+}
+
+fn get_seal(bytes: &mut &[u8]) -> Result<SignatureWithKey, PeerError> {
+    let mut seal = [0; SignatureWithKey::LEN];
+    bytes.try_copy_to_slice(&mut seal)?;
+    Ok(SignatureWithKey::from_bytes(&seal))
+}
+
+/// The reason why a rumour was rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RumourError {
+    /// The rumour is truncated or has an invalid peer identity.
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    /// The metadata is malformed or has an invalid signature.
+    #[error(transparent)]
+    Metadata(#[from] crate::gossip::encoding::metadata::MetadataError),
+    /// The leave message is not signed by the leaving node.
+    #[error("a leave message that its node has not signed")]
+    Forged,
+    /// The network coordinate is out of range.
+    #[error(transparent)]
+    Coordinate(#[from] ImpossibleCoordinate),
+    /// The type tag is unknown, possibly because it comes from a later version.
+    #[error("unknown kind of rumour {0}")]
+    Kind(u8),
+}
+
+/// A rumour's subject and version. A newer rumour replaces a queued one with the same subject.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RumourKey {
+    about: (NodeId, RumourSubject),
+    stamp: Stamp,
+}
+
+/// The kind of statement that a rumour makes about a node. Accusations are tracked per accuser.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RumourSubject {
+    Metadata,
+    Leave,
+    Accused(NodeId),
+    Healed,
+}
+
+impl RumourKey {
+    /// Returns true if a rumour on this topic replaces a queued rumour on `other`.
+    pub(crate) fn replaces(&self, other: &Self) -> bool {
+        self.about == other.about && self.stamp >= other.stamp
+    }
+}
+
+/// Maximum number of topics remembered for deduplication. At the limit the cache is cleared, which costs one extra
+/// round of old rumours.
+const MAX_TOPICS: usize = 65_536;
+
+/// The SWIM engine's broadcast handler. It filters out duplicate rumours and queues new ones for the state machine,
+/// which decides what to forward.
+#[derive(Debug)]
+pub(crate) struct RumourHandler {
+    /// Newest metadata version seen for each node. Stored separately because every member has one.
+    newest_metadata: BTreeMap<NodeId, Stamp>,
+    /// Newest version seen for every other topic.
+    newest: BTreeMap<(NodeId, RumourSubject), Stamp>,
+    received: mpsc::SyncSender<Rumour>,
+    reader: RecordVerifier,
+}
+
+/// Capacity of the queue of received rumours, which is drained after each datagram. A datagram holds at most four dozen
+/// leave messages, the shortest forwarded rumour. The queue is preallocated, at 104 bytes per slot.
+const MAX_PENDING: usize = 64;
+
+impl RumourHandler {
+    /// Creates the handler and the receiver that yields new rumours.
+    pub(crate) fn new(reader: RecordVerifier) -> (Self, mpsc::Receiver<Rumour>) {
+        let (heard, pending) = mpsc::sync_channel(MAX_PENDING);
+        (Self { received: heard, reader, newest_metadata: BTreeMap::new(), newest: BTreeMap::new() }, pending)
+    }
+
+    fn newest(&self, (node, subject): (NodeId, RumourSubject)) -> Option<&Stamp> {
+        match subject {
+            RumourSubject::Metadata => self.newest_metadata.get(&node),
+            RumourSubject::Leave | RumourSubject::Accused(_) | RumourSubject::Healed => {
+                self.newest.get(&(node, subject))
+            }
+        }
+    }
+
+    fn remember(&mut self, (node, subject): (NodeId, RumourSubject), stamp: Stamp) {
+        if self.newest.len() + self.newest_metadata.len() >= MAX_TOPICS {
+            self.newest.clear();
+            self.newest_metadata.clear();
+        }
+        match subject {
+            RumourSubject::Metadata => self.newest_metadata.insert(node, stamp),
+            RumourSubject::Leave | RumourSubject::Accused(_) | RumourSubject::Healed => {
+                self.newest.insert((node, subject), stamp)
+            }
+        };
+    }
+
+    /// Processes an item from `sender`, or from this node if `sender` is `None`. Returns the topic under which the SWIM
+    /// engine should queue it for gossip. That is always `None` for a received item, because the state machine decides
+    /// what to forward.
+    pub(crate) fn receive(
+        &mut self,
+        bytes: &[u8],
+        sender: Option<&Peer>,
+    ) -> Result<Option<RumourKey>, RumourError> {
+        if is_echo_or_cookie(bytes) {
+            return Ok(None);
+        }
+        let topic = read_topic(bytes)?;
+        let Some(sender) = sender else {
+            // Locally queued rumours are not deduplicated, because a refresh repeats the same version.
+            topic.iter().for_each(|topic| self.remember(topic.about, topic.stamp));
+            return Ok(topic);
+        };
+        // Check for duplicates first: most rumours are repeats, and decoding them would dominate the cost.
+        let repeats =
+            |topic: &RumourKey| self.newest(topic.about).is_some_and(|newest| *newest >= topic.stamp);
+        if topic.as_ref().is_some_and(repeats) {
+            return Ok(None);
+        }
+        // If the queue is full, drop the rumour, as the network might have done.
+        let is_heard = self.received.try_send(read(bytes, sender, &self.reader)?).is_ok();
+        topic.iter().filter(|_| is_heard).for_each(|topic| self.remember(topic.about, topic.stamp));
+        Ok(None)
+    }
+}

@@ -1,0 +1,312 @@
+//! The timer queue shared by the SWIM engine and the other gossip components, the RNG, and detection of process pauses.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use rand::{RngExt as _, rngs::StdRng};
+
+use super::{identity::peer::Peer, swim::timer::SwimTimer};
+use crate::node::NodeId;
+
+/// A timer event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum TimerEvent {
+    /// One of the SWIM engine's timers.
+    Swim(SwimTimer),
+    /// Dials the next batch of addresses in the current join round.
+    NextJoinBatch,
+    /// Starts a new join round if this node is alone.
+    JoinRound,
+    /// Dials one failed member, or one seed that is not a member.
+    Heal,
+    /// Starts an anti-entropy sync with a random member, unless this schedule has been superseded.
+    Sync(SyncScheduleId),
+    /// Asks a member for missing metadata records.
+    FetchRecords,
+    /// Starts a full state exchange with this address.
+    Exchange(SocketAddr),
+    /// Checks whether the suspicion of this member has timed out.
+    ReviewSuspicion(NodeId),
+    /// Ends the time that a member has to refute another node's failure declaration.
+    ApplyDeclaration {
+        /// The member that was declared failed.
+        accused: Peer,
+        /// Incarnation at which the member was declared failed.
+        incarnation: u16,
+    },
+    /// Times out the confirmation probe of a member that another node suspects.
+    ConfirmTimeout(NodeId),
+    /// Sends a nack to a peer whose indirect probe got no response from its target.
+    Nack {
+        /// The peer that requested the indirect probe.
+        asker: Peer,
+        /// Target of the probe.
+        target: NodeId,
+        /// Sequence number of the probe.
+        number: u8,
+    },
+    /// Checks whether a member is still degraded (flapping).
+    RefreshDegraded(NodeId),
+    /// Removes a failed or departed member from the member table if it has been absent long enough.
+    Reap(Peer),
+    /// Checks whether the other process that uses this node's id is still running.
+    DuplicateCheck,
+    /// Fails the requests that were dropped from the dial queue.
+    FailDroppedDials,
+    /// Gossips this node's leave message again. Holds the round number.
+    LeaveRound(u8),
+}
+
+/// Sequence number of an anti-entropy schedule. Starting a new schedule invalidates the timers of earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct SyncScheduleId(pub(super) u32);
+
+impl TimerEvent {
+    /// Returns the priority among timers due at the same instant, lowest first. The SWIM engine requires a probe's
+    /// indirect stage to run before the next probe, even if both are late.
+    fn priority(&self) -> u8 {
+        match self {
+            Self::Swim(SwimTimer::AckTimeout { .. }) => 0,
+            Self::Swim(SwimTimer::NextProbe { .. }) => 1,
+            Self::ReviewSuspicion(_) | Self::ApplyDeclaration { .. } => 2,
+            Self::Swim(SwimTimer::Gossip { .. }) => 3,
+            Self::NextJoinBatch
+            | Self::JoinRound
+            | Self::Heal
+            | Self::Sync(_)
+            | Self::FetchRecords
+            | Self::Exchange(_)
+            | Self::ConfirmTimeout(_)
+            | Self::Nack { .. }
+            | Self::RefreshDegraded(_)
+            | Self::Reap(_)
+            | Self::DuplicateCheck
+            | Self::FailDroppedDials
+            | Self::LeaveRound(_) => 4,
+        }
+    }
+}
+
+/// A delay, with optional random jitter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimerDelay {
+    /// Exactly this duration.
+    Exactly(Duration),
+    /// Between 0.5 and 1.5 times this duration, so that nodes do not stay synchronised.
+    WideJitter(Duration),
+    /// This duration plus or minus 10%, so that nodes slowly drift out of sync.
+    NarrowJitter(Duration),
+    /// Between zero and this duration, so that nodes reacting to the same event do not all act at once.
+    UpTo(Duration),
+}
+
+/// Timer lateness above which the process counts as overloaded: four times the scheduling delay of a virtual machine.
+const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
+
+/// The timer queue and the RNG.
+#[derive(Debug)]
+pub(super) struct GossipTimers {
+    queue: TimerEventQueue,
+    rng: StdRng,
+    /// Time at which this process last detected that it had been paused.
+    last_stall: Option<Instant>,
+    /// Number of process pauses detected since startup.
+    stalls: u64,
+    /// Time of the most recent poll for due timers.
+    last_poll: Instant,
+}
+
+/// Classification of how overdue the next timer is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lateness {
+    /// The timer is on time.
+    OnTime,
+    /// The timer is late enough to indicate that this node is overloaded.
+    Slow,
+    /// The process was paused for this long and may have missed acks.
+    Paused(Duration),
+}
+
+impl GossipTimers {
+    /// Creates an empty timer queue that draws jitter from `rng`.
+    pub(super) fn new(rng: StdRng, now: Instant) -> Self {
+        Self { queue: TimerEventQueue::default(), rng, last_stall: None, stalls: 0, last_poll: now }
+    }
+
+    /// Returns the time of the most recent poll for due timers, for callers that are not passed the current time.
+    pub(super) fn last_poll(&self) -> Instant {
+        self.last_poll
+    }
+
+    /// Returns the RNG that the gossip components share.
+    pub(super) fn rng(&mut self) -> &mut StdRng {
+        &mut self.rng
+    }
+
+    /// Schedules `tick` for `at`.
+    pub(super) fn schedule(&mut self, at: Instant, tick: TimerEvent) {
+        self.queue.schedule(at, tick);
+    }
+
+    /// Schedules `tick` after `wait`.
+    pub(super) fn schedule_after(&mut self, now: Instant, wait: TimerDelay, tick: TimerEvent) {
+        let wait = self.apply_jitter(wait);
+        self.queue.schedule(now + wait, tick);
+    }
+
+    fn apply_jitter(&mut self, wait: TimerDelay) -> Duration {
+        match wait {
+            TimerDelay::Exactly(wait) => wait,
+            TimerDelay::WideJitter(wait) => wait.mul_f64(self.rng.random_range(0.5..1.5)),
+            TimerDelay::NarrowJitter(wait) => wait.mul_f64(self.rng.random_range(0.9..1.1)),
+            TimerDelay::UpTo(max) => max.mul_f64(self.rng.random_range(0.0..1.0)),
+        }
+    }
+
+    /// Returns the deadline of the next timer.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.queue.next()
+    }
+
+    /// Returns true if `tick` is scheduled at or before `at`.
+    pub(super) fn is_due_by(&self, tick: &TimerEvent, at: Instant) -> bool {
+        self.queue.ticks.iter().take_while(|((due, ..), _)| *due <= at).any(|(_, due)| due == tick)
+    }
+
+    /// Removes and returns the next timer that is due at `now`.
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<TimerEvent> {
+        self.last_poll = now;
+        self.queue.pop_due(now)
+    }
+
+    /// Postpones all timers that match `is_one` to a common deadline, so that they share one wake-up. The deadline is
+    /// the latest of theirs, but no earlier than `from` plus a random fraction of `spread`.
+    pub(super) fn postpone(&mut self, is_one: impl Fn(&TimerEvent) -> bool, from: Instant, spread: Duration) {
+        let ticks = self.queue.take(is_one);
+        let at = ticks
+            .iter()
+            .map(|(at, _)| *at)
+            .fold(from + self.apply_jitter(TimerDelay::UpTo(spread)), Instant::max);
+        ticks.into_iter().for_each(|(_, tick)| self.queue.schedule(at, tick));
+    }
+
+    /// Brings all timers that match `is_one` forward to `at`. Earlier deadlines are kept, because their lateness
+    /// reveals a process pause.
+    pub(super) fn bring_forward(&mut self, is_one: impl Fn(&TimerEvent) -> bool, at: Instant) {
+        self.queue.take(is_one).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
+    }
+
+    /// Cancels the SWIM engine's timers. A restarted engine schedules its own.
+    pub(super) fn cancel_foca_timers(&mut self) {
+        self.queue.ticks.retain(|_, tick| !matches!(tick, TimerEvent::Swim(_)));
+    }
+
+    /// Cancels all timers.
+    pub(super) fn clear(&mut self) {
+        self.queue.ticks.clear();
+    }
+
+    /// Classifies how overdue the next timer is. A delay above `stall` is recorded as a process pause.
+    pub(super) fn check_lateness(&mut self, stall: Duration, now: Instant) -> Lateness {
+        let late = self.next().map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
+        if late > stall {
+            self.stalls += 1;
+            self.last_stall = Some(now);
+            Lateness::Paused(late)
+        } else if late > SLOW_THRESHOLD {
+            Lateness::Slow
+        } else {
+            Lateness::OnTime
+        }
+    }
+
+    /// Returns true if a process pause was detected less than `within` ago.
+    pub(super) fn has_stalled(&self, within: Duration, now: Instant) -> bool {
+        self.last_stall.is_some_and(|at| now.saturating_duration_since(at) < within)
+    }
+
+    /// Returns the number of process pauses detected since startup.
+    pub(super) fn stalls(&self) -> u64 {
+        self.stalls
+    }
+}
+
+/// Timers ordered by deadline, then priority, then insertion order, so that runs are deterministic.
+#[derive(Debug, Default)]
+struct TimerEventQueue {
+    ticks: BTreeMap<(Instant, u8, u64), TimerEvent>,
+    sequence: u64,
+}
+
+impl TimerEventQueue {
+    fn schedule(&mut self, at: Instant, tick: TimerEvent) {
+        self.sequence += 1;
+        self.ticks.insert((at, tick.priority(), self.sequence), tick);
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.ticks.first_key_value().map(|((at, ..), _)| *at)
+    }
+
+    fn pop_due(&mut self, now: Instant) -> Option<TimerEvent> {
+        let entry = self.ticks.first_entry()?;
+        (entry.key().0 <= now).then(|| entry.remove())
+    }
+
+    fn take(&mut self, is_one: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
+        self.ticks.extract_if(.., |_, tick| is_one(tick)).map(|((at, ..), tick)| (at, tick)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn postponed_timers_share_one_deadline() {
+        let start = start();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut clock = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        let (widen, heal, leave) = (TimerEvent::NextJoinBatch, TimerEvent::Heal, TimerEvent::LeaveRound(1));
+        for (after, tick) in [(1, &widen), (2, &leave), (3, &heal), (5, &heal)] {
+            clock.schedule(at(after), tick.clone());
+        }
+        let exactly = Duration::ZERO;
+        clock.postpone(|tick| *tick == TimerEvent::JoinRound, at(9), exactly);
+        clock.postpone(|tick| *tick == widen || *tick == leave, at(1), exactly);
+        assert_eq!(clock.pop_due(at(1)), None);
+        assert_eq!(clock.pop_due(at(2)), Some(widen.clone()));
+        assert_eq!(clock.pop_due(at(2)), Some(leave));
+        clock.postpone(|tick| *tick == heal, at(6), exactly);
+        assert_eq!(clock.pop_due(at(5)), None);
+        clock.bring_forward(|tick| *tick == heal, at(4));
+        clock.bring_forward(|tick| *tick == heal, at(5));
+        assert_eq!([clock.pop_due(at(4)), clock.pop_due(at(4))], [Some(heal.clone()), Some(heal)]);
+    }
+
+    #[test]
+    fn classifies_late_timer_as_slow_and_very_late_as_paused() {
+        let start = start();
+        let stall = Duration::from_millis(500);
+        let mut clock = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        assert_eq!(clock.check_lateness(stall, start + stall * 9), Lateness::OnTime, "nothing is due");
+        clock.schedule(start, TimerEvent::Heal);
+        assert_eq!(clock.check_lateness(stall, start + SLOW_THRESHOLD), Lateness::OnTime);
+        assert_eq!(clock.check_lateness(stall, start + stall), Lateness::Slow);
+        assert!(!clock.has_stalled(stall, start + stall));
+        let paused = start + stall * 2;
+        assert_eq!(clock.check_lateness(stall, paused), Lateness::Paused(stall * 2));
+        assert!(clock.has_stalled(stall, paused + stall / 2) && !clock.has_stalled(stall, paused + stall));
+        assert_eq!(clock.stalls(), 1);
+    }
+}

@@ -1,0 +1,313 @@
+//! Model check of the rule that an agent never bootstraps while an incompatible peer is among its seeds. It runs the
+//! whole machine, with real packets, through every short sequence of events at one seed.
+//!
+//! Safety: no bootstrap happens while the seed is listed, is not declared gone, and either has an unfinished first dial
+//! or has shown that it is incompatible. Liveness: in every other case the agent bootstraps once the seed timeout has
+//! expired.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use rand::{SeedableRng as _, rngs::StdRng};
+use zeroize::Zeroizing;
+
+use super::Machine;
+use crate::{
+    bootstrap::{
+        Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope, FounderExpectation,
+        GoneTarget, NodeRecord, SeedGate, ServerJoinMethod, incompatible_peers::ProtocolCheckResults,
+    },
+    gossip::{Dial, DialError, Gossip, Record, Settings, Timing, encoding::protocol_version::PROBE},
+    membership::Metadata,
+    node::{Epoch, Role},
+    signing::fixture::key,
+    wire::{self, Encryption, Key, Keyring, Kind, ReplayCheck, Wire},
+};
+
+/// A wait that is longer than the seed timeout and the settle time together.
+const LONG_WAIT: Duration = Duration::from_secs(13);
+const PROBE_ACCEPTED_REPLY: &[u8] = b"\x82\x03\x80";
+/// The reply of an agent that speaks protocols 3 to 4.
+const NEWER_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x03\x04";
+/// The reply of an agent that speaks protocols 2 to 3.
+const COMPATIBLE_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x02\x03";
+
+/// The program at the seed's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SeedProgram {
+    Older,
+    Newer,
+    /// Rejects the request, but still speaks this agent's protocol.
+    Compatible,
+    /// Answers in an unknown envelope, which cannot be authenticated.
+    UnknownEnvelope,
+    /// Claims a newer protocol without encryption.
+    Unencrypted,
+    OlderOfOtherCluster,
+    /// Closes every connection.
+    NotAnAgent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// Time passes while the dials stay open.
+    Wait,
+    /// The program at the seed's address answers all dials.
+    Answer,
+    /// The program at the seed's address is stopped, and all dials are refused.
+    Refuse,
+    Delist,
+    Vouch,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutant {
+    /// Injected bug: a closed connection is not followed by a protocol version probe.
+    NoProbe,
+    /// Injected bug: the seed timeout expires although the seed's dial is still open.
+    IgnoresOpenDial,
+    /// Injected bug: a peer's incompatibility is forgotten when the peer goes down.
+    ForgetsWhenDown,
+    /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
+    TrustsUnauthenticatedPeer,
+}
+
+fn addr(number: u8) -> SocketAddr {
+    ([10, 0, 0, number], 7946).into()
+}
+
+fn encryption(is_keyed: bool, boot: u8) -> Option<Encryption> {
+    let keyring = Keyring::single(Key::new(Zeroizing::new([1; Key::LEN])));
+    is_keyed.then_some(Encryption { keyring, boot: [boot; 16] })
+}
+
+fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
+    let settings = Settings {
+        cluster: "blue".parse().unwrap(),
+        timing: Timing::LAN,
+        key: key(number),
+        addr: addr(number),
+        epoch: Epoch(1),
+        former: None,
+        metadata: Metadata { name: "n".parse().unwrap(), ..Metadata::placeholder(key(number).id()) },
+        cached: vec![],
+        encryption: encryption(is_keyed, number),
+        read_record: Record::read,
+        seed: 1,
+    };
+    Gossip::new(settings, now).unwrap()
+}
+
+/// The modelled system: an agent that is the only founder, and the program at its one seed address.
+struct SeedCheckModel {
+    machine: Machine,
+    now: Instant,
+    is_keyed: bool,
+    program: SeedProgram,
+    wire: Wire,
+    mutant: Option<Mutant>,
+}
+
+impl SeedCheckModel {
+    fn new(is_keyed: bool, occupant: SeedProgram, mutant: Option<Mutant>) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        let now = Instant::now();
+        let config = Config {
+            cluster_name: "blue".parse().unwrap(),
+            role: Role::Server,
+            name: "n".parse().unwrap(),
+            addr: addr(1),
+            endpoints: [].into(),
+            zone: None,
+            terms: Some(FounderExpectation::Named(BTreeSet::from([key(1).id()]).try_into().unwrap())),
+            admission: BootstrapPolicy::Found,
+            entry: ServerJoinMethod::Free,
+            seed_gate: SeedGate::Patient,
+            words: DirectiveScope::Here,
+            timing: BallotTiming::LAN,
+        };
+        let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(1)) };
+        let mut machine =
+            Machine::new(gossip(1, is_keyed, now), config, record, StdRng::seed_from_u64(1), now);
+        machine.set_seeds([addr(2)], now);
+        machine.finish_input(now);
+        let is_trusted =
+            mutant == Some(Mutant::TrustsUnauthenticatedPeer) && occupant == SeedProgram::Unencrypted;
+        let has_key = is_keyed && (occupant != SeedProgram::Unencrypted || is_trusted);
+        let cluster = if occupant == SeedProgram::OlderOfOtherCluster { "green" } else { "blue" };
+        let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
+        Self { machine, now, is_keyed, program: occupant, wire, mutant }
+    }
+
+    fn is_incompatible(&self) -> bool {
+        match self.program {
+            SeedProgram::Older | SeedProgram::Newer => true,
+            SeedProgram::UnknownEnvelope | SeedProgram::Unencrypted => !self.is_keyed,
+            SeedProgram::Compatible | SeedProgram::OlderOfOtherCluster | SeedProgram::NotAnAgent => false,
+        }
+    }
+
+    fn has_bootstrapped(&self) -> bool {
+        self.machine.bootstrap.cluster().is_some()
+    }
+
+    /// Returns the seed's response to a dial, or `None` if it closes the connection.
+    fn respond(&mut self, dial: &Dial) -> Option<Bytes> {
+        let reply = match self.program {
+            SeedProgram::NotAnAgent => return None,
+            SeedProgram::UnknownEnvelope => return Some(Bytes::from_static(b"\xc7\x09\x04\x00")),
+            SeedProgram::Unencrypted if self.wire.keyring().is_none() => {
+                return Some(wire::seal(self.wire.cluster(), Kind::Reply, NEWER_PROTOCOLS_REPLY));
+            }
+            SeedProgram::OlderOfOtherCluster if !self.is_keyed => {
+                return Some(wire::seal(self.wire.cluster(), Kind::Refusal, &[]));
+            }
+            SeedProgram::Older | SeedProgram::OlderOfOtherCluster => PROBE_ACCEPTED_REPLY,
+            SeedProgram::Newer | SeedProgram::Unencrypted => NEWER_PROTOCOLS_REPLY,
+            SeedProgram::Compatible => COMPATIBLE_PROTOCOLS_REPLY,
+        };
+        let mut frame = dial.frame.to_vec();
+        let opened = self.wire.open_in_place(&mut frame, None).ok().filter(|it| it.kind == Kind::Request)?;
+        let ReplayCheck::Fresh(request) = self.wire.admit_request(&opened) else {
+            return Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin));
+        };
+        let is_probed = request == PROBE && self.mutant != Some(Mutant::NoProbe);
+        (reply != PROBE_ACCEPTED_REPLY || is_probed)
+            .then(|| self.wire.seal_reply(Kind::Reply, reply, opened.origin))
+    }
+
+    /// Ends all dials, and returns true if there were any.
+    fn end_dials(&mut self, mut respond: impl FnMut(&mut Self, &Dial) -> Result<Bytes, DialError>) -> bool {
+        let mut any = false;
+        while let Some(dial) = self.machine.poll_dial() {
+            let mut reply = respond(self, &dial).map(Vec::from);
+            self.machine.handle_reply(dial.exchange, reply.as_deref_mut().map_err(|it| it.clone()), self.now);
+            self.finish();
+            any = true;
+        }
+        any
+    }
+
+    fn finish(&mut self) {
+        self.machine.finish_input(self.now);
+        while let Some(save) = self.machine.poll_save() {
+            self.machine.saved(save, self.now);
+        }
+    }
+
+    fn wait(&mut self) {
+        let end = self.now + LONG_WAIT;
+        while let Some(due) = self.machine.poll_timeout().filter(|due| *due <= end) {
+            self.now = due.max(self.now);
+            self.machine.handle_timeout(self.now);
+            self.finish();
+        }
+        self.now = end;
+    }
+
+    /// Takes a step, and returns true if it ended a dial.
+    fn take_step(&mut self, step: Step) -> bool {
+        let (now, mutant) = (self.now, self.mutant);
+        match step {
+            Step::Wait if mutant == Some(Mutant::IgnoresOpenDial) => {
+                self.wait();
+                let bootstrap = &mut self.machine.bootstrap;
+                let protocols = self.machine.gossip.check_protocols(&[], self.now);
+                bootstrap.set_protocols(ProtocolCheckResults { unchecked: [].into(), ..protocols });
+                for _ in 0..3 {
+                    self.now += Duration::from_secs(1);
+                    bootstrap.handle_timeout(self.now);
+                }
+            }
+            Step::Wait => self.wait(),
+            Step::Answer => {
+                return self.end_dials(|world, dial| world.respond(dial).ok_or(DialError::Closed));
+            }
+            Step::Refuse => {
+                if mutant == Some(Mutant::ForgetsWhenDown) {
+                    self.machine.gossip.set_seeds([], now);
+                    self.machine.gossip.set_seeds(self.machine.seeds.keys().copied(), now);
+                }
+                return self.end_dials(|_, _| Err(DialError::Refused));
+            }
+            Step::Delist => {
+                // A response that arrives after this would make the peer count as an unlisted one for a minute.
+                self.machine.set_seeds([addr(1)], now);
+                self.end_dials(|_, _| Err(DialError::Refused));
+            }
+            Step::Vouch => {
+                _ = self.machine.bootstrap().vouch(GoneTarget::Addr(addr(2)), Author::default(), now)
+            }
+        }
+        self.finish();
+        false
+    }
+
+    fn holds(mut self, trace: [Step; 3]) -> bool {
+        use Step::*;
+        let (mut is_dialled, mut is_proven, mut is_released) = (false, false, false);
+        // The suffix lets every check finish, with the peer down as it would be for an upgrade.
+        for step in trace.into_iter().chain([Wait, Refuse, Wait]) {
+            let has_ended = self.take_step(step);
+            is_dialled |= has_ended;
+            is_proven |= has_ended && step == Answer && self.is_incompatible();
+            is_released |= matches!(step, Delist | Vouch);
+            if self.has_bootstrapped() {
+                return is_released || is_dialled && !is_proven;
+            }
+        }
+        is_proven && !is_released
+    }
+}
+
+fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3])> {
+    use {SeedProgram::*, Step::*};
+    let steps = [Answer, Wait, Refuse, Delist, Vouch];
+    let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
+    let traces = traces.as_flattened().as_flattened();
+    let occupants = [Older, Unencrypted, Newer, Compatible, UnknownEnvelope, OlderOfOtherCluster, NotAnAgent];
+    let worlds = occupants.into_iter().flat_map(|occupant| [(true, occupant), (false, occupant)]);
+    let mut runs = worlds.flat_map(|(key, occupant)| traces.iter().map(move |trace| (key, occupant, *trace)));
+    runs.find(|(is_keyed, occupant, trace)| !SeedCheckModel::new(*is_keyed, *occupant, mutant).holds(*trace))
+}
+
+#[test]
+fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
+    assert_eq!(find_violation(None), None);
+}
+
+#[test]
+fn each_mutant_is_caught() {
+    for mutant in
+        [Mutant::NoProbe, Mutant::IgnoresOpenDial, Mutant::ForgetsWhenDown, Mutant::TrustsUnauthenticatedPeer]
+    {
+        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
+    }
+}
+
+#[test]
+fn wait_reason_names_incompatible_peer_until_upgraded() {
+    for is_keyed in [false, true] {
+        let mut world = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
+        world.take_step(Step::Answer);
+        world.wait();
+        let reasons: Vec<_> =
+            world.machine.founding().decision.reasons().iter().map(ToString::to_string).collect();
+        let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
+                        cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
+                        seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
+        assert_eq!(reasons, [expected]);
+        let mut upgraded = gossip(2, is_keyed, world.now);
+        world.end_dials(|world, dial| {
+            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), world.now).ok_or(DialError::Closed)
+        });
+        let version = world.machine.gossip().agent_version(key(2).id()).map(AsRef::as_ref);
+        assert_eq!(version, Some(env!("CARGO_PKG_VERSION")));
+        world.wait();
+        assert!(world.has_bootstrapped());
+    }
+}

@@ -1,0 +1,142 @@
+//! Passes information between gossip and bootstrap, and refreshes the views that API readers see.
+
+use std::{sync::Arc, time::Instant};
+
+use super::{Machine, rpc_dispatch, zone_of};
+use crate::{
+    bootstrap::{Certificate, FounderExpectation},
+    gossip::MetadataTooLarge,
+    membership::{BootstrapSummary, Metadata, former_id},
+    membership_rpc::AgentStatusReport,
+    node::{Endpoints, Tags},
+    quorum::Quorum,
+};
+
+impl Machine {
+    /// Stops reporting the local server as either up or down, because the driver cannot determine its state.
+    pub fn server_is_unknown(&mut self, now: Instant) {
+        if self.server.is_up(now).is_some() {
+            self.refresh_tracker.mark_outdated();
+        }
+        self.server.mark_unknown();
+    }
+
+    /// Passes what gossip and the providers know to the bootstrap, and starts the protocol checks that it has to wait for.
+    pub(super) fn update_peer_view(&mut self, now: Instant) {
+        let mut peer_view = self.peer_view_builder().build(now);
+        let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
+        let due =
+            if may_bootstrap { self.seed_wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
+        let protocols = self.gossip.check_protocols(&due, now);
+        // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
+        peer_view.counted.silent.extend(protocols.incompatible.keys());
+        self.bootstrap.set_protocols(protocols);
+        self.bootstrap.handle_sightings(peer_view, now);
+        self.refresh_tracker.mark_seen(self.membership.index);
+    }
+
+    /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
+    pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
+        let cluster = self.bootstrap.cluster();
+        let news = BootstrapSummary {
+            cluster_id: cluster.map(|cluster| cluster.id),
+            config_index: cluster.map_or(0, |cluster| cluster.config_index),
+            established: cluster.is_some_and(|cluster| cluster.established),
+            attestation: self.bootstrap.attestation(),
+            server_up: self.server.is_up(now),
+            named: self.bootstrap.config().terms.as_ref().and_then(FounderExpectation::named_digest),
+            knowledge: self.bootstrap.knowledge(),
+            may_vote: self.bootstrap.may_vote(),
+            has_voted: self.bootstrap.has_voted(),
+        };
+        let own = self.gossip.own_metadata();
+        if own.founding != news || self.former_id.is_some() && former_id::lacks_tag(&own.tags) {
+            let mut metadata = Metadata { founding: news, ..self.gossip.own_metadata().clone() };
+            former_id::add_tag(&mut metadata.tags, self.former_id);
+            if let Err(error) = self.gossip.set_metadata(metadata, now) {
+                tracing::error!(%error, "cannot publish the bootstrap state to peers");
+            }
+        }
+    }
+
+    /// Replaces the endpoints and tags that this node advertises.
+    ///
+    /// # Errors
+    /// Fails, changing nothing, if the metadata would be too large to gossip.
+    pub fn announce(
+        &mut self,
+        endpoints: Endpoints,
+        mut tags: Tags,
+        now: Instant,
+    ) -> Result<(), MetadataTooLarge> {
+        former_id::add_tag(&mut tags, self.former_id);
+        let own = self.gossip.own_metadata();
+        if own.endpoints == endpoints && own.tags == tags {
+            return Ok(());
+        }
+        let zone = zone_of(&tags);
+        let metadata = Metadata { endpoints: endpoints.clone(), tags, ..own.clone() };
+        self.gossip.set_metadata(metadata, now)?;
+        self.bootstrap().announce(endpoints, zone);
+        Ok(())
+    }
+
+    /// Sets this node's `zone` tag to the zone reported by a discovery provider, unless the tag is already set.
+    pub fn note_zone(&mut self, zone: &str, now: Instant) {
+        let Metadata { endpoints, mut tags, .. } = self.gossip.own_metadata().clone();
+        let Ok(key) = "zone".parse() else { return };
+        if zone_of(&tags).is_some() {
+            return;
+        }
+        tags.insert(key, zone.to_owned());
+        if let Err(error) = self.announce(endpoints, tags, now) {
+            tracing::warn!(zone, %error, "cannot use the zone that a provider reports");
+        }
+    }
+
+    /// Returns this node's status report, as it would be sent to other agents over the membership RPC.
+    pub fn account(&self, now: Instant) -> AgentStatusReport {
+        rpc_dispatch::own_status_report(&self.bootstrap, now)
+    }
+
+    /// Refreshes each member's contact details (such as last contact and reachability) in the cached view, without
+    /// changing the view's version.
+    pub fn refresh_contact(&mut self) {
+        for member in self.membership.members.values_mut() {
+            self.gossip.refresh_contact(member);
+        }
+    }
+
+    pub(super) fn refresh(&mut self, now: Instant) {
+        let (server, certificate) = (self.server.status(now), self.shared_certificate());
+        self.founding.update(Self::status(&self.bootstrap, server, certificate));
+        let unheard = self.gossip.is_stale(now).then(|| {
+            let ids = self.membership.members.keys().copied();
+            ids.filter(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now)).collect()
+        });
+        let quorum =
+            Quorum::assess(&self.membership, &self.founding, self.expect, unheard.as_ref(), self.duplicate);
+        let voters =
+            if quorum.has_quorum() { Quorum::known_voters(&self.membership, &self.founding) } else { vec![] };
+        self.gossip.set_voters(voters, quorum.required);
+        self.quorum.update(quorum, now);
+    }
+
+    /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
+    fn shared_certificate(&self) -> Option<Arc<Certificate>> {
+        let certificate = self.bootstrap.certificate()?;
+        let shown = self.founding.certificate.as_ref().filter(|shown| ***shown == *certificate);
+        Some(shown.cloned().unwrap_or_else(|| Arc::new(certificate.clone())))
+    }
+
+    /// Copies changed members from gossip into the cached membership view.
+    pub(super) fn sync_membership(&mut self) {
+        while let Some(id) = self.gossip.poll_change() {
+            match self.gossip.member(id) {
+                Some(member) => self.membership.members.insert(id, member),
+                None => self.membership.members.remove(&id),
+            };
+        }
+        self.membership.index = self.gossip.index();
+    }
+}

@@ -1,0 +1,448 @@
+//! RPC between agents about the server cluster's membership.
+//!
+//! The leader's agent collects status reports from the other agents, tells waiting agents why they wait, and receives
+//! the membership change requests that operators submit at other agents. No consensus is involved: the responses are
+//! used for one membership change and then discarded.
+//!
+//! Drive it with [`MembershipRpc::survey`], [`MembershipRpc::tell`], [`MembershipRpc::wish`] and [`MembershipRpc::answer_wish`], and pass
+//! incoming messages to [`MembershipRpc::handle`]. After each call, send the messages from [`MembershipRpc::poll_talk`] and process
+//! the events from [`MembershipRpc::poll_event`]. Call [`MembershipRpc::handle_timeout`] at the time given by
+//! [`MembershipRpc::poll_timeout`].
+
+mod message;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use rand::{RngExt as _, rngs::StdRng};
+
+pub use self::message::{
+    AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind,
+    ProbedPath, ReportedServerState,
+};
+use self::message::{CborNodeId, MembershipRpcMessage, SurveyRequest, SurveyResponse};
+use crate::{bootstrap::AdmissionStatus, node::NodeId};
+
+pub use crate::compat::membership_rpc::*;
+
+/// Delay before a status request is sent again to an agent that has not responded. TCP retransmits a lost segment after
+/// 200 ms.
+const RESEND_DELAY: Duration = Duration::from_millis(400);
+/// Timeout for a status survey, after which agents that have not responded are omitted. It exceeds three
+/// intercontinental round trips of 300 ms.
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(1_200);
+/// Lifetime of the ticket that authorises a plan. It gives the operator time to read the plan before confirming it.
+const TICKET_LIFETIME: Duration = Duration::from_secs(120);
+/// Limit on stored tickets, on pending forwarded requests, and on the agents that one survey queries or asks about.
+pub const MOST: usize = 64;
+/// Maximum length in bytes of the node id or name in a membership change request.
+const MAX_NAME_LEN: usize = 128;
+
+/// An event from the membership RPC that the caller must handle.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// The survey with this id has finished. Carries the status reports of the agents that responded.
+    Surveyed(u64, BTreeMap<NodeId, AgentStatusReport>),
+    /// Another agent forwarded an operator's membership change request. Respond with [`MembershipRpc::answer_wish`].
+    Wished(NodeId, ChangeRequest),
+    /// A response has arrived to the membership change request that this agent forwarded under this id.
+    Outcome(u64, ChangeResponse),
+}
+
+/// Result of passing an incoming message to the membership RPC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RpcDispatch {
+    /// The bytes are not a membership RPC message.
+    Foreign,
+    /// The message was handled.
+    Here,
+    /// The message carries the local server's membership status, which the caller must process.
+    Word(Box<AdmissionStatus>),
+}
+
+/// The local state that is needed to answer membership RPC requests.
+pub struct RpcContext<'a> {
+    /// State of the local server.
+    pub server: ReportedServerState,
+    /// Highest assigned member ordinal that this agent has persisted.
+    pub number: Option<u16>,
+    /// Returns true if a node is active in the local gossip view.
+    pub is_active: &'a dyn Fn(NodeId) -> bool,
+    /// Returns the result of the last probe of an active node.
+    pub way: &'a dyn Fn(NodeId) -> Option<ProbedPath>,
+    /// Returns true if a node may submit membership change requests: either gossip is encrypted, or the node is a
+    /// voter's agent.
+    pub may_wish: &'a dyn Fn(NodeId) -> bool,
+}
+
+/// A status survey in progress: one request sent to several agents, and the responses so far.
+#[derive(Debug)]
+struct Survey {
+    request: SurveyRequest,
+    missing: BTreeSet<NodeId>,
+    reports: BTreeMap<NodeId, AgentStatusReport>,
+    resend_at: Option<Instant>,
+    deadline: Instant,
+}
+
+/// A single-use, expiring authorisation for one agent to have a plan applied.
+#[derive(Debug)]
+struct Ticket {
+    holder: NodeId,
+    expires_at: Instant,
+}
+
+/// One agent's sans-IO state machine for the membership RPC.
+#[derive(Debug)]
+pub struct MembershipRpc {
+    rng: StdRng,
+    survey: Option<Survey>,
+    /// Forwarded membership change requests that await a response: the destination of each, keyed by request id.
+    forwarded_requests: BTreeMap<u64, NodeId>,
+    tickets: BTreeMap<u64, Ticket>,
+    /// Last log index applied by the local server.
+    applied: Option<u64>,
+    outbox: VecDeque<(NodeId, MembershipRpcMessage)>,
+    events: VecDeque<Event>,
+}
+
+impl MembershipRpc {
+    /// Creates an idle instance. Request ids are random, so a response from before a restart cannot match a new
+    /// request.
+    pub fn new(rng: StdRng) -> Self {
+        Self {
+            rng,
+            survey: None,
+            forwarded_requests: BTreeMap::new(),
+            tickets: BTreeMap::new(),
+            applied: None,
+            outbox: VecDeque::new(),
+            events: VecDeque::new(),
+        }
+    }
+
+    /// Records the applied log index from the local server's last response, or `None` if it gave none.
+    pub fn note_applied(&mut self, applied: Option<u64>) {
+        self.applied = applied;
+    }
+
+    /// Requests a status report from each agent in `asked`, including its view of the nodes in `about`, and returns the
+    /// survey's id. A survey still in progress finishes with the responses that it has.
+    pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
+        self.end_survey();
+        let number = self.rng.random();
+        let about = about.iter().take(MOST).copied().map(CborNodeId).collect();
+        let missing: BTreeSet<NodeId> = asked.into_iter().take(MOST).collect();
+        let survey = Survey {
+            request: SurveyRequest { request_id: number, about },
+            missing,
+            reports: BTreeMap::new(),
+            resend_at: Some(now + RESEND_DELAY),
+            deadline: now + SURVEY_TIMEOUT,
+        };
+        self.send_status_requests(&survey);
+        let is_over = survey.missing.is_empty();
+        self.survey = Some(survey);
+        if is_over {
+            self.end_survey();
+        }
+        number
+    }
+
+    /// Sends an agent the membership status of its server.
+    pub fn tell(&mut self, to: NodeId, word: AdmissionStatus) {
+        self.outbox.push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(word))));
+    }
+
+    /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
+    /// will carry.
+    pub fn wish(&mut self, to: NodeId, operation: ChangeOperation, node: String, ticket: Option<u64>) -> u64 {
+        let number = self.rng.random();
+        if self.forwarded_requests.len() >= MOST {
+            self.forwarded_requests.pop_first();
+        }
+        self.forwarded_requests.insert(number, to);
+        self.outbox.push_back((
+            to,
+            MembershipRpcMessage::ChangeRequest(ChangeRequest {
+                request_id: number,
+                verb: operation,
+                node,
+                ticket,
+            }),
+        ));
+        number
+    }
+
+    /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a ticket
+    /// for applying it.
+    pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, granted: ChangeResult, now: Instant) {
+        let ChangeResult { verdict, text, newcomer: joiner } = granted;
+        let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
+        if let Some(ticket) = ticket {
+            self.tickets.retain(|_, ticket| ticket.expires_at > now);
+            if self.tickets.len() >= MOST {
+                self.tickets.pop_first();
+            }
+            self.tickets.insert(ticket, Ticket { holder: to, expires_at: now + TICKET_LIFETIME });
+        }
+        let outcome =
+            ChangeResponse { request_id: request.request_id, verdict, text, ticket, newcomer: joiner };
+        self.outbox.push_back((to, MembershipRpcMessage::ChangeResponse(outcome)));
+    }
+
+    /// Decodes and handles an incoming message.
+    pub fn handle(&mut self, from: NodeId, bytes: &[u8], view: &RpcContext<'_>, now: Instant) -> RpcDispatch {
+        let Some(message) = MembershipRpcMessage::from_bytes(bytes) else { return RpcDispatch::Foreign };
+        match message {
+            MembershipRpcMessage::SurveyRequest(request) => {
+                let account = self.status_report(&request, view);
+                let response = SurveyResponse { request_id: request.request_id, report: account };
+                self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
+            }
+            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report: account }) => {
+                self.handle_status_report(from, number, account)
+            }
+            MembershipRpcMessage::AdmissionStatus(word) => return RpcDispatch::Word(word),
+            MembershipRpcMessage::ChangeRequest(change_request) => {
+                self.handle_change_request(from, change_request, view, now)
+            }
+            MembershipRpcMessage::ChangeResponse(outcome) => {
+                if self.forwarded_requests.get(&outcome.request_id) == Some(&from) {
+                    self.forwarded_requests.remove(&outcome.request_id);
+                    self.events.push_back(Event::Outcome(outcome.request_id, outcome));
+                }
+            }
+        }
+        RpcDispatch::Here
+    }
+
+    /// Resends the current survey's unanswered requests, or finishes the survey, if the corresponding deadline has
+    /// passed.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        let Some(survey) = &mut self.survey else { return };
+        if survey.deadline <= now {
+            return self.end_survey();
+        }
+        if survey.resend_at.take_if(|at| *at <= now).is_some() {
+            let survey = self.survey.take();
+            survey.iter().for_each(|survey| self.send_status_requests(survey));
+            self.survey = survey;
+        }
+    }
+
+    /// Returns the time at which `handle_timeout` must be called next.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.survey.as_ref().map(|survey| survey.resend_at.unwrap_or(survey.deadline))
+    }
+
+    /// Returns the next encoded message to send, with its destination.
+    pub fn poll_talk(&mut self) -> Option<(NodeId, Vec<u8>)> {
+        self.outbox.pop_front().map(|(to, message)| (to, message.to_bytes()))
+    }
+
+    /// Returns the next pending event.
+    pub fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    fn send_status_requests(&mut self, survey: &Survey) {
+        let question = |to: &NodeId| (*to, MembershipRpcMessage::SurveyRequest(survey.request.clone()));
+        self.outbox.extend(survey.missing.iter().map(question));
+    }
+
+    fn status_report(&self, request: &SurveyRequest, view: &RpcContext<'_>) -> AgentStatusReport {
+        let is_away = |about: &&CborNodeId| !(view.is_active)(about.0);
+        AgentStatusReport {
+            server: view.server,
+            applied: self.applied,
+            number: view.number,
+            inactive: request.about.iter().take(MOST).filter(is_away).copied().collect(),
+            ways: request.about.iter().take(MOST).filter_map(|about| (view.way)(about.0)).collect(),
+        }
+    }
+
+    fn handle_status_report(&mut self, from: NodeId, number: u64, report: AgentStatusReport) {
+        let Some(survey) = self.survey.as_mut().filter(|survey| survey.request.request_id == number) else {
+            return;
+        };
+        if survey.missing.remove(&from) {
+            survey.reports.insert(from, report);
+        }
+        if survey.missing.is_empty() {
+            self.end_survey();
+        }
+    }
+
+    fn end_survey(&mut self) {
+        if let Some(Survey { request: question, reports: accounts, .. }) = self.survey.take() {
+            self.events.push_back(Event::Surveyed(question.request_id, accounts));
+        }
+    }
+
+    /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
+    /// for a plan. Applying the plan needs its single-use ticket, so a replayed request has no effect.
+    fn handle_change_request(
+        &mut self,
+        from: NodeId,
+        request: ChangeRequest,
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) {
+        let refuse = |text: &str| ChangeResponse {
+            request_id: request.request_id,
+            verdict: ChangeResultKind::Refused,
+            text: text.to_owned(),
+            ticket: None,
+            newcomer: None,
+        };
+        let refused = if !(view.may_wish)(from) {
+            Some(refuse(
+                "without --encrypt-key-file membership change requests are only accepted from the agents of voters: \
+                 run the command on one of them",
+            ))
+        } else if request.node.len() > MAX_NAME_LEN {
+            Some(refuse(
+                "the name is too long for a node name: use the name that `chronik-agent members` shows",
+            ))
+        } else {
+            let ticket = request.ticket.map(|id| self.tickets.remove(&id));
+            let is_valid = |ticket: &Ticket| ticket.holder == from && ticket.expires_at > now;
+            let is_void = ticket.is_some_and(|ticket| !ticket.as_ref().is_some_and(is_valid));
+            is_void.then(|| refuse("the plan has expired: ask for a new one"))
+        };
+        match refused {
+            Some(outcome) => self.outbox.push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),
+            None => self.events.push_back(Event::Wished(from, request)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+    use crate::membership::Reach;
+
+    fn id(number: u8) -> NodeId {
+        let mut bytes = [7; 16];
+        bytes[15] = number;
+        bytes.try_into().unwrap()
+    }
+
+    fn now() -> Instant {
+        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        Instant::now()
+    }
+
+    fn view() -> RpcContext<'static> {
+        RpcContext {
+            server: ReportedServerState::Waiting,
+            number: Some(3),
+            is_active: &|node| node != id(9),
+            way: &|to| (to == id(5)).then_some(ProbedPath { to, by: Some(Reach::Stream), rtt_us: None }),
+            may_wish: &|node| node != id(8),
+        }
+    }
+
+    fn new_rpc(seed: u64) -> MembershipRpc {
+        MembershipRpc::new(StdRng::seed_from_u64(seed))
+    }
+
+    #[test]
+    fn survey_retries_once_and_returns_received_reports() {
+        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
+        answers.note_applied(Some(7));
+        let number = asks.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
+        let (to, question) = asks.poll_talk().unwrap();
+        assert_eq!(to, id(2));
+        assert_eq!(answers.handle(id(1), &question, &view(), now), RpcDispatch::Here);
+        let (to, answer) = answers.poll_talk().unwrap();
+        assert_eq!(to, id(1));
+        asks.handle(id(4), &answer, &view(), now);
+        asks.handle(id(2), &answer, &view(), now);
+        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)));
+        assert_eq!((asks.poll_event(), asks.poll_talk()), (None, None));
+        asks.handle_timeout(now + RESEND_DELAY);
+        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "who has answered is not asked again");
+        asks.handle_timeout(now + SURVEY_TIMEOUT);
+        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        assert_eq!((of, reports.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
+    }
+
+    #[test]
+    fn survey_omits_unresponsive_agent() {
+        let (mut asks, now) = (new_rpc(1), now());
+        let number = asks.survey([id(3)].into(), &BTreeSet::new(), now);
+        assert!(asks.poll_talk().is_some());
+        asks.handle_timeout(now + RESEND_DELAY);
+        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "once more");
+        asks.handle_timeout(now + SURVEY_TIMEOUT);
+        assert_eq!(asks.poll_event(), Some(Event::Surveyed(number, BTreeMap::new())));
+        assert_eq!(asks.poll_timeout(), None);
+        assert_eq!(
+            asks.handle(id(3), &[0xa0], &view(), now),
+            RpcDispatch::Foreign,
+            "a map is of the founding"
+        );
+    }
+
+    #[test]
+    fn status_report_has_server_state_and_inactive_nodes() {
+        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
+        answers.note_applied(Some(7));
+        let number = asks.survey([id(2)].into(), &[id(5), id(9)].into(), now);
+        let (_, question) = asks.poll_talk().unwrap();
+        answers.handle(id(1), &question, &view(), now);
+        let (_, answer) = answers.poll_talk().unwrap();
+        asks.handle(id(2), &answer, &view(), now);
+        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        let report = &reports[&id(2)];
+        assert_eq!((of, report.server, report.applied), (number, ReportedServerState::Waiting, Some(7)));
+        assert_eq!(report.number, Some(3));
+        assert!(report.has_away(id(9)) && !report.has_away(id(5)));
+        assert_eq!(report.ways, [ProbedPath { to: id(5), by: Some(Reach::Stream), rtt_us: None }]);
+    }
+
+    #[test]
+    fn applying_plan_requires_its_single_use_ticket() {
+        let (mut requests, mut grants, now) = (new_rpc(1), new_rpc(2), now());
+        let mut say = |ticket, at| {
+            requests.wish(id(2), ChangeOperation::Remove, "c".to_owned(), ticket);
+            let (_, request) = requests.poll_talk().unwrap();
+            grants.handle(id(1), &request, &view(), at);
+            let verdict = if ticket.is_some() { ChangeResultKind::Made } else { ChangeResultKind::Plan };
+            if let Some(Event::Wished(from, request)) = grants.poll_event() {
+                assert_eq!(
+                    (from, request.verb, request.node.as_str()),
+                    (id(1), ChangeOperation::Remove, "c")
+                );
+                let granted = ChangeResult { verdict, text: "first".to_owned(), newcomer: None };
+                grants.answer_wish(from, &request, granted, at);
+            }
+            let (_, outcome) = grants.poll_talk().unwrap();
+            requests.handle(id(3), &outcome, &view(), at);
+            assert_eq!(requests.poll_event(), None, "it was asked of another");
+            requests.handle(id(2), &outcome, &view(), at);
+            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else { panic!("no outcome") };
+            outcome
+        };
+        let plan = say(None, now);
+        assert_eq!((plan.verdict, plan.text.as_str()), (ChangeResultKind::Plan, "first"));
+        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Made);
+        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Refused, "it was used");
+        let late = say(None, now);
+        assert_eq!(
+            say(late.ticket, now + TICKET_LIFETIME).verdict,
+            ChangeResultKind::Refused,
+            "it is too old"
+        );
+        requests.wish(id(2), ChangeOperation::Add, "d".to_owned(), None);
+        let (_, request) = requests.poll_talk().unwrap();
+        grants.handle(id(8), &request, &view(), now);
+        assert_eq!(grants.poll_event(), None, "a stranger");
+    }
+}

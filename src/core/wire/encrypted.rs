@@ -1,0 +1,474 @@
+//! The encrypted envelope: XChaCha20-Poly1305 around every datagram and frame, using the shared gossip key.
+//!
+//! ```text
+//! magic 0xC7 | version 2 | kind | key id 4 | boot id 16 | number 6 | ciphertext | tag 16
+//! ```
+//!
+//! Frames of 4 KiB or more use version 3 and have a second tag before the ciphertext, which authenticates the header
+//! and the frame length. The receiver can therefore check from the first bytes that the sender has the key, and buffers
+//! nothing further from unauthenticated peers. That tag's nonce is the packet's nonce with the first of its two zero
+//! bytes set to one.
+//!
+//! The associated data consists of everything before the ciphertext (including the kind, and thus the direction), the
+//! cluster name, which is not transmitted, and, in a response, the request's boot id and number, which bind the
+//! response to that request. [`Kind::Refusal`], which only asks for or states a cluster name, is not bound to a name.
+//!
+//! **Nonces never repeat.** A nonce is the boot id, two zero bytes and the packet number. The boot id is 16 random
+//! bytes generated at process start. The number increases with every packet on either transport, and never restarts
+//! under the same boot id. Two packets therefore share a nonce only if two processes generate the same 128 bits. After
+//! 2^40 starts, more than a million nodes perform in a lifetime, the probability of that is 2^80 / 2^129 = 2^-49.
+//! Restarts, lost disks and wrong clocks do not matter, because neither disk nor clock is used. 10^12 packets need 40
+//! of the number's 48 bits; if the numbers ever run out, the next boot id is derived by hashing the previous one. (Two
+//! copies of one running virtual machine do share nonces: a snapshot that includes memory must not be resumed twice.)
+//!
+//! **Replayed packets are rejected.** An attacker without the key can record packets and resend them. Each process
+//! remembers the numbers it has seen for each boot id, so it never accepts a packet twice. A packet from a sender that
+//! it does not remember is accepted only with proof of freshness:
+//!
+//! * A request must quote the id of a packet sent by the receiving process. Otherwise the response is a challenge,
+//!   whose id the sender can then quote. This binds the request to one process. If that process has just started or has
+//!   evicted a sender, none of the ids that old requests quote are valid.
+//! * A response is bound to its request, which was sent moments earlier.
+//! * A datagram with an unknown boot id must come from a generation (node id, epoch and bump) that is an active member
+//!   in the local view, which this node can only have learnt from fresh packets. Each datagram also identifies its
+//!   recipient's generation by a four-byte checksum. Packets recorded before either side restarted are therefore
+//!   invalid, and packets recorded between two running generations are in the receiver's replay window. An attacker who
+//!   can hold back datagrams can only delay a sender's first one, as the network itself can.
+//! * A leave message names no recipient. Replaying it is harmless, because it only says that a generation has ended,
+//!   and generations never return.
+//!
+//! None of this depends on the wall clock, so even a clock that is wrong by a year does not isolate a node.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use chacha20poly1305::{AeadInOut as _, KeyInit as _, Tag, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    error::WireError,
+    key::{Key, KeyId, Keyring},
+    packet::{
+        Kind, LONG_FRAME, LONG_VERSION, MAGIC, MAX_DATAGRAM, MAX_PAYLOAD, OpenedPacket, PLAIN_VERSION,
+        PacketOrigin, ReplayCheck, SEALED_VERSION,
+    },
+    packet_id::{BOOT_ID_LEN, BootId, MAX_NUMBER, NUMBER_LEN, PacketId},
+    replay_window::{Freshness, ReplayWindows},
+};
+use crate::node::ClusterName;
+
+/// Length of the header, which is everything before the ciphertext, in bytes.
+const HEADER_LEN: usize = 3 + 4 + BOOT_ID_LEN + NUMBER_LEN;
+/// Length of the Poly1305 authentication tag, in bytes.
+const TAG_LEN: usize = 16;
+/// Total overhead of the encrypted envelope, in bytes.
+const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
+// foca fills a message up to MAX_PAYLOAD, and it is then shortened by twenty bytes.
+const _: () = assert!(MAX_PAYLOAD - 20 + OVERHEAD <= MAX_DATAGRAM);
+const _: () = assert!(OVERHEAD <= 45);
+
+/// The keyring and boot id that an agent needs to encrypt gossip.
+#[derive(Debug, Clone)]
+pub struct Encryption {
+    /// The gossip encryption keys.
+    pub keyring: Keyring,
+    /// The boot id, which prefixes every nonce. It must be freshly generated at each start by a cryptographically
+    /// secure random number generator.
+    pub boot: [u8; 16],
+}
+
+/// An encrypted packet and its id.
+pub(super) struct SealedPacket {
+    pub(super) packet: Bytes,
+    pub(super) id: PacketId,
+}
+
+/// Returns true if the packet's first bytes mark it as encrypted.
+pub(super) fn is_sealed(packet: &[u8]) -> bool {
+    matches!(packet, [MAGIC, SEALED_VERSION | LONG_VERSION, ..])
+}
+
+/// Encrypts and decrypts packets, and tracks replay protection state.
+#[derive(Debug)]
+pub(super) struct Sealer {
+    keyring: Keyring,
+    boot: BootId,
+    /// Number of the last packet sent.
+    sent: u64,
+    /// Lowest number of our own packets that an unknown sender may quote as proof of freshness. Earlier packets predate
+    /// the last eviction from the replay table.
+    min_fresh_number: u64,
+    replay_windows: ReplayWindows,
+}
+
+impl Sealer {
+    pub(super) fn new(encryption: Encryption) -> Self {
+        let Encryption { keyring, boot } = encryption;
+        Self {
+            keyring,
+            boot: BootId(boot),
+            sent: 0,
+            min_fresh_number: 1,
+            replay_windows: ReplayWindows::default(),
+        }
+    }
+
+    pub(super) fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    pub(super) fn set_keyring(&mut self, keyring: Keyring) {
+        self.keyring = keyring;
+    }
+
+    fn next(&mut self) -> PacketId {
+        if self.sent == MAX_NUMBER {
+            let digest = Sha256::digest(self.boot.0);
+            self.boot = BootId(digest.first_chunk().copied().unwrap_or_default());
+            (self.sent, self.min_fresh_number) = (0, 1);
+        }
+        self.sent += 1;
+        PacketId { boot: self.boot, number: self.sent }
+    }
+
+    /// Encrypts the concatenated parts of `payload` with `key`, or with the primary key if `key` is not in the keyring.
+    /// For a response, `request` is the id of the request that it answers.
+    pub(super) fn seal(
+        &mut self,
+        cluster: &ClusterName,
+        key: Option<KeyId>,
+        kind: Kind,
+        payload: &[&[u8]],
+        request: Option<PacketId>,
+    ) -> SealedPacket {
+        let packet_id = self.next();
+        let key = key.and_then(|id| self.keyring.get(id)).unwrap_or_else(|| self.keyring.sending());
+        let length: usize = payload.iter().map(|part| part.len()).sum();
+        let mut packet = BytesMut::with_capacity(OVERHEAD + TAG_LEN + length);
+        let is_long = OVERHEAD + length >= LONG_FRAME;
+        packet.put_slice(&[MAGIC, if is_long { LONG_VERSION } else { SEALED_VERSION }, kind as u8]);
+        packet.put_slice(&key.id().0);
+        packet.put_slice(&packet_id.to_bytes());
+        if is_long {
+            let (nonce, aad) = header_tag_input(
+                packet_id,
+                &associated_data(&packet, cluster, request),
+                OVERHEAD + TAG_LEN + length,
+            );
+            let tag = cipher(key).encrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]));
+            packet.put_slice(&tag.expect("nothing is shorter than 256 GiB"));
+        }
+        let (aad, start) = (associated_data(&packet, cluster, request), packet.len());
+        payload.iter().for_each(|part| packet.put_slice(part));
+        let tag = cipher(key)
+            .encrypt_inout_detached(&packet_id.nonce(), &aad, InOutBuf::from(&mut packet[start..]))
+            .expect("a packet is shorter than 256 GiB");
+        packet.put_slice(&tag);
+        SealedPacket { packet: packet.freeze(), id: packet_id }
+    }
+
+    /// Decrypts a packet in place, since there may be no memory to spare for a copy of a long frame. For a response,
+    /// `request` is the id of the request that it must answer.
+    ///
+    /// # Errors
+    /// Fails if the packet is not encrypted, uses an unknown key, or does not authenticate for this cluster and
+    /// request.
+    pub(super) fn open<'a>(
+        &self,
+        cluster: &ClusterName,
+        packet: &'a mut [u8],
+        request: Option<PacketId>,
+    ) -> Result<OpenedPacket<'a>, WireError> {
+        let [MAGIC, version, kind, rest @ ..] = &*packet else {
+            return Err(WireError::Foreign);
+        };
+        let start = match *version {
+            SEALED_VERSION if packet.len() < LONG_FRAME => HEADER_LEN,
+            LONG_VERSION => HEADER_LEN + TAG_LEN,
+            PLAIN_VERSION => return Err(WireError::Plain),
+            // A long frame with version 2 comes from an older agent, which authenticates frames only at their end.
+            other => return Err(WireError::Version(other)),
+        };
+        let (id, rest) = rest.split_first_chunk::<4>().ok_or(WireError::Foreign)?;
+        let packet_id = rest.first_chunk::<{ PacketId::LEN }>().ok_or(WireError::Foreign)?;
+        let (kind, id, packet_id) = (Kind::from_byte(*kind), KeyId(*id), PacketId::from_bytes(packet_id));
+        let (head, rest) = packet.split_at_mut_checked(start).ok_or(WireError::Foreign)?;
+        let (payload, tag) = rest.split_last_chunk_mut::<TAG_LEN>().ok_or(WireError::Foreign)?;
+        let key = self.keyring.get(id).ok_or(WireError::UnknownKey(id))?;
+        cipher(key)
+            .decrypt_inout_detached(
+                &packet_id.nonce(),
+                &associated_data(head, cluster, request),
+                InOutBuf::from(&mut *payload),
+                &Tag::from(*tag),
+            )
+            .map_err(|_| WireError::Forged(id))?;
+        let kind = kind.ok_or(WireError::Foreign)?;
+        Ok(OpenedPacket {
+            kind,
+            payload: (&*payload).into(),
+            origin: Some(PacketOrigin { packet: packet_id, key: id }),
+        })
+    }
+
+    /// See [`ReplayWindows::check_and_mark`].
+    pub(super) fn check_and_mark(&mut self, packet: PacketId) -> Freshness {
+        self.replay_windows.check_and_mark(packet)
+    }
+
+    /// See [`ReplayWindows::admit`]. If this evicts a sender, our earlier packets no longer count as proof of freshness.
+    pub(super) fn admit(&mut self, packet: PacketId) {
+        if self.replay_windows.admit(packet).is_some() {
+            self.min_fresh_number = self.sent + 1;
+        }
+    }
+
+    /// See [`super::Wire::admit_request`].
+    pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> ReplayCheck<'a> {
+        let Some((proof, asked)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
+            return ReplayCheck::PossibleReplay;
+        };
+        let proof = PacketId::from_bytes(proof);
+        // Without this check, a recorded request to one member could be sent to another.
+        if proof.boot != self.boot {
+            return ReplayCheck::PossibleReplay;
+        }
+        match self.check_and_mark(packet) {
+            Freshness::New => ReplayCheck::Fresh(asked),
+            Freshness::UnknownSender if (self.min_fresh_number..=self.sent).contains(&proof.number) => {
+                self.admit(packet);
+                ReplayCheck::Fresh(asked)
+            }
+            Freshness::UnknownSender | Freshness::Replayed => ReplayCheck::PossibleReplay,
+        }
+    }
+}
+
+/// A filter that checks from the first bytes of a long frame whether its sender holds a gossip key.
+#[derive(Debug, Clone)]
+pub struct Gate {
+    pub(super) cluster: ClusterName,
+    /// The accepted keys. `None` means that encryption is off and every frame is allowed.
+    pub(super) keyring: Option<Keyring>,
+}
+
+impl Gate {
+    /// Returns true if the rest of a frame may be read, given its first bytes and total length. For a response,
+    /// `request` is the id of the request that it must answer.
+    pub fn admits(&self, begin: &[u8], length: usize, request: Option<PacketId>) -> bool {
+        let Some(keyring) = &self.keyring else { return true };
+        length < LONG_FRAME || self.is_proven(keyring, begin, length, request).unwrap_or(false)
+    }
+
+    fn is_proven(
+        &self,
+        keyring: &Keyring,
+        begin: &[u8],
+        length: usize,
+        request: Option<PacketId>,
+    ) -> Option<bool> {
+        let (head, rest) = begin.split_at_checked(HEADER_LEN)?;
+        let [MAGIC, LONG_VERSION, _, fields @ ..] = head else { return None };
+        let (id, fields) = fields.split_first_chunk::<4>()?;
+        let packet_id = PacketId::from_bytes(fields.first_chunk()?);
+        let (nonce, aad) =
+            header_tag_input(packet_id, &associated_data(head, &self.cluster, request), length);
+        let (cipher, tag) = (cipher(keyring.get(KeyId(*id))?), Tag::from(*rest.first_chunk()?));
+        Some(cipher.decrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]), &tag).is_ok())
+    }
+}
+
+/// Returns the nonce and associated data for a long frame's header tag, which proves that the sender has the key.
+fn header_tag_input(packet_id: PacketId, associated: &[u8], length: usize) -> (XNonce, Vec<u8>) {
+    let mut nonce = packet_id.nonce();
+    nonce[BOOT_ID_LEN] = 1;
+    (nonce, [associated, &(length as u64).to_be_bytes()].concat())
+}
+
+fn cipher(key: &Key) -> XChaCha20Poly1305 {
+    XChaCha20Poly1305::new(key.to_bytes().into())
+}
+
+/// Builds the AEAD associated data: the header, the length-prefixed cluster name and, for a response, the request's id.
+fn associated_data(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
+    // Clusters that share a key must be able to tell each other their names.
+    let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
+    let name = if is_name_exchange { &[] } else { cluster.as_str().as_bytes() };
+    let length = u8::try_from(name.len()).expect("a cluster name has at most 32 bytes");
+    let mut all = Vec::with_capacity(HEADER_LEN + 1 + name.len() + PacketId::LEN);
+    all.extend_from_slice(head);
+    all.push(length);
+    all.extend_from_slice(name);
+    if let Some(request) = request {
+        all.extend_from_slice(&request.to_bytes());
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use zeroize::Zeroizing;
+
+    use super::*;
+
+    fn cluster(name: &str) -> ClusterName {
+        name.parse().unwrap()
+    }
+
+    fn key(number: u8) -> Key {
+        Key::new(Zeroizing::new([number; 32]))
+    }
+
+    fn sealer(boot: u8, key_number: u8) -> Sealer {
+        Sealer::new(Encryption { keyring: Keyring::single(key(key_number)), boot: [boot; BOOT_ID_LEN] })
+    }
+
+    #[test]
+    fn packet_opens_only_in_its_own_cluster_and_direction() {
+        let (mut a, b) = (sealer(1, 1), sealer(2, 1));
+        let SealedPacket { packet, id } =
+            a.seal(&cluster("chronik"), None, Kind::Swim, &[b"pay", b"load"], None);
+        assert_eq!(packet.len(), 7 + OVERHEAD);
+        let mut copy = packet.to_vec();
+        let opened = b.open(&cluster("chronik"), &mut copy, None).unwrap();
+        assert_eq!((opened.kind, &*opened.payload), (Kind::Swim, &b"payload"[..]));
+        assert_eq!(opened.origin, Some(PacketOrigin { packet: id, key: key(1).id() }));
+        // A name that is a prefix or an extension of the cluster name must be rejected too.
+        for other in ["chronic", "chroni", "chronika"] {
+            let error = b.open(&cluster(other), &mut packet.to_vec(), None).unwrap_err();
+            assert_eq!(error, WireError::Forged(key(1).id()), "{other}");
+        }
+        let mut turned = packet.to_vec();
+        turned[2] = Kind::Reply as u8;
+        assert!(b.open(&cluster("chronik"), &mut turned.to_vec(), None).is_err());
+        assert_eq!(
+            sealer(2, 2).open(&cluster("chronik"), &mut packet.to_vec(), None).unwrap_err(),
+            WireError::UnknownKey(key(1).id())
+        );
+        let plain = crate::wire::plaintext::seal(&cluster("chronik"), Kind::Swim, b"payload");
+        assert_eq!(b.open(&cluster("chronik"), &mut plain.to_vec(), None).unwrap_err(), WireError::Plain);
+    }
+
+    #[test]
+    fn long_frame_is_authenticated_from_its_first_bytes() {
+        let (mut a, name) = (sealer(1, 1), cluster("chronik"));
+        let gate = |key_number, name: &str| Gate {
+            cluster: cluster(name),
+            keyring: Some(Keyring::single(key(key_number))),
+        };
+        let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let longest = LONG_FRAME - OVERHEAD - 1;
+        for (payload, more) in [(0, 0), (longest, 0), (longest + 1, TAG_LEN), (100_000, TAG_LEN)] {
+            let sealed = a.seal(&name, None, Kind::Reply, &[&vec![7; payload]], Some(request)).packet;
+            assert_eq!(sealed.len(), payload + OVERHEAD + more);
+            let mut copy = sealed.to_vec();
+            let opened = sealer(2, 1).open(&name, &mut copy, Some(request)).unwrap();
+            assert_eq!(&*opened.payload, vec![7; payload]);
+            let begin = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
+            let is_long = more > 0;
+            assert!(gate(1, "chronik").admits(begin, sealed.len(), Some(request)));
+            assert_eq!(gate(2, "chronik").admits(begin, sealed.len(), Some(request)), !is_long);
+            assert_eq!(gate(1, "other").admits(begin, sealed.len(), Some(request)), !is_long);
+            assert_eq!(gate(1, "chronik").admits(begin, sealed.len(), None), !is_long);
+            assert!(!gate(1, "chronik").admits(begin, 8 << 20, Some(request)), "a length that it never said");
+            assert!(Gate { keyring: None, ..gate(1, "chronik") }.admits(&[], 8 << 20, None));
+            assert!(gate(1, "chronik").admits(&[], LONG_FRAME - 1, None));
+            assert!(!gate(1, "chronik").admits(&[], LONG_FRAME, None));
+        }
+    }
+
+    #[test]
+    fn long_frame_from_older_agent_is_a_version_error() {
+        let (mut a, name) = (sealer(1, 1), cluster("chronik"));
+        let mut frame = a.seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None).packet.to_vec();
+        frame[1] = SEALED_VERSION;
+        let gate = Gate { cluster: name.clone(), keyring: Some(Keyring::single(key(1))) };
+        assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), None));
+        let error = sealer(2, 1).open(&name, &mut frame[..LONG_FRAME].to_vec(), None).unwrap_err();
+        assert_eq!(error, WireError::Version(2));
+        assert!(error.to_string().contains("upgrade the older"), "{error}");
+    }
+
+    #[test]
+    fn response_opens_only_for_its_own_request() {
+        let (mut a, mut b) = (sealer(1, 1), sealer(2, 1));
+        let name = cluster("chronik");
+        let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let other = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let reply = b.seal(&name, None, Kind::Reply, &[b"!"], Some(request)).packet;
+        assert!(a.open(&name, &mut reply.to_vec(), Some(request)).is_ok());
+        assert!(a.open(&name, &mut reply.to_vec(), Some(other)).is_err());
+        assert!(a.open(&name, &mut reply.to_vec(), None).is_err());
+        let unasked = b.seal(&name, None, Kind::Reply, &[b"!"], None).packet;
+        assert!(a.open(&name, &mut unasked.to_vec(), Some(request)).is_err());
+    }
+
+    #[test]
+    fn request_is_accepted_once_and_only_by_intended_process() {
+        let (mut a, mut b, mut c) = (sealer(1, 1), sealer(2, 1), sealer(3, 1));
+        let name = cluster("chronik");
+        let challenge = b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
+        let request = a.seal(&name, None, Kind::Request, &[&challenge, b"ask"], None).packet;
+        let admitted = |sealer: &mut Sealer| {
+            let mut copy = request.to_vec();
+            let opened = sealer.open(&cluster("chronik"), &mut copy, None).unwrap();
+            let packet = opened.origin.unwrap().packet;
+            matches!(sealer.admit_request(packet, &opened.payload), ReplayCheck::Fresh(b"ask"))
+        };
+        // `c` must reject a request meant for `b`, even though it knows the sender.
+        c.admit(PacketId { number: 0, ..PacketId::from_bytes(&challenge) });
+        c.admit(PacketId { boot: BootId([1; BOOT_ID_LEN]), number: 0 });
+        assert!(!admitted(&mut c), "asked of another");
+        assert!(admitted(&mut b));
+        assert!(!admitted(&mut b), "asked again");
+        assert!(!admitted(&mut sealer(2, 1)), "asked of a process that has sent nothing yet");
+    }
+
+    #[test]
+    fn freshness_proof_from_before_eviction_is_rejected() {
+        let (mut a, mut b, name) = (sealer(1, 1), sealer(2, 1), cluster("chronik"));
+        let challenge = |b: &mut Sealer| b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
+        let old = challenge(&mut b);
+        for boot in 0..=crate::wire::replay_window::MAX_SENDERS as u128 {
+            b.admit(PacketId { boot: BootId(boot.to_be_bytes()), number: 1 });
+        }
+        for (proof, is_new) in [(old, false), (challenge(&mut b), true)] {
+            let request = a.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
+            let mut copy = request.packet.to_vec();
+            let opened = b.open(&name, &mut copy, None).unwrap();
+            assert_eq!(matches!(b.admit_request(request.id, &opened.payload), ReplayCheck::Fresh(_)), is_new);
+        }
+    }
+
+    #[test]
+    fn boot_id_changes_when_packet_numbers_run_out() {
+        let mut sealer = sealer(1, 1);
+        let first = sealer.next();
+        sealer.sent = MAX_NUMBER - 1;
+        let (last, next) = (sealer.next(), sealer.next());
+        assert_eq!((first.number, last.number, next.number), (1, MAX_NUMBER, 1));
+        assert_eq!(first.boot, last.boot);
+        assert_ne!(next.boot, last.boot);
+        assert_ne!(first.nonce(), next.nonce());
+    }
+
+    proptest! {
+        #[test]
+        fn rejects_modified_or_truncated_packet(
+            payload in proptest::collection::vec(any::<u8>(), 0..64),
+            bit in 0_usize..(64 + OVERHEAD) * 8,
+            length in 0_usize..64 + OVERHEAD,
+        ) {
+            let (mut a, b) = (sealer(1, 1), sealer(2, 1));
+            let name = cluster("chronik");
+            let packet = a.seal(&name, None, Kind::Swim, &[&payload], None).packet;
+            let mut copy = packet.to_vec();
+            let opened = b.open(&name, &mut copy, None).unwrap();
+            prop_assert_eq!(&*opened.payload, payload.as_slice());
+            let bit = bit % (packet.len() * 8);
+            let mut changed = packet.to_vec();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(b.open(&name, &mut changed.to_vec(), None).is_err());
+            prop_assert!(b.open(&name, &mut packet[..length % packet.len()].to_vec(), None).is_err());
+        }
+    }
+}

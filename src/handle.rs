@@ -1,0 +1,425 @@
+//! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
+
+mod config_command;
+mod error;
+pub mod live_config;
+mod members;
+mod membership_command;
+
+use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc};
+
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::{
+    bootstrap::{
+        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
+        ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
+    },
+    node::{NodeId, PersonName},
+    servers::{PolledServerStatus, ServerHealth},
+    snapshot::{LostVoters, MemberVersions, Snapshot},
+    wire::{KeyChange, Keyring, MemberKeys},
+};
+
+pub use self::{
+    config_command::ConfigureCommand,
+    error::{HandleError, Stopped, Unwritten},
+    membership_command::MembershipRpcCommand,
+};
+
+pub use crate::compat::handle::*;
+
+/// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
+pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, HandleError<R>>>;
+
+/// A request to the agent's event loop.
+#[derive(Debug)]
+pub enum Command {
+    /// Contact these addresses now, and keep them as seeds.
+    Join {
+        /// The gossip addresses to contact.
+        addrs: Vec<SocketAddr>,
+        /// The outcome for each address, sent once all attempts have finished.
+        reply: oneshot::Sender<Vec<JoinOutcome>>,
+    },
+    /// Record the local server's status report. Repeated reports serve as its heartbeat.
+    Attest {
+        /// The local server's status report.
+        report: ServerReport,
+        /// The reply, sent once the report is processed and, if necessary, persisted.
+        reply: Reply<()>,
+    },
+    /// Get the decision for the local server. A `bootstrap` decision is recorded on disk before it is returned.
+    Ask {
+        /// The server's id, if it provides one.
+        server_id: Option<ServerId>,
+        /// The decision, sent once the request is recorded on disk.
+        reply: Reply<Decision>,
+    },
+    /// Record that the local server is about to be started.
+    Begin {
+        /// The local server's current status report.
+        report: ServerReport,
+        /// The decision under which the server starts, sent once the start is recorded on disk.
+        reply: Reply<Decision>,
+    },
+    /// Withdraw the local server's earlier report about its cluster.
+    Retract {
+        /// The reply, sent once the withdrawal is on disk.
+        reply: Reply<()>,
+    },
+    /// Record the driver's latest observation of the local server.
+    See {
+        /// The server's state, as published in snapshots.
+        seen: Box<PolledServerStatus>,
+        /// True if the server failed several polls in a row, or is in the wrong cluster.
+        is_silent: bool,
+        /// The server's own voter list, if it keeps differing from the one that the agent has accepted.
+        list: Option<EstablishedReport>,
+    },
+    /// A request about the membership of the server's cluster.
+    Council(MembershipRpcCommand),
+    /// A request caused by a configuration change.
+    Configure(ConfigureCommand),
+    /// An operator directive to keep or retire one of the clusters that have this cluster name.
+    Resolve {
+        /// The id of the cluster to keep or retire.
+        cluster_id: ClusterId,
+        /// The operator's choice: keep or retire.
+        verdict: ClusterResolution,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once the directive is persisted or rejected.
+        reply: Reply<(), ResolveRefused>,
+    },
+    /// An operator directive that declares a node or address permanently gone.
+    Vouch {
+        /// The node or address that is gone.
+        gone: GoneTarget,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once the directive is persisted or rejected.
+        reply: Reply<(), VouchRefused>,
+    },
+    /// An operator directive to remove a failed or departed member from every node's member list.
+    Forget {
+        /// The member to remove.
+        id: NodeId,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once persisted or rejected: true if the member still counts as a server in bootstrap.
+        reply: Reply<bool, ForgetRefused>,
+    },
+    /// Record the local server's report that its cluster exists, and who its voters are.
+    Establish {
+        /// The cluster's id and voters, as reported by the server.
+        report: EstablishedReport,
+        /// The reply, sent once the report is persisted or rejected.
+        reply: Reply<(), ReportRefused>,
+    },
+    /// An operator directive that forces a bootstrap with the given founders.
+    Override {
+        /// The nodes that will bootstrap the new cluster.
+        founders: BTreeSet<NodeId>,
+        /// The operator's consent to data loss, required if a cluster is already established.
+        data_loss: DataLoss,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The new cluster's id.
+        reply: Reply<ClusterId, OverrideRefused>,
+    },
+    /// An operator's request that this node forget its cluster and restart as a new node.
+    Reset {
+        /// The operator's consent to data loss, required if the cluster is established.
+        data_loss: DataLoss,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The new node id, under which the agent restarts.
+        reply: Reply<NodeId, ResetRefused>,
+    },
+    /// Replace the gossip keyring, or record why the key file could not be loaded.
+    SetKeyring {
+        /// The new keyring, or the load error.
+        keyring: Result<Keyring, String>,
+        /// The reply, sent once the keyring is in use.
+        reply: oneshot::Sender<()>,
+    },
+    /// Ask every member for the state of its keyring.
+    Keys {
+        /// A keyring change for each member to apply first.
+        change: Option<KeyChange>,
+        /// The members' responses, sent once all have arrived; `None` if gossip is not encrypted.
+        reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
+    },
+    /// Leave the cluster at the current address, in order to rejoin at a new one.
+    Move,
+    /// Leave the cluster gracefully and stop.
+    Leave {
+        /// The reply, sent once the leave has been announced.
+        reply: oneshot::Sender<()>,
+    },
+}
+
+/// An operator's choice to keep or retire a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterResolution {
+    /// Keep this cluster, and retire all others with the same name.
+    Keep,
+    /// Retire this cluster.
+    Over,
+}
+
+/// The outcome of a join attempt to one address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinOutcome {
+    /// The address that was contacted.
+    pub addr: SocketAddr,
+    /// The error, or `None` on success. Reaching this node itself counts as a failure.
+    pub error: Option<String>,
+}
+
+/// A cheaply cloneable handle for querying and controlling a running agent.
+#[derive(Debug, Clone)]
+pub struct Handle {
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    commands: mpsc::Sender<Command>,
+    /// The local server's health, updated before each [`Command::See`].
+    pub(crate) server_health: watch::Sender<ServerHealth>,
+    /// The members' agent versions, updated before each snapshot in which the membership changed.
+    pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
+    pub(crate) data_loss: watch::Sender<LostVoters>,
+}
+
+impl Handle {
+    /// Creates a handle from an agent's snapshot and command channels.
+    pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
+        Self {
+            snapshots,
+            commands,
+            server_health: Default::default(),
+            versions: Default::default(),
+            data_loss: Default::default(),
+        }
+    }
+
+    /// Returns the latest snapshot.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshots.borrow().clone()
+    }
+
+    /// Waits for the first snapshot that satisfies `ready`, starting with the current one.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent stops first.
+    pub async fn wait_for(&self, mut ready: impl FnMut(&Snapshot) -> bool) -> Result<Arc<Snapshot>, Stopped> {
+        let mut snapshots = self.snapshots.clone();
+        let found = snapshots.wait_for(|snapshot| ready(snapshot)).await.map_err(|_| Stopped)?;
+        Ok(found.clone())
+    }
+
+    /// Waits for a persisted decision for the local server; never returns [`Decision::Wait`]. Meanwhile,
+    /// [`Self::snapshot`] shows the reasons for waiting. Call this only on the server's behalf: a `bootstrap` decision
+    /// is recorded, so that a server that later loses its data does not bootstrap again.
+    ///
+    /// Call it again after every restart: once [`Self::establish`] has reported the cluster, [`Decision::Bootstrap`]
+    /// becomes [`Decision::Resume`].
+    ///
+    /// # Errors
+    /// Fails if the agent stops first, or if the disk write fails.
+    pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
+        let waits = |decision: &Decision| matches!(decision, Decision::Wait { .. });
+        loop {
+            let decided = self.wait_for(|snapshot| !waits(&snapshot.founding.decision)).await?;
+            let decision = decided.founding.decision.clone();
+            if !matches!(decision, Decision::Bootstrap(_)) {
+                return Ok(decision);
+            }
+            let told = self.ask_decision(None).await?;
+            if !waits(&told) {
+                return Ok(told);
+            }
+        }
+    }
+
+    /// Tries to join the agents at `addrs` now. Returns the outcome for each address.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
+        self.send_command(|reply| Command::Join { addrs, reply }).await
+    }
+
+    /// Submits the local server's status report, which also serves as its heartbeat.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped. A failed disk write is not an error here; if it matters, the decision
+    /// reports a `fault`.
+    pub async fn attest(&self, report: ServerReport) -> Result<(), Stopped> {
+        // The report is repeated every few seconds, so one failed write does not lose it.
+        self.send_command(|reply| Command::Attest { report, reply })
+            .await
+            .map(|_: Result<(), HandleError<Infallible>>| ())
+    }
+
+    /// Returns the current decision, and records that it was given to the local server (under `server_id`, if set).
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or the disk write fails. The decision must then not be passed to the server.
+    pub async fn ask_decision(
+        &self,
+        server_id: Option<ServerId>,
+    ) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Ask { server_id, reply }).await?
+    }
+
+    /// Records that the local server is about to start, and returns the decision under which it starts.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or the disk write fails. The server must then not be started.
+    pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Begin { report, reply }).await?
+    }
+
+    /// Withdraws the local server's earlier report about its cluster.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or the disk write fails.
+    pub async fn retract(&self) -> Result<(), HandleError<Infallible>> {
+        self.send_command(|reply| Command::Retract { reply }).await?
+    }
+
+    /// Submits the driver's latest observation of the local server.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn see(
+        &self,
+        seen: PolledServerStatus,
+        is_silent: bool,
+        list: Option<EstablishedReport>,
+    ) -> Result<(), Stopped> {
+        let command = Command::See { seen: Box::new(seen), is_silent, list };
+        self.commands.send(command).await.map_err(|_| Stopped)
+    }
+
+    /// Keeps a cluster and retires the others with the same name, or retires that cluster, according to `verdict`.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, no such cluster is active, or the disk write fails.
+    pub async fn resolve(
+        &self,
+        cluster_id: ClusterId,
+        verdict: ClusterResolution,
+        by: Option<PersonName>,
+    ) -> Result<(), HandleError<ResolveRefused>> {
+        self.send_command(|reply| Command::Resolve { cluster_id, verdict, by, reply }).await?
+    }
+
+    /// Declares a node or address permanently gone, so that it no longer counts in bootstrap.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the node is alive or is not counted anyway, or the disk write fails.
+    pub async fn vouch(
+        &self,
+        gone: GoneTarget,
+        by: Option<PersonName>,
+    ) -> Result<(), HandleError<VouchRefused>> {
+        self.send_command(|reply| Command::Vouch { gone, by, reply }).await?
+    }
+
+    /// Removes a failed or departed member from every node's member list, until it proves to be alive again. Returns
+    /// true if it still counts towards the maximum number of servers, because it may have voted in bootstrap.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the member is alive or unknown, or the disk write fails.
+    pub async fn forget(
+        &self,
+        id: NodeId,
+        by: Option<PersonName>,
+    ) -> Result<bool, HandleError<ForgetRefused>> {
+        self.send_command(|reply| Command::Forget { id, by, reply }).await?
+    }
+
+    /// Reports that the local server's cluster exists, and who its voters are.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the report contradicts known state, or the disk write fails (then retry).
+    pub async fn establish(&self, report: EstablishedReport) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Establish { report, reply }).await?
+    }
+
+    /// Declares the local server the only voter from now on, so that it recovers as a single-server cluster.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
+    pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Council(MembershipRpcCommand::Recover { cluster_id, reply }))
+            .await?
+    }
+
+    /// Forces a bootstrap with exactly these founders, overriding the known state. Returns the new cluster's id.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the override is rejected, or the disk write fails.
+    pub async fn override_founders(
+        &self,
+        founders: BTreeSet<NodeId>,
+        data_loss: DataLoss,
+        by: Option<PersonName>,
+    ) -> Result<ClusterId, HandleError<OverrideRefused>> {
+        self.send_command(|reply| Command::Override { founders, data_loss, by, reply }).await?
+    }
+
+    /// Makes this node forget its cluster and restart as a new node. Returns the new node id.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the cluster is established and data loss is not accepted, or the write fails.
+    pub async fn reset(
+        &self,
+        data_loss: DataLoss,
+        by: Option<PersonName>,
+    ) -> Result<NodeId, HandleError<ResetRefused>> {
+        self.send_command(|reply| Command::Reset { data_loss, by, reply }).await?
+    }
+
+    /// Replaces the gossip keyring, or records why it could not be loaded. Does nothing if the agent was started
+    /// without keys.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn set_keyring(&self, keyring: Result<Keyring, String>) -> Result<(), Stopped> {
+        self.send_command(|reply| Command::SetKeyring { keyring, reply }).await
+    }
+
+    /// Queries every member's keyring, after asking it to apply `change`. Members apply the change asynchronously, so
+    /// query again to confirm it. Returns `None` if the agent was started without keys.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn keys(&self, change: Option<KeyChange>) -> Result<Option<Vec<MemberKeys>>, Stopped> {
+        self.send_command(|reply| Command::Keys { change, reply }).await
+    }
+
+    /// Leaves the cluster at the current address, in order to rejoin at a new one.
+    pub(crate) async fn leave_to_move(&self) {
+        // If the agent has already stopped, there is nothing to move.
+        self.commands.send(Command::Move).await.ok();
+    }
+
+    /// Leaves the cluster gracefully and stops the agent.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has already stopped.
+    pub async fn leave(&self) -> Result<(), Stopped> {
+        self.send_command(|reply| Command::Leave { reply }).await
+    }
+
+    async fn send_command<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, Stopped> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.send(command(reply)).await.map_err(|_| Stopped)?;
+        answer.await.map_err(|_| Stopped)
+    }
+}

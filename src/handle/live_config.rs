@@ -1,0 +1,98 @@
+//! Provides a handle for reading the live configuration and requesting changes to it while the agent runs.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::{
+    config::{Change, Config},
+    node::TagKey,
+    storage::api_token::Token,
+};
+
+pub use crate::compat::handle_live_config::*;
+
+/// Capacity of the queue of change requests. Each is handled within milliseconds.
+const MAX_QUEUED_REQUESTS: usize = 16;
+
+/// A snapshot of the live configuration.
+#[derive(Debug)]
+pub struct ActiveConfig {
+    /// The settings in effect.
+    pub config: Arc<Config>,
+    /// The API token read from `--http-token-file`.
+    pub token: Option<Token>,
+    /// Changes that take effect only after a restart.
+    pub waiting: Vec<Change>,
+    /// Number of times the configuration has been loaded, including at startup.
+    pub readings: u64,
+}
+
+/// A requested change to the live configuration.
+#[derive(Debug)]
+pub enum ConfigUpdate {
+    /// Reload the config file.
+    Reading,
+    /// Override tags or the log level at run time.
+    Saying {
+        /// The tags to set. A value of `None` removes the tag.
+        tags: BTreeMap<TagKey, Option<String>>,
+        /// The new log level, unparsed.
+        log_level: Option<String>,
+    },
+}
+
+/// The result of a change request: the changed settings, or the reason why nothing was changed.
+pub type ConfigUpdateResult = Result<Vec<Change>, String>;
+
+/// A configuration change request and its reply channel.
+pub(crate) type ConfigUpdateRequest = (ConfigUpdate, oneshot::Sender<ConfigUpdateResult>);
+
+/// A handle for reading the live configuration and requesting changes.
+#[derive(Debug, Clone)]
+pub struct LiveConfig {
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    requests: mpsc::Sender<ConfigUpdateRequest>,
+}
+
+impl LiveConfig {
+    /// Creates a configuration that cannot change, for an agent embedded in another program.
+    pub fn fixed(config: Arc<Config>, token: Option<Token>) -> Self {
+        Self::new(config, token).0
+    }
+
+    /// Creates a changeable configuration. Also returns the sender of updates and the receiver of change requests.
+    pub(crate) fn new(
+        config: Arc<Config>,
+        token: Option<Token>,
+    ) -> (Self, watch::Sender<Arc<ActiveConfig>>, mpsc::Receiver<ConfigUpdateRequest>) {
+        let (changes, in_use) =
+            watch::channel(Arc::new(ActiveConfig { config, token, waiting: Vec::new(), readings: 1 }));
+        let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (Self { active: in_use, requests }, changes, requested)
+    }
+
+    /// Returns the current configuration.
+    pub fn now(&self) -> Arc<ActiveConfig> {
+        self.active.borrow().clone()
+    }
+
+    /// Waits until the configuration has been loaded more than `readings` times.
+    pub(crate) async fn wait_for_reload(&mut self, readings: u64) {
+        if self.active.wait_for(|now| now.readings > readings).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Requests a reload or a run-time override, and returns the resulting changes.
+    ///
+    /// # Errors
+    /// Returns the reason why the configuration was left unchanged.
+    pub async fn change(&self, wanted: ConfigUpdate) -> ConfigUpdateResult {
+        let embedded =
+            |_| "this agent runs inside another program: change its configuration there".to_owned();
+        let (reply, answer) = oneshot::channel();
+        self.requests.send((wanted, reply)).await.map_err(embedded)?;
+        answer.await.map_err(|_| "the agent is stopping".to_owned())?
+    }
+}

@@ -1,0 +1,87 @@
+//! Implements the `Handle` methods for membership RPCs and configuration changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Command, ConfigureCommand, Handle, MembershipRpcCommand, Stopped};
+use crate::{
+    gossip::MetadataTooLarge,
+    membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResponse},
+    node::{Endpoints, NodeId, Tags},
+    snapshot::ProviderReport,
+};
+
+impl Handle {
+    /// Announces new endpoints and tags to the other nodes.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped. The inner error means that they are too large to gossip; nothing is changed.
+    pub async fn announce(
+        &self,
+        endpoints: Endpoints,
+        tags: Tags,
+    ) -> Result<Result<(), MetadataTooLarge>, Stopped> {
+        self.send_command(|reply| Command::Configure(ConfigureCommand::Announce { endpoints, tags, reply }))
+            .await
+    }
+
+    /// Replaces the list of seed provider reports, keeping the given order.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub(crate) async fn set_providers(&self, reports: Vec<ProviderReport>) -> Result<(), Stopped> {
+        self.send_command(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
+    }
+
+    /// Asks the other servers' agents for status reports, including which of the nodes in `about` they consider down.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn survey(
+        &self,
+        about: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Survey { about, among: false, reply })
+        })
+        .await
+    }
+
+    /// Asks the nodes in `about` whether and how they can reach each other.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn survey_ways(
+        &self,
+        about: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Survey { about, among: true, reply })
+        })
+        .await
+    }
+
+    /// Sends a membership command without waiting for a reply.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn council(&self, command: MembershipRpcCommand) -> Result<(), Stopped> {
+        self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
+    }
+
+    /// Forwards an operator's membership change request to the leader's agent. Without a `ticket`, only a plan is
+    /// requested.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn wish(
+        &self,
+        leader: NodeId,
+        (operation, node): (ChangeOperation, String),
+        ticket: Option<u64>,
+    ) -> Result<ChangeResponse, Stopped> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Wish { leader, verb: operation, node, ticket, reply })
+        })
+        .await
+    }
+}

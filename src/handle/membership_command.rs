@@ -1,0 +1,57 @@
+//! Defines the commands that query or change the membership of the server's cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::oneshot;
+
+use super::error::HandleError;
+use crate::{
+    bootstrap::{AdmissionStatus, ClusterId, ReportRefused},
+    membership_rpc::{AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult},
+    node::NodeId,
+};
+
+/// A command that queries or changes the membership of the server's cluster.
+#[derive(Debug)]
+pub enum MembershipRpcCommand {
+    /// Ask other agents for status reports, including which of the nodes in `about` they consider down.
+    Survey {
+        /// The nodes to ask about.
+        about: BTreeSet<NodeId>,
+        /// True to query the nodes in `about` themselves; false to query the agents of all servers.
+        among: bool,
+        /// The status reports received within about a second, plus this agent's own.
+        reply: oneshot::Sender<BTreeMap<NodeId, AgentStatusReport>>,
+    },
+    /// Send each of these agents its server's admission status: added to the cluster, or why it must wait.
+    Tell(Vec<(NodeId, AdmissionStatus)>),
+    /// Forward an operator's membership change request to the leader's agent.
+    Wish {
+        /// The leader's agent, which may be this node.
+        leader: NodeId,
+        /// The operation: add, remove or replace.
+        verb: ChangeOperation,
+        /// The agent or member to change, by id or name.
+        node: String,
+        /// The ticket of a previously returned plan to execute. `None` requests a plan only.
+        ticket: Option<u64>,
+        /// The channel for the request's outcome.
+        reply: oneshot::Sender<ChangeResponse>,
+    },
+    /// Record an operator directive that makes the local server the only voter from now on.
+    Recover {
+        /// The cluster to recover.
+        cluster_id: ClusterId,
+        /// The reply, sent once the directive is persisted or rejected.
+        reply: oneshot::Sender<Result<(), HandleError<ReportRefused>>>,
+    },
+    /// Respond to a membership change request that another node forwarded.
+    Grant {
+        /// The node that sent the request.
+        to: NodeId,
+        /// The original request.
+        wish: ChangeRequest,
+        /// The response.
+        granted: ChangeResult,
+    },
+}

@@ -1,0 +1,115 @@
+//! Serves a request while the wall clock is before 1970 or after 9999.
+//!
+//! hyper formats the date whenever it polls a server connection, even with `auto_date_header(false)`, and panics on such a clock.
+//! This fallback handles one request per connection, with the same limits and checks, and sends no `Date` (RFC 9110, 6.6.1).
+
+use std::{io, time::SystemTime};
+
+use axum::{body::Body, response::IntoResponse as _};
+use futures_util::StreamExt as _;
+use hyper::{
+    Request, StatusCode, Version,
+    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    time::timeout,
+};
+
+use super::{
+    limits::{HEAD_TIMEOUT, MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS},
+    listener::ApiConnectionInfo,
+    middleware::ApiMiddleware,
+};
+use crate::snapshot::printable_time;
+
+/// Returns true if hyper cannot format the current time, so this fallback must serve the connection.
+#[expect(clippy::disallowed_methods, reason = "checks the clock that hyper reads")]
+pub(super) fn is_needed() -> bool {
+    let now = SystemTime::now();
+    printable_time(now) != now
+}
+
+/// Responds to one request. Closing the connection marks the end of the body.
+pub(super) async fn serve(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    arrival: ApiConnectionInfo,
+    front: &ApiMiddleware,
+) -> io::Result<()> {
+    let response = match timeout(HEAD_TIMEOUT, read_request(&mut stream)).await? {
+        Ok(request) => front.handle_request(request, arrival).await,
+        Err(status) => status.into_response(),
+    };
+    let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
+    for (name, value) in response.headers() {
+        head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+    }
+    head.extend(b"connection: close\r\n\r\n");
+    stream.write_all(&head).await?;
+    let mut body = response.into_body().into_data_stream();
+    while let Some(chunk) = body.next().await {
+        stream.write_all(&chunk.map_err(io::Error::other)?).await?;
+    }
+    stream.shutdown().await
+}
+
+async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, StatusCode> {
+    const INVALID: StatusCode = StatusCode::BAD_REQUEST;
+    let mut stream = BufReader::new(stream).take(MAX_HEAD_BYTES as u64);
+    let mut head = Vec::new();
+    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
+        if stream.read_until(b'\n', &mut head).await.map_err(|_| INVALID)? == 0 {
+            return Err(INVALID);
+        }
+    }
+    let request = parse_head(&head).ok_or(INVALID)?;
+    if request.headers().contains_key(TRANSFER_ENCODING) {
+        return Err(StatusCode::LENGTH_REQUIRED);
+    }
+    let length = match request.headers().get_all(CONTENT_LENGTH).iter().collect::<Vec<_>>()[..] {
+        [] => 0,
+        [length] => length.to_str().ok().and_then(|length| length.parse().ok()).ok_or(INVALID)?,
+        _ => return Err(INVALID),
+    };
+    if length > MAX_BODY_BYTES {
+        return Err(StatusCode::PAYLOAD_TOO_LARGE);
+    }
+    let mut body = vec![0; length];
+    stream.into_inner().read_exact(&mut body).await.map_err(|_| INVALID)?;
+    Ok(request.map(|()| body.into()))
+}
+
+fn parse_head(head: &[u8]) -> Option<Request<()>> {
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+    let mut parsed = httparse::Request::new(&mut headers);
+    parsed.parse(head).ok().filter(httparse::Status::is_complete)?;
+    let version = if parsed.version? == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
+    let request = Request::builder().method(parsed.method?).uri(parsed.path?).version(version);
+    parsed.headers.iter().fold(request, |request, it| request.header(it.name, it.value)).body(()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_a_request_within_the_limits() {
+        let read = async |headers: &str| {
+            read_request(format!("PUT /a?b HTTP/1.1\r\n{headers}\r\n\r\n{{}}x").as_bytes()).await
+        };
+        let request = read("Content-Length: 2").await.unwrap();
+        assert_eq!(format!("{} {}", request.method(), request.uri()), "PUT /a?b");
+        assert_eq!(axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap(), "{}");
+        for (headers, status) in [
+            ("Content-Length: 4", 400),
+            ("Content-Length: -1", 400),
+            ("Content-Length: 1\r\nContent-Length: 2", 400),
+            ("Content-Length: 65537", 413),
+            ("Transfer-Encoding: chunked", 411),
+            ("no colon", 400),
+            (&format!("Cookie: {}", "x".repeat(MAX_HEAD_BYTES)), 400),
+        ] {
+            assert_eq!(read(headers).await.unwrap_err(), status, "{headers}");
+        }
+    }
+}

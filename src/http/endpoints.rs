@@ -1,0 +1,19 @@
+//! The request handlers, one module for each group of routes.
+
+pub(crate) mod bootstrap;
+pub(crate) mod config;
+pub(crate) mod discovery;
+pub(crate) mod events;
+pub(crate) mod info;
+pub(crate) mod join_leave;
+pub(crate) mod keys;
+pub(crate) mod local_server;
+pub(crate) mod members;
+pub(crate) mod metrics;
+pub(crate) mod notices;
+pub(crate) mod quorum;
+pub(crate) mod reachability;
+pub(crate) mod rtt;
+pub(crate) mod status;
+pub(crate) mod ui;
+pub(crate) mod voters;

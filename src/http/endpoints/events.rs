@@ -1,0 +1,261 @@
+//! Handles `GET /v1/events`, which streams changes as Server-Sent Events.
+//!
+//! No history is kept: events are the difference between the current state and the state last sent to the client. A
+//! slow client receives fewer, coalesced events, but never out of order.
+
+use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::{
+        IntoResponse, Response, Sse,
+        sse::{Event, KeepAlive},
+    },
+};
+use bytes::Bytes;
+use futures_util::stream;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{bootstrap, members, quorum};
+use crate::{
+    api::RemovedMember,
+    http::{
+        request::query::Query,
+        response::{json::json, problem::Problem},
+        state::Api,
+    },
+    membership::{Member, Membership},
+    snapshot::Snapshot,
+};
+
+/// The delay after which a disconnected client should reconnect.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The interval between keep-alive comments on an idle stream, so that both ends detect a dead connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    if Query::parse(&uri, &[])?.poll()?.is_some() {
+        let detail = "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
+        return Err(Problem::bad_request(detail.to_owned()));
+    }
+    let place = api.acquire_long_poll_permit()?;
+    let told = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
+    let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
+    let listener = SseSubscriber { api, cursor: told, pending: first, _permit: place };
+    let events = stream::unfold(listener, async |mut listener: SseSubscriber| {
+        let event = listener.next().await?;
+        Some((Ok::<_, Infallible>(event), listener))
+    });
+    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
+    // Disable nginx's response buffering, which would hold events back until several kilobytes accumulate.
+    Ok(([("x-accel-buffering", "no")], events).into_response())
+}
+
+/// A subscriber to the event stream, with the events that it has not read yet.
+struct SseSubscriber {
+    api: Api,
+    cursor: SseCursor,
+    pending: VecDeque<Event>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl SseSubscriber {
+    /// Waits for the next event. Returns `None` once the HTTP server is shutting down.
+    async fn next(&mut self) -> Option<Event> {
+        loop {
+            if let Some(event) = self.pending.pop_front() {
+                return Some(event);
+            }
+            let told = &self.cursor;
+            let snapshot = tokio::select! {
+                changed = self.api.handle.wait_for(|next| told.is_behind(next)) => changed.ok()?,
+                () = self.api.shared.shutdown.wait() => return None,
+            };
+            self.pending = self.cursor.catch_up(&self.api, &snapshot);
+        }
+    }
+}
+
+/// The state last sent to a subscriber: the member list, and the indexes of the quorum and the bootstrap decision. A
+/// part that is `None` is sent in full.
+#[derive(Debug, Default)]
+struct SseCursor {
+    members: Option<Arc<Membership>>,
+    quorum: Option<u64>,
+    bootstrap: Option<u64>,
+}
+
+impl SseCursor {
+    /// Restores the state last sent to a reconnecting client from its `Last-Event-ID`. If the agent has restarted
+    /// since, the client receives the full state again.
+    fn from_last_event_id(headers: &HeaderMap, now: &Snapshot) -> Self {
+        let id = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+        let mut parts = id.split('-').map(str::parse::<u64>);
+        let mut next = || parts.next()?.ok();
+        if next() != Some(now.about.epoch.0) {
+            return Self::default();
+        }
+        // Older member lists are not kept, so a client that is behind receives the full list.
+        let is_present = next() == Some(now.membership.index);
+        let members = is_present.then(|| now.membership.clone());
+        Self { members, quorum: next(), bootstrap: next() }
+    }
+
+    fn membership_index(&self) -> Option<u64> {
+        self.members.as_ref().map(|members| members.index)
+    }
+
+    fn event_id(&self, now: &Snapshot) -> String {
+        let [membership, quorum, founding] =
+            [self.membership_index(), self.quorum, self.bootstrap].map(Option::unwrap_or_default);
+        format!("{}-{membership}-{quorum}-{founding}", now.about.epoch)
+    }
+
+    fn is_behind(&self, now: &Snapshot) -> bool {
+        self.membership_index() != Some(now.membership.index)
+            || self.quorum != Some(now.quorum.index)
+            || self.bootstrap != Some(now.founding.index)
+    }
+
+    /// Returns the events that bring the client up to the snapshot `now`, and records that snapshot as sent.
+    fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
+        let (cache, mut events) = (&api.shared.response_cache, VecDeque::new());
+        if self.membership_index() != Some(now.membership.index) {
+            let before = self.members.replace(now.membership.clone());
+            let all = || vec![event("members", &members::cached_body(api, now))];
+            let mut told = before.map_or_else(all, |before| member_change_events(api, &before, now));
+            // Only the last event carries the id, so a client that disconnects partway receives the full member list
+            // again.
+            if let Some(last) = told.pop() {
+                told.push(last.id(self.event_id(now)));
+            }
+            events.extend(told);
+        }
+        if self.quorum.replace(now.quorum.index) != Some(now.quorum.index) {
+            events.push_back(event("quorum", &quorum::cached_body(cache, now)).id(self.event_id(now)));
+        }
+        if self.bootstrap.replace(now.founding.index) != Some(now.founding.index) {
+            events.push_back(event("bootstrap", &bootstrap::cached_body(cache, now)).id(self.event_id(now)));
+        }
+        events
+    }
+}
+
+/// Returns one event for each member that was added, changed or removed since `before`.
+fn member_change_events(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
+    let is_other = |member: &&Member| {
+        before.members.get(&member.id).is_none_or(|before| !eq_ignoring_measurements(before, member))
+    };
+    let versions = members::versions(api);
+    let changed = members::to_api_members(now, &versions, now.membership.members.values().filter(is_other));
+    let gone = before.members.values().filter(|member| !now.membership.members.contains_key(&member.id));
+    let gone = gone.map(|member| RemovedMember { id: member.id, name: member.name.clone() });
+    let changed = changed.map(|member| event("member", &json(&member)));
+    changed.chain(gone.map(|member| event("gone", &json(&member)))).collect()
+}
+
+/// Returns true if two states of a member are equal, ignoring measurements such as round-trip time, which change
+/// constantly.
+fn eq_ignoring_measurements(one: &Member, other: &Member) -> bool {
+    let facts = |member: &Member| (member.addr, member.status, member.epoch, member.since, member.degraded);
+    facts(one) == facts(other) && one.metadata == other.metadata
+}
+
+fn event(name: &str, line: &Bytes) -> Event {
+    let text = std::str::from_utf8(line).expect("JSON is UTF-8");
+    Event::default().event(name).data(text.trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{body::Body, http::HeaderName};
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+    use crate::{http::fixture, membership::MemberStatus};
+
+    async fn subscribe(api: &Api, last: Option<&str>) -> Body {
+        let id = last.map(|last| (HeaderName::from_static("last-event-id"), last.parse().unwrap()));
+        let headers = id.into_iter().collect();
+        let mut body =
+            get(State(api.clone()), "/v1/events".parse().unwrap(), headers).await.unwrap().into_body();
+        let first = body.frame().await.unwrap().unwrap();
+        assert_eq!(first.data_ref().unwrap().as_ref(), b"retry: 1000\n\n");
+        body
+    }
+
+    /// Reads the next `count` events and returns the name, id and data of each.
+    async fn read_events(body: &mut Body, count: usize) -> Vec<[String; 3]> {
+        let mut text = String::new();
+        while text.matches("\n\n").count() < count {
+            let frame = body.frame().await.unwrap().unwrap();
+            text += std::str::from_utf8(frame.data_ref().unwrap()).unwrap();
+        }
+        let field = |event: &str, name: &str| {
+            let line = event.lines().find_map(|line| line.strip_prefix(name));
+            line.unwrap_or_default().to_owned()
+        };
+        let fields = |event| ["event: ", "id: ", "data: "].map(|name| field(event, name));
+        text.trim_end().split("\n\n").map(fields).collect()
+    }
+
+    fn names(events: &[[String; 3]]) -> Vec<[&str; 2]> {
+        events.iter().map(|[name, id, _]| [name.as_str(), id.as_str()]).collect()
+    }
+
+    /// Returns the next snapshot, in which node 2 is alive again and node 3 has been removed.
+    fn next_snapshot(before: &Snapshot) -> Arc<Snapshot> {
+        let mut membership = Membership::clone(&before.membership);
+        membership.index += 1;
+        membership.members.get_mut(&fixture::id(2)).unwrap().status = MemberStatus::Alive;
+        membership.members.remove(&fixture::id(3));
+        Snapshot { membership: membership.into(), ..fixture::snapshot(0) }.into()
+    }
+
+    #[tokio::test]
+    async fn sends_full_state_then_each_change() {
+        let (api, snapshots, stop) = fixture::api();
+        let (cache, same) = (&api.shared.response_cache, api.handle.snapshot());
+        let mut body = subscribe(&api, None).await;
+        let state = read_events(&mut body, 3).await;
+        assert_eq!(names(&state), [["members", "5-7-0-0"], ["quorum", "5-7-0-0"], ["bootstrap", "5-7-0-1"]]);
+        assert_eq!(state[0][2].as_bytes(), members::cached_body(&api, &same).trim_ascii_end());
+        assert_eq!(state[1][2].as_bytes(), quorum::cached_body(cache, &same).trim_ascii_end());
+        assert_eq!(state[2][2].as_bytes(), bootstrap::cached_body(cache, &same).trim_ascii_end());
+        snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
+        let changes = read_events(&mut body, 2).await;
+        assert_eq!(names(&changes), [["member", ""], ["gone", "5-8-0-1"]], "told whole, or again");
+        assert!(
+            changes[0][2].contains(r#""name":"node-2""#) && changes[0][2].contains(r#""status":"alive""#)
+        );
+        let gone = serde_json::json!({"id": fixture::id(3), "name": "node-3"}).to_string();
+        assert_eq!(changes[1][2], gone);
+        stop.send_replace(true);
+        assert!(body.frame().await.is_none(), "the server stops");
+    }
+
+    #[tokio::test]
+    async fn reconnecting_client_receives_missed_changes() {
+        let (api, snapshots, _stop) = fixture::api();
+        let mut body = subscribe(&api, Some("5-7-0-1")).await;
+        snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
+        assert_eq!(names(&read_events(&mut body, 2).await), [["member", ""], ["gone", "5-8-0-1"]]);
+        let mut body = subscribe(&api, Some("5-7-0-1")).await;
+        assert_eq!(names(&read_events(&mut body, 1).await), [["members", "5-8-0-1"]]);
+        for foreign in ["4-8-0-1", "rubbish", "5"] {
+            let mut body = subscribe(&api, Some(foreign)).await;
+            assert_eq!(read_events(&mut body, 3).await.len(), 3, "{foreign}: of another start, and told all");
+        }
+    }
+
+    #[tokio::test]
+    async fn event_streams_count_towards_long_poll_limit() {
+        let (api, _snapshots, _stop) = fixture::api();
+        let places = api.shared.limits.long_polls;
+        let body = subscribe(&api, None).await;
+        assert_eq!(api.shared.long_poll_permits.available_permits(), places - 1);
+        drop(body);
+        assert_eq!(api.shared.long_poll_permits.available_permits(), places);
+    }
+}

@@ -1,0 +1,80 @@
+//! Converts the configuration to the form shown by `GET /v1/info`, with secrets masked.
+
+use std::path::PathBuf;
+
+use crate::{
+    api::Settings,
+    bootstrap::{BootstrapPolicy, SeedGate},
+    config::Config,
+    string_enum::StringEnum as _,
+};
+
+/// Converts the configuration to its API form, with one field per flag.
+pub(crate) fn settings(config: &Config) -> Settings {
+    Settings {
+        retry_join: config.seed_specs(),
+        bootstrap_expect: config.bootstrap_expect.map(Into::into),
+        founders: config.founders.as_ref().map(|founders| founders.ids().iter().copied().collect()),
+        cluster_id: match config.admission {
+            BootstrapPolicy::Only(id) => Some(id),
+            BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
+        },
+        join_only: config.join_only,
+        seed_gate: match config.seed_gate {
+            SeedGate::Patient => "patient".to_owned(),
+            SeedGate::Strict => "strict".to_owned(),
+        },
+        role: config.role,
+        cluster: config.cluster.clone(),
+        node_name: config.node_name.clone(),
+        endpoint: config.endpoints.iter().map(ToString::to_string).collect(),
+        server: config.server.as_ref().map(ToString::to_string),
+        server_ca_file: display_path(config.server_tls.ca.as_ref()),
+        server_cert_file: display_path(config.server_tls.cert.as_ref()),
+        server_key_file: display_path(config.server_tls.key.as_ref()),
+        server_secret_file: display_path(config.server_tls.secret.as_ref()),
+        voters: config.voters.map(|voters| u16::try_from(voters.get()).unwrap_or(u16::MAX)),
+        replace_failed: config.replace_failed.to_string(),
+        tag: config.tags.clone(),
+        bind: config.bind,
+        advertise: config.advertise.as_ref().map(ToString::to_string),
+        http: config.http.iter().map(ToString::to_string).collect(),
+        encrypt_key_file: display_path(config.encrypt_key_file.as_ref()),
+        require_encryption: config.require_encryption,
+        http_allow_host: config.http_allow_hosts.clone(),
+        http_token_file: display_path(config.http_token_file.as_ref()),
+        state_dir: config.state_dir.display().to_string(),
+        profile: config.profile.word().to_owned(),
+        reap_failed: config.reap_failed.to_string(),
+        reap_left: config.reap_left.to_string(),
+        log_format: config.log_format.word().to_owned(),
+        log_level: config.log_level.to_string(),
+        on: config.reactions.iter().map(ToString::to_string).collect(),
+    }
+}
+
+fn display_path(path: Option<&PathBuf>) -> Option<String> {
+    path.map(|path| path.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Host, Options};
+
+    #[test]
+    fn cluster_id_and_join_only_mirror_their_flags() {
+        let id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b";
+        for (flags, cluster_id, join_only) in [
+            (vec![], None, false),
+            (vec![("join-only", "true")], None, true),
+            (vec![("cluster-id", id)], Some(id), false),
+            (vec![("cluster-id", id), ("join-only", "true")], Some(id), true),
+        ] {
+            let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
+            let settings = settings(&Config::resolve(&Options::from_flags(flags), &host).unwrap());
+            let shown = settings.cluster_id.map(|id| id.to_string());
+            assert_eq!((shown.as_deref(), settings.join_only), (cluster_id, join_only));
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Handles the gossip membership operations: `POST /v1/join`, `POST /v1/leave` and `DELETE /v1/members/{id}`.
+
+use std::net::SocketAddr;
+
+use axum::{
+    body::Body,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode},
+    response::Response,
+};
+
+use crate::{
+    api,
+    bootstrap::ForgetRefused,
+    config::parse_value::gossip_addr,
+    handle::{HandleError, JoinOutcome},
+    http::{
+        limits::MAX_JOIN_ADDRS,
+        request::{body::read_json, from_header::OperatorFromHeader},
+        response::{
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    node::NodeId,
+};
+
+const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
+
+pub(crate) async fn join(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let request: api::JoinRequest = read_json(&headers, body, JOIN_BODY_HINT).await?;
+    let outcomes = api.handle.join(parse_join_addrs(&request)?).await?;
+    let results = outcomes.into_iter().map(|JoinOutcome { addr, error }| api::JoinResult { addr, error });
+    let results: Vec<_> = results.collect();
+    let joined = results.iter().filter(|result| result.error.is_none()).count();
+    Ok(ok_response(json(&api::JoinResponse { joined, results })))
+}
+
+pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
+    api.handle.leave().await?;
+    Ok(ok_response(json(&api::LeaveResponse { left: true })))
+}
+
+/// Removes a failed or left member from the member list. Refuses to remove a live member.
+pub(crate) async fn forget(
+    State(api): State<Api>,
+    OperatorFromHeader(by): OperatorFromHeader,
+    Path(id): Path<String>,
+) -> Result<Response, Problem> {
+    let forgotten: NodeId = id
+        .parse()
+        .map_err(|error| Problem::bad_request(format!("{error}; `chronik-agent members` lists the ids")))?;
+    match api.handle.forget(forgotten, by).await {
+        Ok(counts) => Ok(ok_response(json(&api::ForgetResponse { forgotten, counts }))),
+        Err(HandleError::Refused(refused @ ForgetRefused::Unknown(_))) => {
+            Err(Problem::new(StatusCode::NOT_FOUND, refused.to_string()))
+        }
+        Err(not_done) => Err(not_done.into()),
+    }
+}
+
+fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {
+    if request.addrs.is_empty() {
+        return Err(Problem::bad_request(format!("`addrs` is empty: {JOIN_BODY_HINT}")));
+    }
+    if request.addrs.len() > MAX_JOIN_ADDRS {
+        return Err(Problem::bad_request(format!(
+            "`addrs` has {} addresses: send at most {MAX_JOIN_ADDRS}; one that works is enough",
+            request.addrs.len()
+        )));
+    }
+    let parse = |text: &String| {
+        gossip_addr(text).ok_or_else(|| {
+            Problem::bad_request(format!(
+                "{text:?} is not a valid address: send ADDR or ADDR:PORT; for a host name, use --retry-join"
+            ))
+        })
+    };
+    request.addrs.iter().map(parse).collect()
+}

@@ -1,0 +1,158 @@
+//! The local server's requests for its decision: `GET /v1/bootstrap` and `PUT /v1/server`.
+
+pub(crate) mod last_report;
+
+use std::sync::Arc;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use bytes::Bytes;
+
+use super::bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap};
+use crate::{
+    api::bootstrap as schema,
+    bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            cache::ApiResponseCache,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    node::Epoch,
+    servers::{ClusterMatch, Identity},
+    snapshot::Snapshot,
+};
+use last_report::LastReport;
+
+const SERVER_BODY_HINT: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
+
+fn index(snapshot: &Snapshot) -> u64 {
+    snapshot.founding.index
+}
+
+/// Returns the bootstrap decision. The request is recorded as coming from the local server, unless it has `look=true`
+/// or has no server id while a launcher manages the server.
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["look", "server_id"])?;
+    let looks = parse_bool("look", query.one("look")?)?;
+    let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let looks = looks || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
+    let decision = snapshot.founding.decision_for(server_id.as_ref());
+    let told = match (looks, &decision) {
+        // The response is sent only after it has been recorded on disk.
+        (false, Decision::Bootstrap(_)) => Some(api.handle.ask_decision(server_id.clone()).await?),
+        // Other founders must be able to see that the server waits. The response does not depend on that.
+        (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
+        _ => None,
+    };
+    let latest = if told.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
+    let outdated = told.filter(|told| *told != latest.founding.decision);
+    // An outdated decision keeps the previous index, so that the next long poll returns immediately.
+    let index = index(if outdated.is_some() { &snapshot } else { &latest });
+    let body = match outdated {
+        Some(decision) => {
+            json(&to_api_bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) }))
+        }
+        None => decision_body_for(&api.shared.response_cache, &latest, server_id.as_ref()),
+    };
+    Ok(IndexedResponse::new(&latest, index, body).to_response(&headers))
+}
+
+/// Handles the server's report and returns its decision.
+pub(crate) async fn put(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    // Unlike the `GET` routes, this one has always ignored unknown query keys.
+    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+    let launcher = pairs.find_map(|(key, value)| (key == "launcher").then_some(value));
+    let is_launcher = parse_bool("launcher", launcher.as_deref())?;
+    let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let named = request.cluster_id.as_deref().map(|id| parse_field("cluster_id", id)).transpose()?;
+    let report = ServerReport {
+        server_id: parse_server_id(&request.server_id)?,
+        has_state: request.has_state,
+        cluster_id: named.or(request.group.and_then(|group| resolve_cluster_id(&api, group))),
+        once: request.once,
+        starts: request.starts.map(check_start_counter).transpose()?,
+        unwritten: request.unwritten,
+    };
+    api.shared.last_report.set(&report, is_launcher);
+    let decision =
+        if request.begun { api.handle.begin(report).await? } else { forward_report(&api, report).await? };
+    let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
+    Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
+}
+
+/// Forwards a server report that does not announce a start to the core, and returns the decision for that server.
+async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
+    let id = report.server_id.clone();
+    let before = api.handle.snapshot();
+    let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
+    let was_told = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
+    let may_initialise = !report.once && !report.has_state;
+    api.handle.attest(report).await?;
+    let decision = api.handle.snapshot().founding.decision_for(Some(&id));
+    // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled the report.
+    if may_initialise && !was_told && matches!(decision, Decision::Bootstrap(_)) {
+        return Ok(api.handle.ask_decision(Some(id)).await?);
+    }
+    Ok(decision)
+}
+
+/// Converts the local server's last report to its API form.
+pub(crate) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<schema::Server> {
+    let server = snapshot.founding.server.as_ref()?;
+    Some(schema::Server {
+        server_id: server.report.server_id.to_string(),
+        has_state: server.report.has_state,
+        cluster_id: server.report.cluster_id,
+        up: server.up.or(last.is_fresh_heartbeat(snapshot).then_some(true)),
+    })
+}
+
+fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
+    match value {
+        None | Some("false") => Ok(false),
+        Some("true" | "") => Ok(true),
+        Some(other) => Err(Problem::bad_request(format!("`{key}={other}` is neither true nor false"))),
+    }
+}
+
+fn check_start_counter(number: u64) -> Result<u64, Problem> {
+    let last = Epoch::LAST.0;
+    let too_large = || Problem::bad_request(format!("`starts`: {number} is too large: send at most {last}"));
+    if number <= last { Ok(number) } else { Err(too_large()) }
+}
+
+fn parse_server_id(text: &str) -> Result<ServerId, Problem> {
+    text.to_owned().try_into().map_err(|error| invalid_field("server_id", &error))
+}
+
+/// Maps the server's own cluster identifier `group` to a cluster id, if the driver can prove the match.
+fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
+    let driver = api.shared.driver.as_deref()?;
+    let identity = Identity { group, member: String::new() };
+    let snapshot = api.handle.snapshot();
+    ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
+}
+
+/// Returns the JSON decision for the server with id `asker`, from the cache if it equals the default decision.
+fn decision_body_for(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
+    let decision = snapshot.founding.decision_for(asker);
+    if decision == snapshot.founding.decision {
+        return cached_body(cache, snapshot);
+    }
+    json(&to_api_bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }))
+}

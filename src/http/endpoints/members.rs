@@ -1,0 +1,210 @@
+//! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role and tag.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use bytes::Bytes;
+
+use crate::{
+    api::{self, bootstrap::ServerState},
+    http::{
+        request::query::Query,
+        response::{IndexedResponse, age, json::json, problem::Problem, to_timestamp},
+        state::Api,
+    },
+    membership::{Coordinate, Member, MemberStatus},
+    node::{Role, TagKey},
+    snapshot::{MemberVersions, Snapshot},
+};
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["status", "role", "tag"])?;
+    let filter = Filter::from_query(&query)?;
+    let index = |snapshot: &Snapshot| snapshot.membership.index;
+    let snapshot = api.snapshot(&query, index).await?;
+    let body = if filter.is_empty() {
+        cached_body(&api, &snapshot)
+    } else {
+        json(&members(&snapshot, &versions(&api), &filter))
+    };
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
+}
+
+/// Returns the unfiltered JSON body of `GET /v1/members`, cached per snapshot.
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+    let render = || json(&members(snapshot, &versions(api), &Filter::default()));
+    api.shared.response_cache.entry(snapshot).members.get_or_init(render).clone()
+}
+
+/// Returns the members' agent versions, which are at least as recent as any snapshot.
+pub(crate) fn versions(api: &Api) -> Arc<MemberVersions> {
+    api.handle.versions.borrow().clone()
+}
+
+/// Converts the given members of a snapshot to their API form.
+pub(crate) fn to_api_members<'a>(
+    snapshot: &'a Snapshot,
+    versions: &'a MemberVersions,
+    members: impl Iterator<Item = &'a Member> + 'a,
+) -> impl Iterator<Item = api::VersionedMember> + 'a {
+    let sources = sources(snapshot);
+    members.map(move |member| api::VersionedMember {
+        member: to_api_member(snapshot, member, &sources),
+        version: versions.get(&member.id).map(ToString::to_string),
+    })
+}
+
+/// The member filter from the query string. A member must match all of its conditions.
+#[derive(Debug, Default)]
+struct Filter {
+    /// The statuses to include; all if empty.
+    statuses: Vec<MemberStatus>,
+    /// The roles to include; all if empty.
+    roles: Vec<Role>,
+    /// Tags that a member must have, with these values.
+    tags: Vec<RequiredTag>,
+}
+
+/// A tag key and the value that a member must have for it.
+#[derive(Debug)]
+struct RequiredTag {
+    key: TagKey,
+    value: String,
+}
+
+impl Filter {
+    fn from_query(query: &Query) -> Result<Self, Problem> {
+        let tag = |text: &str| {
+            let wanted = text.split_once('=').and_then(|(key, value)| {
+                Some(RequiredTag { key: key.parse().ok()?, value: value.to_owned() })
+            });
+            wanted.ok_or_else(|| {
+                Problem::bad_request(format!("`tag={text}` is not KEY=VALUE: write tag=zone=a"))
+            })
+        };
+        Ok(Self {
+            statuses: query.choices("status")?,
+            roles: query.choices("role")?,
+            tags: query.all("tag").map(tag).collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.statuses.is_empty() && self.roles.is_empty() && self.tags.is_empty()
+    }
+
+    fn matches(&self, member: &Member) -> bool {
+        (self.statuses.is_empty() || self.statuses.contains(&member.status))
+            && (self.roles.is_empty() || self.roles.contains(&member.role))
+            && self.tags.iter().all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
+    }
+}
+
+/// Maps each seed address to the first provider that lists it.
+fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
+    let providers = snapshot.discovery.providers.iter().rev();
+    providers.flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider))).collect()
+}
+
+fn members(snapshot: &Snapshot, versions: &MemberVersions, filter: &Filter) -> api::VersionedMembers {
+    let shown = snapshot.membership.members.values().filter(|member| filter.matches(member));
+    api::VersionedMembers {
+        cluster: snapshot.about.cluster.clone(),
+        myself: snapshot.about.id,
+        index: snapshot.membership.index,
+        members: to_api_members(snapshot, versions, shown).collect(),
+    }
+}
+
+fn to_api_member(
+    snapshot: &Snapshot,
+    member: &Member,
+    sources: &BTreeMap<SocketAddr, &'static str>,
+) -> api::Member {
+    let myself = member.id == snapshot.about.id;
+    let heard = member.last_heard.map(|at| api::seconds(age(snapshot, at)));
+    let unlisted = if myself { "self" } else { "gossip" };
+    api::Member {
+        id: member.id,
+        name: member.name.clone(),
+        addr: member.addr,
+        status: member.status,
+        role: member.role,
+        myself,
+        tags: member.tags.clone(),
+        endpoints: member.endpoints.clone(),
+        epoch: member.epoch,
+        server: member.founding.server_up.map(ServerState::of),
+        since: to_timestamp(&snapshot.about, member.since),
+        last_heard_s: if myself { Some(0.0) } else { heard },
+        degraded: member.degraded,
+        rtt_s: member.rtt.map(|rtt| rtt.as_secs_f64()),
+        reach: member.reach,
+        coordinate: member.coordinate.as_ref().map(coordinate),
+        source: (*sources.get(&member.addr).unwrap_or(&unlisted)).to_owned(),
+    }
+}
+
+/// Converts a network coordinate to its API form, in seconds.
+pub(crate) fn coordinate(coordinate: &Coordinate) -> api::Coordinate {
+    api::Coordinate {
+        position_s: coordinate.position(),
+        height_s: coordinate.height(),
+        error: api::share(coordinate.error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn serialises_every_member_field() {
+        let versions = [(fixture::id(1), "1.2.3".into())].into();
+        let shown =
+            serde_json::to_value(members(&fixture::snapshot(7), &versions, &Filter::default())).unwrap();
+        let expected = serde_json::json!({
+            "cluster": "chronik", "self": fixture::id(1), "index": 7,
+            "members": [
+                {"id": fixture::id(1), "name": "node-1", "addr": "10.0.0.1:7946", "status": "alive", "role": "server",
+                 "self": true, "tags": {"zone": "a"}, "endpoints": {"raft": "10.0.0.1:5001"}, "epoch": 5,
+                 "server": null, "since": "2026-11-22T18:00:00.000Z", "last_heard_s": 0.0,
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self", "version": "1.2.3"},
+                {"id": fixture::id(2), "name": "node-2", "addr": "10.0.0.2:7946", "status": "failed",
+                 "role": "observer", "self": false, "tags": {}, "endpoints": {}, "epoch": 5,
+                 "server": null, "since": "2026-11-22T18:00:01.500Z", "last_heard_s": 0.25,
+                 "degraded": false, "rtt_s": 0.001, "reach": "datagram",
+                 "coordinate": {"position_s": [0.003, -0.004, 0.0], "height_s": 0.001, "error": 0.2}, "source": "dns",
+                 "version": null},
+                {"id": fixture::id(3), "name": "node-3", "addr": "10.0.0.3:7946", "status": "suspect",
+                 "role": "server", "self": false, "tags": {"zone": "b"}, "endpoints": {}, "epoch": 5,
+                 "server": null, "since": "2026-11-22T17:59:59.000Z", "last_heard_s": null,
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "gossip", "version": null},
+            ],
+        });
+        assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn member_must_match_all_filters() {
+        let snapshot = fixture::snapshot(7);
+        for (query, expected) in [
+            ("status=alive,failed", vec!["node-1", "node-2"]),
+            ("role=server", vec!["node-1", "node-3"]),
+            ("role=server&tag=zone=b", vec!["node-3"]),
+            ("tag=zone=a&tag=zone=b", vec![]),
+            ("tag=none=", vec![]),
+        ] {
+            let query =
+                Query::parse(&format!("/?{query}").parse().unwrap(), &["status", "role", "tag"]).unwrap();
+            let shown = members(&snapshot, &MemberVersions::new(), &Filter::from_query(&query).unwrap());
+            let names: Vec<&str> = shown.members.iter().map(|it| it.member.name.as_str()).collect();
+            assert_eq!(names, expected);
+        }
+    }
+}

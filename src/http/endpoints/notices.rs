@@ -1,0 +1,26 @@
+//! Handles `GET /v1/notices`, which returns recent events for operators and scripts.
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+
+use crate::{
+    api::notices::{Notice, Notices},
+    http::{
+        request::query::Query,
+        response::{IndexedResponse, json::json, problem::Problem},
+        state::Api,
+    },
+    snapshot::Snapshot,
+};
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &[])?;
+    let index = |snapshot: &Snapshot| snapshot.notices.last();
+    let snapshot = api.snapshot(&query, index).await?;
+    let notices = snapshot.notices.after(0).map(|notice| Notice::of(notice, &snapshot.about));
+    let body = json(&Notices { index: index(&snapshot), notices: notices.collect() });
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
+}

@@ -1,0 +1,57 @@
+//! Handles `GET /v1/quorum`, which returns this agent's view of the quorum.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use bytes::Bytes;
+
+use crate::{
+    api,
+    http::{
+        request::query::Query,
+        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem, to_timestamp},
+        state::Api,
+    },
+    snapshot::Snapshot,
+};
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &[])?;
+    let index = |snapshot: &Snapshot| snapshot.quorum.index;
+    let snapshot = api.snapshot(&query, index).await?;
+    let body = cached_body(&api.shared.response_cache, &snapshot);
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
+}
+
+/// Returns the JSON body of `GET /v1/quorum`, cached per snapshot.
+pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
+    cache.entry(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
+}
+
+fn quorum(snapshot: &Snapshot) -> api::Quorum {
+    let quorum = &snapshot.quorum;
+    let missing = quorum.missing.iter().map(|missing| api::UnavailableVoter {
+        id: missing.id,
+        name: missing.name.clone(),
+        status: missing.status,
+        since: missing.since.map(|since| to_timestamp(&snapshot.about, since)),
+    });
+    api::Quorum {
+        index: quorum.index,
+        status: quorum.status,
+        has_quorum: quorum.has_quorum(),
+        voters: quorum.voters,
+        voters_alive: quorum.voters_alive,
+        required: quorum.required,
+        expect: quorum.expect.map(Into::into),
+        expect_met: quorum.expect_met,
+        basis: quorum.basis,
+        missing: missing.collect(),
+        stale: quorum.stale,
+        reasons: quorum.reasons.clone(),
+    }
+}

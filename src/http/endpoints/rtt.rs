@@ -1,0 +1,149 @@
+//! Handles `GET /v1/rtt`, which returns the measured or estimated round-trip time between two members.
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri},
+    response::Response,
+};
+use chronik_providers::nearest;
+
+use crate::{
+    api::{
+        self,
+        rtt::{Rtt, RttBasis, RttEnd},
+    },
+    http::{
+        request::query::Query,
+        response::{IndexedResponse, json::json, problem::Problem},
+        state::Api,
+    },
+    membership::{Member, former_id},
+    snapshot::Snapshot,
+};
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["from", "to"])?;
+    let index = |snapshot: &Snapshot| snapshot.membership.index;
+    let snapshot = api.snapshot(&query, index).await?;
+    let body = json(&rtt(&snapshot, query.one("from")?, query.one("to")?)?);
+    // Derive the ETag from the body, because round-trip times change without increasing the index.
+    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
+}
+
+fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt, Problem> {
+    let to =
+        to.ok_or_else(|| Problem::bad_request("`to` is missing: send /v1/rtt?to=NAME, or from= and to="))?;
+    let from = match from {
+        Some(from) => find(snapshot, "from", from)?,
+        None => snapshot.myself().ok_or_else(|| {
+            Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this agent is not in its own member list yet: retry",
+            )
+        })?,
+    };
+    let to = find(snapshot, "to", to)?;
+    if from.id == to.id {
+        let detail = format!("`from` and `to` are both {}: name two members", from.id);
+        return Err(Problem::bad_request(detail));
+    }
+    let end = |member: &Member| RttEnd { id: member.id, name: member.name.clone() };
+    let mut answer = Rtt { from: end(from), to: end(to), rtt_s: None, basis: None, relative_error: None };
+    let myself = snapshot.about.id;
+    let measured = [(from, to), (to, from)].into_iter().find(|(one, _)| one.id == myself);
+    if let Some(rtt) = measured.and_then(|(_, other)| other.rtt) {
+        (answer.rtt_s, answer.basis) = (Some(rtt.as_secs_f64()), Some(RttBasis::Measured));
+    } else if let (Some(one), Some(other)) = (from.coordinate, to.coordinate) {
+        answer.rtt_s = Some(one.round_trip(&other).as_secs_f64());
+        answer.basis = Some(RttBasis::Estimated);
+        answer.relative_error = Some(api::share(one.error().max(other.error())));
+    }
+    Ok(answer)
+}
+
+/// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
+fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
+    let members = &snapshot.membership.members;
+    if let Some(member) =
+        text.parse().ok().and_then(|id| members.get(&former_id::resolve(&snapshot.membership, id)))
+    {
+        return Ok(member);
+    }
+    let named: Vec<_> = members.values().filter(|member| member.name.as_str() == text).collect();
+    let living: Vec<_> = named.iter().copied().filter(|member| member.status.is_active()).collect();
+    match (named.as_slice(), living.as_slice()) {
+        // If several members share the name, choose the live one; the others are its predecessors.
+        ([member], _) | (_, [member]) => Ok(*member),
+        ([_, _, ..], _) => {
+            let ids: Vec<_> = named.iter().map(|member| member.id.to_string()).collect();
+            let detail = format!(
+                "`{key}={text}` is the name of {} members: send one of their ids, {}",
+                ids.len(),
+                ids.join(", ")
+            );
+            Err(Problem::new(StatusCode::CONFLICT, detail))
+        }
+        ([], _) => {
+            let remedy = nearest(text, members.values().map(|member| member.name.as_str())).map_or_else(
+                || "/v1/members lists names and ids".to_owned(),
+                |near| format!("did you mean `{near}`?"),
+            );
+            let detail = format!("`{key}={text}` does not match any member's name or id: {remedy}");
+            Err(Problem::new(StatusCode::NOT_FOUND, detail))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{http::fixture, membership::Coordinate};
+
+    #[test]
+    fn prefers_measured_rtt_to_estimate() {
+        let (mut snapshot, third) = (fixture::snapshot(7), fixture::id(3).to_string());
+        let asked = |snapshot: &Snapshot, from, to| {
+            serde_json::to_value(rtt(snapshot, from, Some(to)).unwrap()).unwrap()
+        };
+        let end = |number| serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")});
+        let measured = serde_json::json!({
+            "from": end(1), "to": end(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
+        });
+        assert_eq!(asked(&snapshot, None, "node-2"), measured);
+        assert_eq!(asked(&snapshot, Some("node-2"), "node-1")["basis"], "measured");
+        let unknown = serde_json::json!({
+            "from": end(2), "to": end(3), "rtt_s": null, "basis": null, "relative_error": null,
+        });
+        assert_eq!(asked(&snapshot, Some("node-2"), &third), unknown);
+        let members = &mut Arc::make_mut(&mut snapshot.membership).members;
+        // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
+        members.get_mut(&fixture::id(3)).unwrap().coordinate = Coordinate::new([0.0; 3], 0.002, 0.4).ok();
+        let estimated = serde_json::json!({
+            "from": end(2), "to": end(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
+        });
+        assert_eq!(asked(&snapshot, Some("node-2"), "node-3"), estimated);
+    }
+
+    #[test]
+    fn rejects_ambiguous_unknown_identical_or_missing_member() {
+        let mut snapshot = fixture::snapshot(7);
+        let members = &mut Arc::make_mut(&mut snapshot.membership).members;
+        members.get_mut(&fixture::id(2)).unwrap().status = crate::membership::MemberStatus::Alive;
+        Arc::make_mut(&mut members.get_mut(&fixture::id(3)).unwrap().metadata).name =
+            "node-2".parse().unwrap();
+        let (two, three) = (fixture::id(2), fixture::id(3));
+        let conflict = format!("`to=node-2` is the name of 2 members: send one of their ids, {two}, {three}");
+        let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
+        assert_eq!(refused(None, Some("node-2")), Problem::new(StatusCode::CONFLICT, conflict));
+        let unknown = "`from=node1` does not match any member's name or id: did you mean `node-1`?";
+        assert_eq!(refused(Some("node1"), Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
+        let unknown = "`to=x` does not match any member's name or id: /v1/members lists names and ids";
+        assert_eq!(refused(None, Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
+        let same = format!("`from` and `to` are both {}: name two members", fixture::id(1));
+        assert_eq!(refused(None, Some("node-1")), Problem::bad_request(same));
+        let missing = "`to` is missing: send /v1/rtt?to=NAME, or from= and to=";
+        assert_eq!(refused(None, None), Problem::bad_request(missing));
+    }
+}

@@ -1,0 +1,40 @@
+//! Handles `GET /v1/status`, which summarises the cluster's health.
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+
+use crate::{
+    api::{
+        diagnosis::{observations::Observations, summarize},
+        status::ClusterStatus,
+    },
+    http::{
+        request::query::Query,
+        response::{IndexedResponse, json::json, problem::Problem},
+        state::Api,
+    },
+    snapshot::Snapshot,
+};
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &[])?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let status = status(&api, &snapshot);
+    Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
+}
+
+pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
+    let server_health = &api.handle.server_health.borrow().clone();
+    let data_lost = &api.handle.data_loss.borrow().voters(snapshot);
+    summarize(Observations { snapshot, server_health, data_lost }, index(snapshot))
+}
+
+/// Returns the sum of the indexes of all inputs. Newly confirmed data loss counts through its notice.
+fn index(snapshot: &Snapshot) -> u64 {
+    let Snapshot { membership, quorum, founding: bootstrap, discovery, server, notices, .. } = snapshot;
+    let server = server.as_ref().map_or(0, |server| server.index);
+    membership.index + quorum.index + bootstrap.index + discovery.index + server + notices.last()
+}

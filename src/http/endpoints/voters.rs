@@ -1,0 +1,246 @@
+//! Handles `GET /v1/voters` and `POST /v1/voters/{add,remove,replace,recover}`, which list and change the server
+//! cluster's membership.
+
+use std::time::Duration;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri},
+    response::Response,
+};
+use tokio::time::timeout;
+
+use super::{bootstrap, status::status};
+use crate::{
+    api::voters::{
+        Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
+        VotersResponse, WaitingServerEntry,
+    },
+    bootstrap::{Cluster, ClusterId, Voter},
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    membership::former_id,
+    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind},
+    node::{NodeId, NodeName},
+    servers::{LocalServerState, PolledServerStatus, ServerHealth},
+    snapshot::Snapshot,
+};
+
+const RECOVER_BODY_HINT: &str =
+    r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
+const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
+/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
+/// s to apply a change.
+const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
+
+fn index(snapshot: &Snapshot) -> u64 {
+    snapshot.server.as_ref().map_or(0, |server| server.index)
+}
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &[])?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let voters = build_voters_response(&api, &snapshot)?;
+    let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));
+    Ok(response.with_etag_suffix(&voters.data_lost.len().to_string()).to_response(&headers))
+}
+
+pub(crate) async fn add(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Add, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+pub(crate) async fn remove(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Remove, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+pub(crate) async fn replace(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Replace, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+/// Starts recovery from quorum loss, which makes the local server the cluster's only voter.
+pub(crate) async fn recover(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
+    let snapshot = api.handle.snapshot();
+    let cluster_id = check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
+    api.handle.recover(cluster_id).await?;
+    current_voters_response(&api)
+}
+
+fn current_voters_response(api: &Api) -> Result<Response, Problem> {
+    Ok(ok_response(json(&build_voters_response(api, &api.handle.snapshot())?)))
+}
+
+/// Checks the preconditions for quorum recovery and returns the cluster id. Quorum must be lost in this agent's view,
+/// the local server must be the one to keep, and the request must accept data loss.
+fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
+    let can_recover =
+        api.shared.driver.as_deref().is_some_and(|driver| driver.kind().facts().recovery.is_some());
+    let seen = snapshot.server.as_deref().filter(|_| can_recover).ok_or_else(|| {
+        "this agent cannot recover its server as a single-node cluster: use the server's own tool".to_owned()
+    })?;
+    let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
+    if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
+        && request.keep != me.name.as_str()
+    {
+        return Err(format!(
+            "this is the agent of {}: run the command on the agent of {}",
+            me.name, request.keep
+        ));
+    }
+    let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
+    let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
+    if let Some(problem) = describe_unknown_state(api, seen) {
+        return Err(format!("cannot tell whether the quorum is lost: {problem}"));
+    }
+    if let Some(leader) = &seen.leader {
+        let leader = leader.name.as_ref().map_or(leader.member.as_str(), NodeName::as_str);
+        return Err(format!(
+            "{leader} is the leader, so quorum is not lost: replace a failed voter with \
+             `chronik-agent voters replace`"
+        ));
+    }
+    let runs = |voter: &&Voter| {
+        let member = voter.id.and_then(|id| snapshot.membership.members.get(&id));
+        member.is_some_and(|member| {
+            member.id != me.id && member.status.is_active() && member.founding.server_up != Some(false)
+        })
+    };
+    if let Some(other) = cluster.voters.iter().find(runs) {
+        return Err(format!(
+            "the agent of {other} is alive and does not report its server as down: stop that server first, or it \
+             would keep running with the old membership"
+        ));
+    }
+    if request.i_will_lose_data {
+        return Ok(cluster.id);
+    }
+    Err(format!(
+        "writes not replicated to the server of {} will be lost: confirm with \"i_will_lose_data\":true",
+        me.name
+    ))
+}
+
+/// Describes why the local server's state is unknown, if it is.
+fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
+    let is_unknown = api.handle.server_health.borrow().state == LocalServerState::Unknown;
+    is_unknown.then(|| {
+        seen.troubles.first().map_or("the server has not been polled yet; retry", String::as_str).to_owned()
+    })
+}
+
+/// Forwards a membership change request to the leader's agent and returns its response.
+async fn forward_change_request(
+    api: &Api,
+    operation: ChangeOperation,
+    request: VoterChangeRequest,
+) -> Result<Response, Problem> {
+    let (leader, name) = find_leader_agent(api, &api.handle.snapshot())?;
+    let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
+    let asked = api.handle.wish(leader, (operation, node), request.ticket);
+    let silent = |_| {
+        let detail = format!(
+            "the leader's agent, {name}, did not respond within {} s: retry",
+            LEADER_RESPONSE_TIMEOUT.as_secs()
+        );
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
+    };
+    let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
+        timeout(LEADER_RESPONSE_TIMEOUT, asked).await.map_err(silent)??;
+    let verdict = match verdict {
+        ChangeResultKind::Done => VoterChangeStatus::Done,
+        ChangeResultKind::Plan => VoterChangeStatus::Plan,
+        ChangeResultKind::Made => VoterChangeStatus::Made,
+        ChangeResultKind::Waits => VoterChangeStatus::Waits,
+        ChangeResultKind::Refused => return Err(Problem::conflict(&text)),
+    };
+    Ok(ok_response(json(&VoterChangeResponse { verdict, text, ticket, newcomer: joiner })))
+}
+
+fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
+    snapshot.server.as_deref().ok_or_else(|| {
+        Problem::conflict(
+            &"this agent has no server driver: start it with --server, or use an agent that has one",
+        )
+    })
+}
+
+/// Returns the id and name of the leader's agent. Uses the leader reported by the local server, or else the agent that
+/// recently sent an admission status for that server. Fails if no leader is known, such as during an election.
+fn find_leader_agent(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
+    let seen = require_server_status(snapshot)?;
+    let by_server = seen.leader.as_ref().and_then(|leader| leader.id);
+    let leader = by_server.or(snapshot.founding.admits).map(|id| {
+        let member = snapshot.membership.members.get(&id);
+        (id, member.map_or_else(|| id.to_string(), |member| member.name.to_string()))
+    });
+    leader.ok_or_else(|| {
+        let server = &seen.server;
+        let detail = describe_unknown_state(api, seen).unwrap_or_else(|| format!(
+            "{server} reports no leader that has an agent: start a majority of the voters, each with its agent"
+        ));
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    })
+}
+
+fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
+    let seen = require_server_status(snapshot)?;
+    // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
+    let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
+    let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
+    let has_vote = |id| newer.is_some_and(|cluster| cluster.has_voter(id));
+    let members = seen.members.iter().map(|member| Member {
+        member: member.member.clone(),
+        name: member.name.clone(),
+        id: member.id,
+        address: member.address.clone(),
+        votes: member.votes || member.id.is_some_and(has_vote),
+        up: member.up,
+    });
+    let waits = seen.waits.iter().map(|wait| WaitingServerEntry {
+        id: wait.id,
+        name: wait.name.clone(),
+        code: wait.code.to_owned(),
+        message: wait.message.clone(),
+    });
+    let voters = Voters {
+        index: seen.index,
+        server: seen.server.clone(),
+        answers: seen.answers,
+        leader: bootstrap::to_api_driver(seen).leader,
+        members: members.collect(),
+        waits: waits.collect(),
+    };
+    let ServerHealth { state, unknown, replication_pending } = api.handle.server_health.borrow().clone();
+    let data_lost = status(api, snapshot).problems.into_iter().filter(|problem| problem.code == "data_lost");
+    Ok(VotersResponse {
+        data_lost: data_lost.filter_map(|problem| problem.node.zip(problem.fix)).collect(),
+        voters,
+        state: Some(state),
+        troubles: seen.troubles.clone(),
+        unknown,
+        replication_pending,
+    })
+}

@@ -1,0 +1,120 @@
+//! Checks the `Host` and `Origin` headers, so that a web page cannot reach the API through the user's browser. The
+//! `Host` check stops DNS rebinding, and the `Origin` check stops cross-origin requests.
+
+use std::net::IpAddr;
+
+use axum::{
+    extract::Request,
+    http::{
+        StatusCode, Version,
+        header::{HOST, ORIGIN},
+        uri::Authority,
+    },
+};
+
+use super::token_check::PROBE_PATHS;
+use crate::http::{listener::ApiConnectionInfo, response::problem::Problem};
+
+/// Accepts a request only if its host is an allowed name for this agent and it is same-origin or has no `Origin`.
+/// Requests over a Unix socket always pass, because browsers cannot open one.
+pub(crate) fn check(
+    request: &Request,
+    arrival: ApiConnectionInfo,
+    allowed: &[String],
+) -> Result<(), Problem> {
+    // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
+    let local = arrival.local.filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
+    local.map_or(Ok(()), |local| require_allowed_host(request, local, allowed))
+}
+
+fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let asked = match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => header(HOST).unwrap_or(""),
+    };
+    // Allow HTTP/1.0 without `Host`, as in a load balancer's health check. Browsers never send such a request.
+    let is_plain = request.version() == Version::HTTP_10 && !request.headers().contains_key(HOST);
+    if is_plain && request.uri().authority().is_none() && header(ORIGIN).is_none() {
+        return Ok(());
+    }
+    if !is_allowed_host(asked, local, allowed) {
+        return Err(Problem::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            format!(
+                "host {asked:?} is not allowed: connect to localhost or {local}, or start the agent with \
+                 --http-allow-host and that name"
+            ),
+        ));
+    }
+    match header(ORIGIN) {
+        Some(origin) if origin.split_once("://").is_none_or(|(_, origin)| origin != asked) => {
+            Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                format!("cross-origin requests from {origin} are not allowed: use the command line"),
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns true if the host in `asked` is a loopback name, the connection's local address, or an allowed name. Ports
+/// are ignored, because port forwarding changes them.
+fn is_allowed_host(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
+    let Ok(authority) = asked.parse::<Authority>() else {
+        return false;
+    };
+    let host = authority.host().trim_end_matches('.').to_lowercase();
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    match bare.parse::<IpAddr>() {
+        Ok(ip) => ip.is_loopback() || ip.to_canonical() == local.to_canonical() || allowed.contains(&host),
+        Err(_) => host == "localhost" || host.ends_with(".localhost") || allowed.contains(&host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderName;
+
+    use super::*;
+
+    #[test]
+    fn only_http_1_0_without_origin_may_omit_host_header() {
+        let local = "10.0.0.5".parse().unwrap();
+        let asks = |version, headers: &[(HeaderName, &str)]| {
+            let request =
+                headers.iter().fold(Request::get("/livez").version(version), |request, (name, value)| {
+                    request.header(name, *value)
+                });
+            require_allowed_host(&request.body(axum::body::Body::empty()).unwrap(), local, &[]).is_ok()
+        };
+        assert!(asks(Version::HTTP_10, &[]));
+        assert!(!asks(Version::HTTP_11, &[]));
+        assert!(!asks(Version::HTTP_10, &[(HOST, "evil.example")]));
+        assert!(!asks(Version::HTTP_10, &[(ORIGIN, "http://evil.example")]));
+    }
+
+    #[test]
+    fn accepts_only_loopback_local_and_allowed_hosts() {
+        let local = "10.0.0.5".parse().unwrap();
+        let allowed = ["node-1.example.com".to_owned(), "192.0.2.1".to_owned()];
+        for ours in [
+            "localhost",
+            "localhost:7947",
+            "LOCALHOST.",
+            "agent.localhost",
+            "127.0.0.1:1",
+            "127.9.9.9",
+            "[::1]:7947",
+            "10.0.0.5:7947",
+            "[::ffff:10.0.0.5]",
+            "node-1.example.com:80",
+            "192.0.2.1",
+        ] {
+            assert!(is_allowed_host(ours, local, &allowed), "{ours}");
+        }
+        for foreign in ["", "evil.example", "localhost.evil.example", "10.0.0.6", "node-1", "a b", "[::2]"] {
+            assert!(!is_allowed_host(foreign, local, &allowed), "{foreign}");
+        }
+    }
+}

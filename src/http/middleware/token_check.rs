@@ -1,0 +1,49 @@
+//! Checks the API bearer token, if one is configured. Writes require it on every listener. On listeners that other
+//! hosts can reach, reads require it too, except for the health probes, which reveal nothing sensitive.
+
+use axum::{
+    extract::Request,
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{AUTHORIZATION, WWW_AUTHENTICATE},
+    },
+    response::{IntoResponse, Response},
+};
+
+use crate::{
+    http::{listener::ListenerExposure, response::problem::Problem},
+    storage::api_token::Token,
+};
+
+/// The health probe paths, which an orchestrator calls without a token.
+pub(crate) const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+
+/// Returns a 401 response if the request requires the token and lacks it, and `None` otherwise.
+pub(crate) fn reject_if_unauthorized(
+    request: &Request,
+    reach: ListenerExposure,
+    token: Option<&Token>,
+) -> Option<Response> {
+    if !needs_token(request, reach) || has_token(request, token, reach) {
+        return None;
+    }
+    let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
+                  or run the command with --http-token-file FILE";
+    let mut refused = Problem::new(StatusCode::UNAUTHORIZED, detail).into_response();
+    let how = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
+    refused.headers_mut().insert(WWW_AUTHENTICATE, how);
+    Some(refused)
+}
+
+fn needs_token(request: &Request, reach: ListenerExposure) -> bool {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    !reads || (reach == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
+}
+
+/// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
+/// configuration validation rejects an exposed address without a token.
+fn has_token(request: &Request, token: Option<&Token>, reach: ListenerExposure) -> bool {
+    let Some(token) = token else { return reach == ListenerExposure::Local };
+    let mut given = request.headers().get_all(AUTHORIZATION).iter();
+    given.any(|given| token.matches_header(given.as_bytes()))
+}

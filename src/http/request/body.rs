@@ -1,0 +1,72 @@
+//! Reads JSON request bodies with a size limit and a timeout. Error responses show an example of the expected body.
+
+use axum::{
+    body::{Body, to_bytes},
+    http::{
+        HeaderMap, StatusCode,
+        header::{CONTENT_LENGTH, CONTENT_TYPE},
+    },
+};
+use bytes::Bytes;
+use chronik_providers::text;
+use serde::de::DeserializeOwned;
+
+use crate::http::{
+    limits::{BODY_TIMEOUT, MAX_BODY_BYTES},
+    response::problem::Problem,
+};
+
+/// Length limit of a parser error, which may quote most of the body.
+const MAX_ERROR_LEN: usize = 600;
+
+/// Reads and parses a JSON request body. `shape` is an example of a valid body, which is included in error responses.
+pub(crate) async fn read_json<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: Body,
+    shape: &str,
+) -> Result<T, Problem> {
+    require_json(headers)?;
+    let body = receive(headers, body, shape).await?;
+    let parsed = text::decode(&body).and_then(|body| Ok(serde_json::from_str(&body)?));
+    parsed.map_err(|error| {
+        let error = error.to_string();
+        Problem::bad_request(format!(
+            "cannot read the body: {}; {shape}",
+            text::abridged(&error, MAX_ERROR_LEN)
+        ))
+    })
+}
+
+/// Rejects a body that is not declared as JSON. This prevents cross-site request forgery, because browsers send some
+/// other content types cross-origin without a CORS preflight.
+fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
+    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("");
+    let kind = kind.split(';').next().unwrap_or("").trim();
+    if kind.eq_ignore_ascii_case("application/json") {
+        return Ok(());
+    }
+    Err(Problem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        format!("the body is declared as {kind:?}: send `Content-Type: application/json`"),
+    ))
+}
+
+async fn receive(headers: &HeaderMap, body: Body, shape: &str) -> Result<Bytes, Problem> {
+    let too_large = || {
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the body is larger than {MAX_BODY_BYTES} bytes: {shape}"),
+        )
+    };
+    let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if declared.is_some_and(|declared| declared > MAX_BODY_BYTES) {
+        return Err(too_large());
+    }
+    let slow = |_| {
+        let detail = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
+        Problem::new(StatusCode::REQUEST_TIMEOUT, detail)
+    };
+    let read = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await.map_err(slow)?;
+    // The remaining failures are an oversized body without a declared length, and a client that has disconnected.
+    read.map_err(|_| too_large())
+}

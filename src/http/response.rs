@@ -1,0 +1,128 @@
+//! Provides what `GET` responses have in common: the change index, the ETag, and timestamps computed from the snapshot.
+
+pub(crate) mod cache;
+pub(crate) mod json;
+pub(crate) mod problem;
+pub(crate) mod unread_quota;
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    time::{Duration, Instant},
+};
+
+use axum::{
+    body::Body,
+    http::{
+        HeaderMap, HeaderValue, StatusCode,
+        header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH},
+    },
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+
+use crate::{
+    api::{INDEX_HEADER, Time},
+    snapshot::{AgentStartupInfo, Snapshot},
+};
+
+/// Converts an instant on the core's monotonic clock to a wall-clock timestamp.
+pub(super) fn to_timestamp(about: &AgentStartupInfo, at: Instant) -> Time {
+    // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
+    Time(about.started.wall_at(at).try_into().unwrap_or_default())
+}
+
+/// Returns the time between `at` and the moment the snapshot was taken.
+pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
+    snapshot.taken.saturating_duration_since(at)
+}
+
+/// A successful `GET` response, before `If-None-Match` is evaluated.
+#[derive(Debug)]
+pub(super) struct IndexedResponse {
+    /// The change index for long polling, which increases whenever the resource changes.
+    index: u64,
+    /// The ETag, which differs between any two states of the resource.
+    etag: String,
+    /// The JSON response body.
+    body: Bytes,
+}
+
+impl IndexedResponse {
+    /// Creates a response whose ETag is derived from `index`, so changes to details such as ages do not invalidate it.
+    pub(super) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
+        // Include the epoch, because indexes begin again when the agent restarts.
+        let tag = format!("{}-{index}", snapshot.about.epoch);
+        Self { index, etag: tag, body }
+    }
+
+    /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
+    pub(super) fn with_content_etag(index: u64, body: Bytes) -> Self {
+        let mut hasher = DefaultHasher::new();
+        body.hash(&mut hasher);
+        Self { index, etag: format!("{:016x}", hasher.finish()), body }
+    }
+
+    /// Appends `more` to the ETag, for a resource that also depends on state not covered by its index.
+    pub(super) fn with_etag_suffix(mut self, more: &str) -> Self {
+        self.etag = format!("{}-{more}", self.etag);
+        self
+    }
+
+    /// Builds the HTTP response, which is 304 Not Modified if the request's `If-None-Match` matches the ETag.
+    pub(super) fn to_response(&self, request: &HeaderMap) -> Response {
+        let etag = ["W/\"", &self.etag, "\""].concat();
+        let known = request
+            .get_all(IF_NONE_MATCH)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','))
+            .any(|tag| tag.trim() == "*" || strip_weak_prefix(tag) == strip_weak_prefix(&etag));
+        let mut response = if known {
+            StatusCode::NOT_MODIFIED.into_response()
+        } else {
+            let mut response = Response::new(Body::from(self.body.clone()));
+            let kind = HeaderValue::from_static("application/json");
+            response.headers_mut().insert(CONTENT_TYPE, kind);
+            response
+        };
+        let headers = response.headers_mut();
+        headers.insert(INDEX_HEADER, self.index.into());
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+        if let Ok(etag) = HeaderValue::try_from(etag) {
+            headers.insert(ETAG, etag);
+        }
+        response
+    }
+}
+
+/// Strips the `W/` prefix from an ETag for weak comparison (RFC 9110, 8.8.3.2).
+fn strip_weak_prefix(tag: &str) -> &str {
+    let tag = tag.trim();
+    tag.strip_prefix("W/").unwrap_or(tag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn matching_etag_returns_304() {
+        let snapshot = fixture::snapshot(7);
+        let answer = IndexedResponse::new(&snapshot, 7, Bytes::from_static(b"{}"));
+        for (sent, status) in [
+            (r#"W/"5-7""#, StatusCode::NOT_MODIFIED),
+            (r#""1-1", "5-7""#, StatusCode::NOT_MODIFIED),
+            ("*", StatusCode::NOT_MODIFIED),
+            (r#"W/"5-6""#, StatusCode::OK),
+            (r#"W/"4-7""#, StatusCode::OK),
+        ] {
+            let mut request = HeaderMap::new();
+            request.insert(IF_NONE_MATCH, HeaderValue::try_from(sent).unwrap());
+            let response = answer.to_response(&request);
+            assert_eq!(response.status(), status, "{sent}");
+            assert_eq!(response.headers().get(ETAG).unwrap(), r#"W/"5-7""#);
+            assert_eq!(response.headers().get(INDEX_HEADER).unwrap(), "7");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Caches the most frequently requested JSON responses, so that each is serialised at most once per snapshot.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::snapshot::Snapshot;
+
+/// The response cache for the newest snapshot that a client has requested.
+#[derive(Debug)]
+pub(crate) struct ApiResponseCache(watch::Sender<Arc<CachedResponseBodies>>);
+
+/// The cached response bodies for one snapshot, each serialised on first use.
+#[derive(Debug, Default)]
+pub(crate) struct CachedResponseBodies {
+    /// The snapshot that these bodies belong to. A weak reference prevents reuse of its address without keeping its
+    /// content alive.
+    for_snapshot: Weak<Snapshot>,
+    /// The body of `GET /v1/members` without filters.
+    pub(crate) members: OnceLock<Bytes>,
+    /// The body of `GET /v1/quorum`.
+    pub(crate) quorum: OnceLock<Bytes>,
+    /// The body of `GET /v1/bootstrap`.
+    pub(crate) bootstrap: OnceLock<Bytes>,
+}
+
+impl CachedResponseBodies {
+    fn for_snapshot(snapshot: &Arc<Snapshot>) -> Self {
+        Self { for_snapshot: Arc::downgrade(snapshot), ..Self::default() }
+    }
+
+    fn is_for(&self, snapshot: &Arc<Snapshot>) -> bool {
+        self.for_snapshot.as_ptr() == Arc::as_ptr(snapshot)
+    }
+}
+
+impl ApiResponseCache {
+    pub(crate) fn new() -> Self {
+        Self(watch::Sender::default())
+    }
+
+    /// Returns the cache entry for `snapshot`. Only the entry of the newest requested snapshot is kept; an older
+    /// snapshot gets a temporary entry.
+    pub(crate) fn entry(&self, snapshot: &Arc<Snapshot>) -> Arc<CachedResponseBodies> {
+        let known = self.0.borrow().clone();
+        if known.is_for(snapshot) {
+            return known;
+        }
+        let mut answers = Arc::new(CachedResponseBodies::for_snapshot(snapshot));
+        self.0.send_if_modified(|latest| {
+            if latest.is_for(snapshot) {
+                // A concurrent request has already created the entry.
+                answers = latest.clone();
+            } else if latest.for_snapshot.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
+                *latest = answers.clone();
+            }
+            false
+        });
+        answers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn serialises_body_once_per_snapshot() {
+        let rendered = ApiResponseCache::new();
+        let [old, new] = [7, 8].map(|index| Arc::new(fixture::snapshot(index)));
+        let render = |snapshot, text: &'static str| {
+            rendered.entry(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
+        };
+        assert_eq!(render(&old, "old"), "old");
+        assert_eq!(render(&old, "again"), "old");
+        assert_eq!(render(&new, "new"), "new");
+        assert_eq!(render(&old, "late"), "late", "an older snapshot takes no place");
+        assert_eq!(render(&new, "again"), "new");
+    }
+}

@@ -1,0 +1,6 @@
+//! The agent's sockets: binding, address selection, the gossip TCP transport and connection limits.
+
+pub mod advertise;
+pub(crate) mod send_errors;
+pub mod sockets;
+pub mod transport;

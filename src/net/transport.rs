@@ -1,0 +1,334 @@
+//! Implements the gossip TCP transport. Each connection carries one frame in each direction, with a four-byte length
+//! prefix.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use memmap2::MmapMut;
+use socket2::SockRef;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::{mpsc, oneshot, watch},
+    task::{JoinSet, yield_now},
+    time::timeout,
+};
+
+use crate::{
+    gossip::{Dial, DialError, ExchangeId},
+    net::{send_errors::SendErrorLog, sockets::TCP_MSS},
+    os::{
+        accept_loop::{AcceptFailures, EvictionQueue},
+        fd_limit,
+        quota::{Quota, QuotaRejection, QuotaReservation, QuotaUsage},
+    },
+    wire::{Gate, LONG_FRAME, MAX_FRAME, PacketId},
+};
+
+pub use crate::compat::transport::*;
+
+pub use crate::compat::net_transport::*;
+
+/// Timeout for a whole request and response. The state of 10,000 members is under 10 MB.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of incoming connections. At the limit, a new one evicts the oldest that has not sent a request yet.
+/// Together with outgoing connections and API clients, this stays below 256 file descriptors.
+const MAX_ACCEPTED: usize = 64;
+/// Maximum number of incoming connections from one source. A member needs one or two at a time, for milliseconds. One
+/// address, even a NAT gateway, is thus held to less than half of the total and cannot starve the others.
+const MAX_ACCEPTED_PER_SOURCE: usize = 24;
+/// Divisor that limits incoming connections to a quarter of the file descriptor limit, leaving the rest for the API and
+/// the state directory.
+const FD_LIMIT_DIVISOR: u64 = 4;
+/// Memory quota in bytes for all incoming requests and responses, excluding the first part of each frame. It fits one
+/// frame of maximum size, which is the per-source limit, plus the concurrent traffic of a cluster of thousands.
+const FRAME_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
+/// Memory quota in bytes for responses that peers have not read yet. One source may use up to one frame of maximum
+/// size.
+const RESPONSE_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
+/// Length of a frame's first part, which is exempt from the memory quotas. With encryption enabled, no more than this
+/// is read from a peer that has no valid key.
+const UNMETERED_BYTES: usize = LONG_FRAME;
+/// Chunk size for reading and writing the rest of a frame. The task yields after each chunk, because a fast peer would
+/// otherwise starve other tasks such as the API.
+const CHUNK_SIZE: usize = 64 << 10;
+/// Timeout for one chunk. A peer slower than 64 KB per second is disconnected, which frees its quota.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A received frame. A large frame gets its own memory mapping, which is returned to the system once it is handled,
+/// because frames of varying sizes would fragment the heap.
+#[derive(Debug)]
+pub enum Frame {
+    /// A frame that fits in the first read, stored on the heap.
+    Short(Vec<u8>),
+    /// A larger frame, stored in an anonymous memory mapping.
+    Long(MmapMut),
+}
+
+impl Frame {
+    /// Returns the frame's bytes, mutable so that they can be decrypted in place.
+    pub fn bytes(&mut self) -> &mut [u8] {
+        match self {
+            Self::Short(bytes) => bytes,
+            Self::Long(bytes) => bytes,
+        }
+    }
+}
+
+/// A request received from another agent over TCP, with the channel for its response.
+#[derive(Debug)]
+pub struct Request {
+    /// The peer's address.
+    pub from: SocketAddr,
+    /// The request frame.
+    pub frame: Frame,
+    /// The channel for the response; dropped if there is none.
+    pub reply: oneshot::Sender<TcpResponse>,
+    /// The frame's memory reservation, held until the frame is handled.
+    pub(crate) reservation: Option<QuotaReservation>,
+}
+
+/// A response frame, with its memory reservation, which is held until the frame is written.
+#[derive(Debug)]
+pub struct TcpResponse {
+    frame: Bytes,
+    _reservation: QuotaReservation,
+}
+
+/// The result of an outgoing TCP request.
+#[derive(Debug)]
+pub struct CompletedDial {
+    /// The id of the request.
+    pub exchange: ExchangeId,
+    /// The response frame, or the reason why there is none.
+    pub answer: Result<Frame, DialError>,
+    /// The frame's memory reservation, held until the frame is handled.
+    pub(crate) reservation: Option<QuotaReservation>,
+}
+
+/// The quotas on peers' TCP connections and memory use, and the key check that large frames must pass.
+#[derive(Debug, Clone)]
+pub struct TransportQuotas {
+    gate: Arc<watch::Sender<Gate>>,
+    frames: Arc<Quota>,
+    responses: Arc<Quota>,
+    streams: Arc<Quota>,
+    send_errors: Arc<SendErrorLog>,
+}
+
+impl TransportQuotas {
+    /// Creates the quotas, with nothing reserved.
+    pub fn new(gate: Gate) -> Self {
+        let share = usize::try_from(fd_limit::soft_limit() / FD_LIMIT_DIVISOR).unwrap_or(MAX_ACCEPTED);
+        Self {
+            gate: Arc::new(watch::Sender::new(gate)),
+            frames: Quota::new("frames_bytes", FRAME_QUOTA_BYTES, MAX_FRAME),
+            responses: Quota::new("answers_bytes", RESPONSE_QUOTA_BYTES, MAX_FRAME),
+            streams: Quota::new("streams", share.min(MAX_ACCEPTED), MAX_ACCEPTED_PER_SOURCE),
+            send_errors: Arc::default(),
+        }
+    }
+
+    /// Replaces the key check for large frames, after the keyring has changed.
+    pub(crate) fn set_gate(&self, gate: Gate) {
+        self.gate.send_replace(gate);
+    }
+
+    /// Logs a failed send if this host is the cause.
+    pub(crate) fn log_send_error(&self, to: SocketAddr, error: &io::Error) {
+        self.send_errors.record(to, error);
+    }
+
+    /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
+    pub(crate) fn reserve_response(&self, to: IpAddr, frame: Bytes) -> Option<TcpResponse> {
+        let held = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
+        Some(TcpResponse { frame, _reservation: held })
+    }
+
+    /// Returns the current usage of each quota.
+    pub fn use_now(&self) -> [QuotaUsage; 3] {
+        [&self.frames, &self.responses, &self.streams].map(|quota| quota.usage())
+    }
+}
+
+/// Accepts TCP connections and forwards their requests to the event loop. Never returns.
+pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quotas: TransportQuotas) {
+    let mut failures = AcceptFailures::default();
+    let (mut streams, mut silent) = (JoinSet::new(), EvictionQueue::default());
+    loop {
+        let (stream, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                failures.pause("a stream", &error).await;
+                continue;
+            }
+        };
+        while streams.try_join_next().is_some() {}
+        let mut place = quotas.streams.reserve(from.ip(), 1);
+        while matches!(place, Err(QuotaRejection::All)) {
+            silent.evict_oldest();
+            streams.join_next().await;
+            place = quotas.streams.reserve(from.ip(), 1);
+        }
+        let Ok(place) = place else { continue };
+        let (requests, quotas, sent_away) = (requests.clone(), quotas.clone(), silent.register());
+        streams.spawn(async move {
+            let _place = place;
+            let answered = answer(stream, from, requests, &quotas, sent_away);
+            if let Err(error) = timeout(EXCHANGE_TIMEOUT, answered).await {
+                tracing::debug!(%from, %error, "TCP connection timed out");
+            }
+        });
+    }
+}
+
+async fn answer(
+    mut stream: TcpStream,
+    from: SocketAddr,
+    requests: mpsc::Sender<Request>,
+    quotas: &TransportQuotas,
+    sent_away: oneshot::Receiver<()>,
+) {
+    let begin = async {
+        let length = stream.read_u32().await.ok()? as usize;
+        Some((length, read_first(&mut stream, length).await))
+    };
+    let begin = tokio::select! {
+        begin = begin => begin,
+        Ok(()) = sent_away => None,
+    };
+    let Some((length, first)) = begin else {
+        // The peer only checked that the port is open, or was idle for too long.
+        return tracing::debug!(%from, "no frame");
+    };
+    let read = match first {
+        Ok(first) => read_rest(&mut stream, first, length, from.ip(), None, quotas).await,
+        Err(error) => Err(error),
+    };
+    let (frame, held) = match read {
+        Ok(read) => read,
+        Err(error) => {
+            tracing::debug!(%from, %error, "no frame");
+            // Forward an empty frame, so that it is rejected and counted with other invalid packets.
+            (Frame::Short(Vec::new()), None)
+        }
+    };
+    let (reply, answered) = oneshot::channel();
+    if requests.send(Request { from, frame, reply, reservation: held }).await.is_err() {
+        return;
+    }
+    let Ok(response) = answered.await else { return };
+    if let Err(error) = write_frame(&mut stream, &response.frame).await {
+        tracing::debug!(%from, %error, "answer not sent");
+    }
+}
+
+/// Connects to a peer, sends the request frame and reads the response. Binds to `source` unless that is unspecified.
+pub async fn dial(dial: Dial, source: IpAddr, quotas: TransportQuotas) -> CompletedDial {
+    let exchange = async {
+        let connected = timeout(dial.connect_within, connect(dial.to, source)).await;
+        let mut stream = connected
+            .map_err(|_| DialError::Unreached(dial.connect_within))?
+            .inspect_err(|error| quotas.log_send_error(dial.to, error))
+            .map_err(classify_error)?;
+        stream.set_nodelay(true).map_err(classify_error)?;
+        write_frame(&mut stream, &dial.frame).await.map_err(classify_error)?;
+        let length = stream.read_u32().await.map_err(classify_error)? as usize;
+        let first = read_first(&mut stream, length).await.map_err(classify_error)?;
+        read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, &quotas).await.map_err(classify_error)
+    };
+    let answer = timeout(EXCHANGE_TIMEOUT, exchange).await;
+    let answer = answer.unwrap_or_else(|_| Err(failed(format!("no answer within {EXCHANGE_TIMEOUT:?}"))));
+    let (answer, held) = match answer {
+        Ok((frame, held)) => (Ok(frame), held),
+        Err(error) => (Err(error), None),
+    };
+    CompletedDial { exchange: dial.exchange, answer, reservation: held }
+}
+
+/// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
+async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    SockRef::from(&socket).set_tcp_mss(TCP_MSS)?;
+    if !source.is_unspecified() && source.is_ipv4() == to.is_ipv4() {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    socket.connect(to).await
+}
+
+/// Translates an I/O error into a more helpful reason for the missing response.
+fn classify_error(error: io::Error) -> DialError {
+    if error.kind() == io::ErrorKind::ConnectionRefused {
+        DialError::Refused
+    } else if matches!(
+        error.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+    ) {
+        DialError::Closed
+    } else if error.kind() == io::ErrorKind::InvalidData {
+        failed("the response is not gossip: use the peer's --bind port, not its --http port")
+    } else {
+        failed(error.kind().to_string())
+    }
+}
+
+fn failed(why: impl Into<String>) -> DialError {
+    DialError::Failed(why.into())
+}
+
+async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(frame.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let (first, rest) = frame.split_at(frame.len().min(UNMETERED_BYTES));
+    // Use a single write, so that a short frame is one packet.
+    stream.write_all(&[&length.to_be_bytes(), first].concat()).await?;
+    for piece in rest.chunks(CHUNK_SIZE) {
+        timeout(CHUNK_TIMEOUT, stream.write_all(piece)).await??;
+        yield_now().await;
+    }
+    Ok(())
+}
+
+/// Reads the first part of a frame of `length` bytes. For most frames, that is the whole frame.
+async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>> {
+    if length > MAX_FRAME {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "frame too long"));
+    }
+    let mut first = vec![0; length.min(UNMETERED_BYTES)];
+    stream.read_exact(&mut first).await?;
+    Ok(first)
+}
+
+/// Reads the rest of a frame of `length` bytes. `request` is set if the frame is a response. Memory is committed and
+/// charged to the source's quota chunk by chunk, so claiming a large length costs nothing. If a large frame fails the
+/// key check, only its first part is returned, which is enough to determine why it is rejected.
+async fn read_rest(
+    stream: &mut TcpStream,
+    first: Vec<u8>,
+    length: usize,
+    from: IpAddr,
+    request: Option<PacketId>,
+    quotas: &TransportQuotas,
+) -> io::Result<(Frame, Option<QuotaReservation>)> {
+    if first.len() == length || !quotas.gate.borrow().admits(&first, length, request) {
+        return Ok((Frame::Short(first), None));
+    }
+    let mut frame = MmapMut::map_anon(length)?;
+    let (begin, rest) = frame.split_at_mut(first.len());
+    begin.copy_from_slice(&first);
+    let mut held = None::<QuotaReservation>;
+    for piece in rest.chunks_mut(CHUNK_SIZE) {
+        let taken = match &mut held {
+            Some(held) => held.grow(from, piece.len()),
+            None => quotas.frames.reserve(from, piece.len()).map(|taken| held = Some(taken)),
+        };
+        taken.map_err(|short| io::Error::other(format!("frame exceeds the memory quota: {short:?}")))?;
+        timeout(CHUNK_TIMEOUT, stream.read_exact(piece)).await??;
+        yield_now().await;
+    }
+    Ok((Frame::Long(frame), held))
+}

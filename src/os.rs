@@ -1,0 +1,12 @@
+//! Operating system services: files, signals, logging, resource limits and systemd.
+
+pub(crate) mod accept_loop;
+pub(crate) mod atomic_file;
+pub(crate) mod fd_limit;
+pub mod log;
+pub(crate) mod private_file;
+pub(crate) mod process_stats;
+pub mod quota;
+pub mod signals;
+pub mod systemd;
+pub(crate) mod watchdog;

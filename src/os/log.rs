@@ -1,0 +1,240 @@
+//! Writes the log to standard error without ever blocking or crashing the agent, even if the disk is full, a pipe is
+//! closed or not being read, or the terminal has hung up or is stopped. A dedicated thread writes the lines. Lines that
+//! cannot be written are dropped and counted, and the count is logged once writing works again.
+
+mod former_targets;
+pub mod subscriber;
+
+use std::{
+    io::{self, Write},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+        mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
+    },
+    thread,
+    time::Duration,
+};
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+use crate::escape::shown;
+
+/// Memory overhead of a queued line, in bytes.
+const LINE_OVERHEAD: usize = 64;
+/// Maximum size of the log queue in bytes: minutes of heavy logging, yet little memory for a server host.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
+/// Timeout for flushing queued lines at exit. Any working disk is faster.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Process-wide counts of log lines per level, from error to trace.
+static LINE_COUNTS: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
+
+/// Returns the number of lines that this process has logged at each level.
+pub(crate) fn lines() -> impl Iterator<Item = (Level, u64)> {
+    let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
+    levels.into_iter().zip(&LINE_COUNTS).map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
+}
+
+/// A non-blocking writer of log lines to standard error.
+#[derive(Debug, Clone)]
+pub struct Log(Arc<Queue>);
+
+#[derive(Debug)]
+struct Queue {
+    lines: Sender<Entry>,
+    /// Bytes in the queue.
+    queued_bytes: Arc<AtomicUsize>,
+    /// Number of lines dropped since the last successful write.
+    dropped: Arc<AtomicU64>,
+    /// True for a colour terminal, where control characters must be left unescaped.
+    has_colours: bool,
+    /// True for the systemd journal, which reads each line's priority from a prefix (sd-daemon(3)).
+    has_priorities: bool,
+}
+
+#[derive(Debug)]
+enum Entry {
+    Line(Vec<u8>),
+    /// A marker that is acknowledged once all earlier lines have been written.
+    Flush(SyncSender<()>),
+}
+
+impl Log {
+    /// Creates a log on standard error. Fails if the writer thread cannot be spawned.
+    fn on_standard_error(has_colours: bool, has_priorities: bool) -> io::Result<Self> {
+        Self::with_sink(io::stderr(), has_colours, has_priorities)
+    }
+
+    fn with_sink(
+        sink: impl Write + Send + 'static,
+        has_colours: bool,
+        has_priorities: bool,
+    ) -> io::Result<Self> {
+        let (lines, entries) = channel();
+        let (waiting, lost) = Default::default();
+        let queue = Queue { lines, queued_bytes: waiting, dropped: lost, has_colours, has_priorities };
+        let (waiting, lost) = (queue.queued_bytes.clone(), queue.dropped.clone());
+        thread::Builder::new()
+            .name("log".to_owned())
+            .spawn(move || write_lines(sink, &entries, &waiting, &lost))?;
+        Ok(Self(Arc::new(queue)))
+    }
+
+    /// Waits for the queued lines to be written, with a short timeout so that a blocked log cannot delay exit.
+    pub fn flush(&self) {
+        let (written, wait) = sync_channel(1);
+        if self.0.lines.send(Entry::Flush(written)).is_ok() {
+            wait.recv_timeout(FLUSH_TIMEOUT).ok();
+        }
+    }
+
+    fn enqueue(&self, line: Vec<u8>) {
+        let capacity = line.len() + LINE_OVERHEAD;
+        let has_room =
+            self.0.queued_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity <= MAX_QUEUED_BYTES;
+        let is_sent = has_room && self.0.lines.send(Entry::Line(line)).is_ok();
+        if !is_sent {
+            self.0.queued_bytes.fetch_sub(capacity, Ordering::Relaxed);
+            self.0.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &AtomicUsize, lost: &AtomicU64) {
+    while let Ok(entry) = entries.recv() {
+        match entry {
+            Entry::Line(line) => {
+                waiting.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
+                let missing = lost.swap(0, Ordering::Relaxed);
+                let before = if missing > 0 { dropped_lines_warning(missing) } else { String::new() };
+                // A failed write may leave a partial line, and there is nowhere to report the error.
+                if sink.write_all(before.as_bytes()).and_then(|()| sink.write_all(&line)).is_err() {
+                    lost.fetch_add(missing + 1, Ordering::Relaxed);
+                }
+            }
+            Entry::Flush(written) => {
+                sink.flush().ok();
+                written.send(()).ok();
+            }
+        }
+    }
+}
+
+/// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
+fn dropped_lines_warning(lost: u64) -> String {
+    format!("{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n")
+}
+
+/// A buffer for one log line, which is queued for writing on drop.
+#[derive(Debug)]
+pub struct Line {
+    log: Log,
+    /// The priority prefix for the systemd journal.
+    priority: &'static str,
+    bytes: Vec<u8>,
+}
+
+impl Write for Line {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Queues the event as exactly one line, even if it quotes untrusted text that contains newlines.
+impl Drop for Line {
+    fn drop(&mut self) {
+        let text = String::from_utf8_lossy(&self.bytes);
+        let text = text.strip_suffix('\n').unwrap_or(&text);
+        let line = if self.log.0.has_colours { text.replace(['\n', '\r'], " ").into() } else { shown(text) };
+        let line = format!("{}{}\n", self.priority, line.trim_start());
+        self.log.enqueue(line.into_bytes());
+    }
+}
+
+impl<'a> MakeWriter<'a> for Log {
+    type Writer = Line;
+
+    fn make_writer(&'a self) -> Line {
+        Line { log: self.clone(), priority: "", bytes: Vec::new() }
+    }
+
+    fn make_writer_for(&'a self, what: &Metadata<'_>) -> Line {
+        let (number, priority) = match *what.level() {
+            Level::ERROR => (0, "<3>"),
+            Level::WARN => (1, "<4>"),
+            Level::INFO => (2, "<6>"),
+            Level::DEBUG => (3, "<7>"),
+            Level::TRACE => (4, "<7>"),
+        };
+        LINE_COUNTS[number].fetch_add(1, Ordering::Relaxed);
+        let priority = if self.0.has_priorities { priority } else { "" };
+        Line { log: self.clone(), priority, bytes: Vec::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A sink that passes each write to the test, and blocks until the test receives it.
+    struct BlockingSink(SyncSender<String>);
+
+    impl Write for BlockingSink {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let text = String::from_utf8_lossy(bytes).into_owned();
+            self.0.send(text).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn blocked_sink_drops_and_counts_lines_without_blocking() {
+        let (sink, read) = sync_channel(0);
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        let long = "x".repeat(MAX_QUEUED_BYTES / 8 - LINE_OVERHEAD);
+        (0..32).for_each(|_| log.enqueue(long.clone().into_bytes()));
+        log.flush();
+        let (mut whole, mut lost) = (0, 0);
+        while whole + lost < 32 {
+            let text = read.recv_timeout(Duration::from_secs(10)).unwrap();
+            match text.split_once("\"message\":\"") {
+                Some((_, rest)) => {
+                    lost += rest.split(' ').next().unwrap().parse::<u64>().unwrap();
+                }
+                None => whole += u64::from(text == long),
+            }
+        }
+        assert!((8..=10).contains(&whole), "{whole} went through, {lost} were lost");
+    }
+
+    #[test]
+    fn event_with_control_characters_stays_on_one_line() {
+        let (sink, read) = sync_channel(8);
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        log.make_writer().write_all(b"INFO name=\x1b[2J\nINFO forged\n").unwrap();
+        log.flush();
+        let text: String = read.try_iter().collect();
+        assert_eq!(text, "INFO name=\\u{1b}[2J\\u{a}INFO forged\n");
+    }
+
+    #[test]
+    fn failing_sink_counts_dropped_lines_without_panicking() {
+        let (sink, read) = sync_channel(0);
+        drop(read);
+        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        (0..3).for_each(|_| log.enqueue(b"a line\n".to_vec()));
+        log.flush();
+        assert_eq!(log.0.dropped.load(Ordering::Relaxed), 3);
+    }
+}

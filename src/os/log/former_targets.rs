@@ -1,0 +1,102 @@
+//! Keeps `--log-level` directives working if they name a module by its path in an earlier release.
+
+use tracing_subscriber::filter::Targets;
+
+/// The former and the current path of each module that logs and has moved.
+const MOVED: &[(&str, &str)] = &[
+    ("chronik_providers::checked", "chronik_providers::validate"),
+    ("chronik_providers::group", "chronik_providers::process_group"),
+    ("chronik_core::bootstrap::campaign", "chronik_core::bootstrap::paxos::round"),
+    ("chronik_core::bootstrap::knowledge", "chronik_core::bootstrap::replicated::state"),
+    ("chronik_core::bootstrap::word", "chronik_core::bootstrap::operator::directive"),
+    ("chronik_core::gossip::course", "chronik_core::gossip::input"),
+    ("chronik_core::gossip::detector::speech", "chronik_core::gossip::detector::one_way_link"),
+    ("chronik_core::gossip::engine", "chronik_core::gossip::swim::foca_adapter"),
+    ("chronik_core::gossip::joining::findings", "chronik_core::gossip::join::protocol_checks"),
+    ("chronik_core::gossip::link", "chronik_core::gossip::net::packet_io"),
+    ("chronik_core::gossip::lives", "chronik_core::gossip::identity::generation"),
+    ("chronik_core::gossip::partition", "chronik_core::gossip::sync::partition_recovery"),
+    ("chronik_core::gossip::parts", "chronik_core::gossip::dispatch"),
+    ("chronik_core::gossip::roster", "chronik_core::gossip::members"),
+    ("chronik_core::machine::readers", "chronik_core::machine::refresh"),
+    ("chronik_agent::host::accepting", "chronik_agent::os::accept_loop"),
+    ("chronik_agent::host::agent", "chronik_agent::agent"),
+    ("chronik_agent::host::agent::alarm", "chronik_agent::agent::timerfd"),
+    ("chronik_agent::host::agent::asking", "chronik_agent::agent::provider_tasks"),
+    ("chronik_agent::host::agent::core", "chronik_agent::agent::event_loop"),
+    ("chronik_agent::host::agent::keys", "chronik_agent::agent::key_reload"),
+    ("chronik_agent::host::agent::lasting", "chronik_agent::agent::wait_reason_log"),
+    ("chronik_agent::host::agent::peers", "chronik_agent::agent::peer_cache"),
+    ("chronik_agent::host::agent::publish", "chronik_agent::agent::publish"),
+    ("chronik_agent::host::agent::rereading", "chronik_agent::agent::reload"),
+    ("chronik_agent::host::agent::saving", "chronik_agent::agent::persist"),
+    ("chronik_agent::host::agent::tolls", "chronik_agent::agent::cpu_limiter"),
+    ("chronik_agent::host::budget", "chronik_agent::os::quota"),
+    ("chronik_agent::host::descriptors", "chronik_agent::os::fd_limit"),
+    ("chronik_agent::host::hindrance", "chronik_agent::net::send_errors"),
+    ("chronik_agent::host::reactions", "chronik_agent::agent::event_hooks"),
+    ("chronik_agent::host::reporter::changing", "chronik_agent::reconciler::apply"),
+    ("chronik_agent::host::reporter::complaint", "chronik_agent::reconciler::error_log"),
+    ("chronik_agent::host::retry_join", "chronik_agent::retry_join"),
+    ("chronik_agent::host::service_manager", "chronik_agent::os::systemd"),
+    ("chronik_agent::host::shutdown", "chronik_agent::os::signals"),
+    ("chronik_agent::host::sockets", "chronik_agent::net::sockets"),
+    ("chronik_agent::host::state_dir", "chronik_agent::storage::state_dir"),
+    ("chronik_agent::host::state_dir::migration", "chronik_agent::storage::state_dir::migration"),
+    ("chronik_agent::host::state_dir::modes", "chronik_agent::storage::state_dir::permissions"),
+    ("chronik_agent::host::transport", "chronik_agent::net::transport"),
+    ("chronik_agent::host::watchdog", "chronik_agent::os::watchdog"),
+];
+
+/// Returns `levels` with an added directive for each moved module that it selects by the former path. As in any filter,
+/// the longest matching prefix applies.
+pub(super) fn translate(levels: &Targets) -> Targets {
+    let moved = MOVED.iter().filter_map(|(former, current)| {
+        let matching =
+            levels.iter().filter(|(prefix, _)| former.starts_with(prefix) || current.starts_with(prefix));
+        let (_, level) = matching.max_by_key(|(prefix, _)| prefix.len())?;
+        Some((*current, level))
+    });
+    levels.clone().with_targets(moved)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tracing::Level;
+
+    use super::*;
+
+    fn logs_debug(filter: &str, target: &str) -> bool {
+        translate(&filter.parse().unwrap()).would_enable(target, &Level::DEBUG)
+    }
+
+    #[test]
+    fn former_prefix_selects_the_moved_modules_only() {
+        let filter = "info,chronik_agent::host=debug";
+        assert!(logs_debug(filter, "chronik_agent::agent::event_loop"));
+        assert!(logs_debug(filter, "chronik_agent::reconciler::apply"));
+        assert!(!logs_debug(filter, "chronik_agent::http::server"));
+    }
+
+    #[test]
+    fn longest_prefix_applies() {
+        let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
+        assert!(logs_debug(filter, "chronik_agent::agent::persist"));
+        assert!(!logs_debug(filter, "chronik_agent::reconciler::apply"));
+        assert!(!logs_debug(filter, "chronik_agent::agent::event_loop"));
+    }
+
+    #[test]
+    fn every_current_path_is_a_module() {
+        for (_, current) in MOVED {
+            let file = current
+                .replace("chronik_agent", "src")
+                .replace("chronik_core", "src/core")
+                .replace("chronik_providers", "providers/src")
+                .replace("::", "/");
+            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(file + ".rs").exists(), "{current}");
+        }
+    }
+}

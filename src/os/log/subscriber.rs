@@ -1,0 +1,133 @@
+//! Sets up the log format (terminal, journal or JSON) and a level filter that can change at run time.
+
+use std::{
+    fmt,
+    io::{self, IsTerminal as _},
+    sync::Arc,
+};
+
+use tracing::{Level, Subscriber};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets, filter_fn},
+    layer::SubscriberExt as _,
+    registry::LookupSpan,
+    reload,
+    util::SubscriberInitExt as _,
+};
+
+use super::{Log, former_targets};
+
+/// A handle for changing the log level at run time.
+#[derive(Clone)]
+pub struct Levels(Arc<dyn Fn(Targets) + Send + Sync>);
+
+impl Levels {
+    /// Replaces the active log level filter.
+    pub fn set(&self, levels: &Targets) {
+        (self.0)(levels.clone());
+    }
+}
+
+impl fmt::Debug for Levels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Levels")
+    }
+}
+
+/// The kind of destination that standard error is connected to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LogDestination {
+    /// A terminal that shows colours.
+    ColourTerminal,
+    /// The systemd journal, which adds its own timestamps and expects a priority prefix on each line.
+    Journal,
+    /// A file, a pipe or a plain terminal.
+    Plain,
+}
+
+impl LogDestination {
+    fn detect() -> Self {
+        let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+        let device = rustix::fs::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
+        Self::from_environment(
+            io::stderr().is_terminal(),
+            &device.unwrap_or_default(),
+            [&variable("JOURNAL_STREAM"), &variable("NO_COLOR"), &variable("TERM")],
+        )
+    }
+
+    /// Detects the destination from the environment. `JOURNAL_STREAM` must match `device`, because child processes
+    /// inherit it even if their standard error is redirected (systemd.exec(5)). `NO_COLOR` applies if it is not empty
+    /// (no-color.org).
+    fn from_environment(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
+        if !journal.is_empty() && journal == device {
+            Self::Journal
+        } else if is_terminal && no_color.is_empty() && term != "dumb" {
+            Self::ColourTerminal
+        } else {
+            Self::Plain
+        }
+    }
+}
+
+/// Installs the process-wide logger on standard error.
+///
+/// # Errors
+/// Fails if the writer thread cannot be spawned.
+pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
+    let reader = LogDestination::detect();
+    let log =
+        Log::on_standard_error(reader == LogDestination::ColourTerminal, reader == LogDestination::Journal)?;
+    let lines = tracing_subscriber::fmt()
+        .with_max_level(LevelFilter::TRACE)
+        .with_writer(log.clone())
+        // Internal errors would be printed by a macro that panics if standard error is closed.
+        .log_internal_errors(false)
+        .with_ansi(reader == LogDestination::ColourTerminal);
+    let levels = match (is_json, reader) {
+        (true, _) => install_with_filter(lines.json().flatten_event(true).finish(), levels),
+        (false, LogDestination::Journal) => {
+            install_with_filter(lines.without_time().with_level(false).finish(), levels)
+        }
+        (false, LogDestination::ColourTerminal | LogDestination::Plain) => {
+            install_with_filter(lines.finish(), levels)
+        }
+    };
+    Ok((log, levels))
+}
+
+fn install_with_filter<S>(lines: S, levels: &Targets) -> Levels
+where
+    S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
+{
+    // At debug and trace level, the AWS SDK logs requests with session tokens and key ids. Always suppress those.
+    let discreet = filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
+    let (asked, handle) = reload::Layer::new(former_targets::translate(levels));
+    lines.with(discreet).with(asked).init();
+    // A reload fails only if the subscriber was dropped, and it lives as long as the process.
+    Levels(Arc::new(move |levels| drop(handle.reload(former_targets::translate(&levels)))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_journal_by_device_and_colour_by_terminal() {
+        assert_eq!(
+            LogDestination::from_environment(false, "9:71", ["9:71", "", ""]),
+            LogDestination::Journal
+        );
+        assert_eq!(
+            LogDestination::from_environment(true, "9:72", ["9:71", "", "xterm"]),
+            LogDestination::ColourTerminal
+        );
+        for [no_color, term] in [["1", "xterm"], ["", "dumb"]] {
+            assert_eq!(
+                LogDestination::from_environment(true, "", ["", no_color, term]),
+                LogDestination::Plain
+            );
+        }
+        assert_eq!(LogDestination::from_environment(false, "", ["", "", "xterm"]), LogDestination::Plain);
+    }
+}

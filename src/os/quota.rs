@@ -1,0 +1,210 @@
+//! Limits the resources that untrusted peers can consume, with a quota per source and a total quota. A reservation is
+//! released when its guard is dropped. The quotas are lock-free counters, and source addresses are hashed into a fixed
+//! number of buckets, so memory use does not depend on the number of sources.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+pub use crate::compat::os_quota::*;
+
+/// Number of per-source buckets. The hash is keyed, so an attacker cannot force two sources to share one.
+const BUCKETS: usize = 512;
+/// Minimum interval between log messages about one quota. Rejections in between are only counted.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A quota on one scarce resource, with a total limit and a per-source limit.
+#[derive(Debug)]
+pub struct Quota {
+    name: &'static str,
+    limit: usize,
+    per_source_limit: usize,
+    used: AtomicUsize,
+    buckets: Box<[AtomicUsize]>,
+    hasher: RandomState,
+    refused: AtomicU64,
+    log_throttle: LogThrottle,
+}
+
+/// The current usage of a quota, for metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuotaUsage {
+    /// The quota's name in metrics.
+    pub name: &'static str,
+    /// The amount in use.
+    pub used: usize,
+    /// The total limit.
+    pub limit: usize,
+    /// Number of rejected reservations since the agent started.
+    pub refused: u64,
+}
+
+/// The limit that caused a reservation to be rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QuotaRejection {
+    /// The per-source limit would be exceeded.
+    Source,
+    /// The total limit would be exceeded.
+    All,
+}
+
+impl Quota {
+    /// Creates a quota with a total of `limit`, of which one source may use at most `share`.
+    pub(crate) fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
+        let accounts = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
+        Arc::new(Self {
+            name,
+            limit,
+            per_source_limit: share,
+            used: AtomicUsize::new(0),
+            buckets: accounts,
+            hasher: RandomState::new(),
+            refused: AtomicU64::new(0),
+            log_throttle: LogThrottle::default(),
+        })
+    }
+
+    /// Reserves `amount` for a source. A rejection is counted, and logged at a limited rate.
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        from: IpAddr,
+        amount: usize,
+    ) -> Result<QuotaReservation, QuotaRejection> {
+        let mut held = QuotaReservation { quota: self.clone(), bucket: self.bucket(from), amount: 0 };
+        held.grow(from, amount).map(|()| held)
+    }
+
+    fn bucket(&self, from: IpAddr) -> usize {
+        let digest = self.hasher.hash_one(source_key(from));
+        usize::try_from(digest % BUCKETS as u64).unwrap_or_default()
+    }
+
+    fn refuse(&self, from: IpAddr, short: QuotaRejection) -> QuotaRejection {
+        let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.log_throttle.is_due() {
+            let of = match short {
+                QuotaRejection::Source => "per-source limit reached",
+                QuotaRejection::All => "total limit reached",
+            };
+            tracing::warn!(
+                budget = self.name, %from, of, limit = self.limit, share = self.per_source_limit, refused,
+                "a resource limit for peers and clients was reached (logged at most once a minute)"
+            );
+        }
+        short
+    }
+
+    /// Returns the quota's current usage.
+    pub(crate) fn usage(&self) -> QuotaUsage {
+        let used = self.used.load(Ordering::Relaxed);
+        QuotaUsage { name: self.name, used, limit: self.limit, refused: self.refused.load(Ordering::Relaxed) }
+    }
+}
+
+/// A thread-safe rate limiter that allows one log message per minute.
+#[derive(Debug)]
+pub(crate) struct LogThrottle {
+    created: Instant,
+    /// Time of the last message in milliseconds since `begun`, plus one so that 0 means never.
+    last_logged_ms: AtomicU64,
+}
+
+impl Default for LogThrottle {
+    fn default() -> Self {
+        Self { created: now(), last_logged_ms: AtomicU64::new(0) }
+    }
+}
+
+impl LogThrottle {
+    /// Returns true if the caller may log now, and if so starts the next interval.
+    pub(crate) fn is_due(&self) -> bool {
+        let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
+        let told = self.last_logged_ms.load(Ordering::Relaxed);
+        let is_due = told == 0 || u128::from(at - told.min(at)) >= LOG_INTERVAL.as_millis();
+        is_due && self.last_logged_ms.compare_exchange(told, at, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+}
+
+/// Returns the key by which a source is rate-limited: its IPv4 address, or its IPv6 /64 prefix, because one host often
+/// has a whole /64.
+pub(crate) fn source_key(from: IpAddr) -> IpAddr {
+    match from.to_canonical() {
+        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
+        ip @ IpAddr::V4(_) => ip,
+    }
+}
+
+/// A reservation from a quota, released on drop.
+#[derive(Debug)]
+pub struct QuotaReservation {
+    quota: Arc<Quota>,
+    bucket: usize,
+    amount: usize,
+}
+
+impl QuotaReservation {
+    /// Increases the reservation by `more`, unless that would exceed a limit.
+    pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
+        let Quota { limit, per_source_limit: share, used, buckets: accounts, .. } = &*self.quota;
+        let account = &accounts[self.bucket];
+        if account.fetch_add(more, Ordering::Relaxed) + more > *share {
+            account.fetch_sub(more, Ordering::Relaxed);
+            return Err(self.quota.refuse(from, QuotaRejection::Source));
+        }
+        if used.fetch_add(more, Ordering::Relaxed) + more > *limit {
+            used.fetch_sub(more, Ordering::Relaxed);
+            account.fetch_sub(more, Ordering::Relaxed);
+            return Err(self.quota.refuse(from, QuotaRejection::All));
+        }
+        self.amount += more;
+        Ok(())
+    }
+}
+
+impl Drop for QuotaReservation {
+    fn drop(&mut self) {
+        self.quota.used.fetch_sub(self.amount, Ordering::Relaxed);
+        self.quota.buckets[self.bucket].fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
+fn now() -> Instant {
+    Instant::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn enforces_per_source_and_total_limits_and_releases_on_drop() {
+        let quota = Quota::new("test", 100, 40);
+        let from = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let mut first = quota.reserve(from(1), 30).unwrap();
+        assert_eq!(quota.reserve(from(1), 11).unwrap_err(), QuotaRejection::Source);
+        first.grow(from(1), 10).unwrap();
+        let others: Vec<_> = (2..100).filter_map(|last| quota.reserve(from(last), 20).ok()).collect();
+        assert_eq!((others.len(), quota.usage().used), (3, 100));
+        assert_eq!(quota.reserve(from(200), 1).unwrap_err(), QuotaRejection::All);
+        drop(others);
+        assert_eq!(quota.usage().used, 40);
+        assert!(quota.usage().refused > 90);
+        drop(first);
+        assert_eq!(quota.usage().used, 0);
+    }
+
+    #[test]
+    fn ipv6_prefix_and_mapped_ipv4_count_as_one_source() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        assert_eq!(source_key(ip("fd00::1:2")), source_key(ip("fd00::ffff:0:0:9")));
+        assert_ne!(source_key(ip("fd00::1")), source_key(ip("fd00:0:0:1::1")));
+        assert_eq!(source_key(ip("::ffff:10.0.0.1")), ip("10.0.0.1"));
+    }
+}

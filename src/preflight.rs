@@ -1,0 +1,62 @@
+//! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now, without changing the
+//! host.
+
+use crate::{
+    agent::AgentError,
+    config::{Config, HttpAddr},
+    http,
+    net::{
+        advertise::{self, InterfaceAddr},
+        sockets,
+    },
+    servers,
+    storage::state_dir::StateDir,
+};
+
+/// Problems with the files that a running agent opens only when it needs them.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct FileProblems {
+    /// Files that cannot be used.
+    pub errors: Vec<String>,
+    /// Suspicious content, and directories that a service manager may still create.
+    pub warnings: Vec<String>,
+}
+
+/// Opens the server's credential, certificates and hooks, and the seed files.
+pub fn check_files(config: &Config) -> FileProblems {
+    let errors = servers::check_files(config.server.as_ref(), &config.server_tls);
+    let mut problems = FileProblems { errors, warnings: Vec::new() };
+    for spec in &config.retry_join {
+        let named = |problem| format!("--retry-join {spec}: {problem}");
+        match spec.check_files() {
+            Ok(warnings) => problems.warnings.extend(warnings.into_iter().map(named)),
+            Err(error) => problems.errors.push(named(error)),
+        }
+    }
+    for http in &config.http {
+        // The agent creates the state directory and its parents.
+        if let HttpAddr::Unix(path) = http
+            && let Some(dir) = path.parent()
+            && !config.state_dir.starts_with(dir)
+            && !dir.is_dir()
+        {
+            problems.warnings.push(format!("--http {http}: the directory {} does not exist", dir.display()));
+        }
+    }
+    problems
+}
+
+/// Returns every problem that would prevent an agent with this configuration from starting. Returns none if an agent is
+/// already running on the state directory, because that agent holds the ports.
+pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
+    let state = match StateDir::look(&config.state_dir) {
+        Ok(false) => return Vec::new(),
+        Ok(true) => None,
+        Err(error) => Some(error.into()),
+    };
+    let bound = advertise::bound_for(config.bind, interfaces);
+    let http = http::try_bind(&config.http).err().map(AgentError::from);
+    let gossip = sockets::try_bind(bound).err().map(AgentError::from);
+    state.into_iter().chain(http).chain(gossip).collect()
+}

@@ -1,0 +1,405 @@
+//! Runs the reporter task, which polls the local server through its driver every few seconds and reports the result to
+//! the agent, as the server could itself do through the API. It also applies membership changes.
+
+mod apply;
+mod change_requests;
+pub(crate) mod data_loss;
+mod decide;
+mod error_log;
+mod observe;
+mod pending_joins;
+mod refused_changes;
+mod replication;
+mod verify_server;
+mod voter_map;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::mpsc;
+
+use self::{
+    apply::{ChangeApplier, ReconcileStatus},
+    error_log::ServerErrorLog,
+    verify_server::Verifier,
+    voter_map::VoterMap,
+};
+pub(crate) use self::{
+    change_requests::{ChangeRequester, QueuedChangeRequest},
+    observe::MembershipPolicy,
+};
+use crate::{
+    bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
+    handle::{Handle, HandleError, Stopped},
+    membership_rpc::{ChangeResult, ChangeResultKind},
+    node::{ClusterName, Endpoints},
+    servers::{
+        ClusterMatch, Driver, Fault, Leader, LocalServerState, PolledServerStatus, ServerHealth,
+        ServerPollResult, ServerRequestError,
+    },
+    snapshot::Snapshot,
+    string_enum::StringEnum as _,
+};
+
+/// Interval between polls: short enough for membership changes to spread within seconds, and negligible load for the
+/// server.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between polls during a membership change, when an operator or a joining server is waiting for each step.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for one poll, in case the driver does not enforce its own.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of consecutive failed polls after which the server counts as unresponsive. A single failure may just be a
+/// restart.
+const UNRESPONSIVE_THRESHOLD: u32 = 3;
+/// Number of consecutive polls with a differing voter list before the mismatch is reported. This gives gossip time to
+/// deliver a change that another agent has already reported.
+const MISMATCH_THRESHOLD: u32 = 2;
+
+/// The task that polls the local server and manages its cluster's membership.
+#[derive(Debug)]
+pub(crate) struct Reconciler {
+    driver: Arc<dyn Driver>,
+    /// The local server's endpoints, as announced by this agent.
+    own_endpoints: Endpoints,
+    /// The cluster's name.
+    cluster_name: ClusterName,
+    handle: Handle,
+    status: PolledServerStatus,
+    error_log: ServerErrorLog,
+    /// Number of consecutive failed polls.
+    failures: u32,
+    /// Number of consecutive polls in which the server's voter list differed from the one that the agent has accepted.
+    mismatches: u32,
+    last_reported: Option<ReportedVoterList>,
+    applier: ChangeApplier,
+    /// Operators' membership change requests.
+    change_requests: mpsc::Receiver<QueuedChangeRequest>,
+}
+
+/// The voter list that this agent reported last.
+#[derive(Debug, PartialEq, Eq)]
+struct ReportedVoterList {
+    cluster_id: ClusterId,
+    list: VoterMap,
+    /// The configuration index of the accepted voter list at the time of the report.
+    config_index: u64,
+}
+
+impl Reconciler {
+    /// Creates a reporter that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
+    /// name.
+    pub(crate) fn new(
+        (driver, own): (Box<dyn Driver>, Endpoints),
+        name: ClusterName,
+        policy: MembershipPolicy,
+        handle: Handle,
+        requests: mpsc::Receiver<QueuedChangeRequest>,
+    ) -> Self {
+        let server = format!("{}={}", driver.kind().word(), driver.place());
+        let driver: Arc<dyn Driver> = driver.into();
+        Self {
+            applier: ChangeApplier::new(driver.clone(), own.clone(), policy, handle.clone()),
+            error_log: ServerErrorLog::new(server.clone()),
+            status: PolledServerStatus::unasked(server, driver.user()),
+            driver,
+            own_endpoints: own,
+            cluster_name: name,
+            handle,
+            failures: 0,
+            mismatches: 0,
+            last_reported: None,
+            change_requests: requests,
+        }
+    }
+
+    /// Polls the server and handles membership change requests until the agent stops.
+    pub(crate) async fn run(mut self) {
+        if self.handle.see(self.status.clone(), false, None).await.is_err() {
+            return;
+        }
+        while self.poll_server().await.is_ok() && data_loss::check(&self.handle).await.is_ok() {
+            let pause = if self.applier.is_in_progress { FAST_POLL_INTERVAL } else { POLL_INTERVAL };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                Some(wished) = self.change_requests.recv() => {
+                    let ready = self.confirm_leader().await;
+                    if self.applier.handle_change_request(wished, ready).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let late = |_| Err(self.error(Fault::Silent(POLL_TIMEOUT)));
+        let known: Vec<_> = self.handle.snapshot().founding.holders.keys().cloned().collect();
+        let mut answer =
+            tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
+        let snapshot = self.handle.snapshot();
+        self.driver.recognise(&mut answer, &mut snapshot.founding.holders.keys());
+        Ok(voter_map::with_addresses(self.driver.kind(), answer, &snapshot))
+    }
+
+    async fn poll_server(&mut self) -> Result<(), Stopped> {
+        let asked = self.query_server().await;
+        let snapshot = self.handle.snapshot();
+        let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
+        match asked {
+            Ok(answer) => match self.verifier(&answer, &snapshot).rejection() {
+                Some((state, problem)) => self.handle_failed_poll(state, problem, true).await,
+                None => self.handle_response(answer, &snapshot).await,
+            },
+            Err(error) if error.fault.is_inconclusive() => {
+                let problem =
+                    format!("{} at {error}; until then its state is unknown", self.driver.kind().word());
+                self.handle_failed_poll(LocalServerState::Unknown, problem, true).await
+            }
+            Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {
+                // The usual advice, to start the server, would be wrong. A notice has logged the fix.
+                let problem =
+                    format!("{} is not running, because its data is lost", self.driver.kind().word());
+                self.handle_failed_poll(LocalServerState::Down, problem, false).await
+            }
+            Err(error) => {
+                // An unreachable server is normal before its first start and during a restart, so do not warn.
+                let is_established =
+                    snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
+                let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
+                let is_news = is_expected || !matches!(error.fault, Fault::Unreachable(_));
+                self.handle_failed_poll(
+                    LocalServerState::Down,
+                    format!("{} at {error}", self.driver.kind().word()),
+                    is_news,
+                )
+                .await
+            }
+        }
+    }
+
+    fn error(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.driver.place(), path: String::new(), fault }
+    }
+
+    /// Records a poll without a usable answer. Only conclusive failures count towards reporting the server as down.
+    async fn handle_failed_poll(
+        &mut self,
+        state: LocalServerState,
+        problem: String,
+        is_news: bool,
+    ) -> Result<(), Stopped> {
+        self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
+        self.mismatches = 0;
+        self.applier.is_in_progress = false;
+        self.error_log.record(&problem, is_news, now());
+        let seen = PolledServerStatus {
+            answers: false,
+            leader: None,
+            troubles: vec![problem],
+            ..self.status.clone()
+        };
+        self.publish_status(seen, ServerHealth { state, ..ServerHealth::default() }, None).await
+    }
+
+    async fn publish_status(
+        &mut self,
+        seen: PolledServerStatus,
+        health: ServerHealth,
+        list: Option<EstablishedReport>,
+    ) -> Result<(), Stopped> {
+        let health_changed = self.handle.server_health.send_replace(health.clone()) != health;
+        if !self.status.update(seen) && health_changed {
+            self.status.index += 1;
+        }
+        let is_silent =
+            self.failures >= UNRESPONSIVE_THRESHOLD || health.state == LocalServerState::WrongCluster;
+        self.handle.see(self.status.clone(), is_silent, list).await
+    }
+
+    fn verifier<'a>(&'a self, answer: &'a ServerPollResult, snapshot: &'a Snapshot) -> Verifier<'a> {
+        Verifier { driver: &*self.driver, own_endpoints: &self.own_endpoints, response: answer, snapshot }
+    }
+
+    async fn handle_response(
+        &mut self,
+        answer: ServerPollResult,
+        snapshot: &Arc<Snapshot>,
+    ) -> Result<(), Stopped> {
+        self.failures = 0;
+        let kind = self.driver.kind();
+        let cluster = snapshot.founding.cluster.as_ref();
+        let belonging = ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster);
+        self.report_server(&answer, belonging, snapshot).await?;
+        let mut problems = answer.troubles.clone();
+        let list = VoterMap::from_response(kind, &answer, snapshot);
+        let mut differing = None;
+        let mut members = ReconcileStatus::default();
+        match (belonging, cluster) {
+            (ClusterMatch::Same(_), Some(cluster)) => {
+                if snapshot.founding.decision.group().is_some_and(|group| group.recovers)
+                    && let Err(error) = self.driver.go_alone().await
+                {
+                    problems.push(format!(
+                        "cannot recover as a single-server cluster: {} at {error}",
+                        kind.word()
+                    ));
+                }
+                let report = list.committed_report(cluster, &answer, snapshot);
+                if let Some(report) = report.filter(|_| self.should_report_voters(&list, cluster)) {
+                    problems.extend(self.report_voters(report, list.clone(), cluster).await?);
+                }
+                differing = self.persistent_mismatch(&list, cluster.id, &answer);
+                members = self.applier.reconcile(&answer, cluster).await?;
+                problems.extend(self.applier.problem());
+            }
+            _ => problems.extend(self.verifier(&answer, snapshot).cluster_mismatch()),
+        }
+        match problems.first() {
+            Some(problem) => self.error_log.record(problem, true, now()),
+            None => self.error_log.record_recovery(now()),
+        }
+        let leader = answer.leader.as_ref().map(|member| {
+            let agent = list.agent(member, &answer, snapshot);
+            Leader {
+                member: member.clone(),
+                id: agent.map(|agent| agent.id),
+                name: agent.map(|agent| agent.name.clone()),
+            }
+        });
+        let seen = PolledServerStatus {
+            answers: true,
+            version: answer.version.or_else(|| self.status.version.clone()),
+            group: Some(answer.identity.group),
+            leader,
+            voters: answer.members.iter().filter(|member| member.votes).count(),
+            applied: answer.index,
+            members: members.listed,
+            waits: members.waits,
+            troubles: problems,
+            ..self.status.clone()
+        };
+        let is_foreign = matches!(belonging, ClusterMatch::Other(_));
+        let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
+        let ReconcileStatus { unknown, replication_pending, .. } = members;
+        self.publish_status(seen, ServerHealth { state, unknown, replication_pending }, differing).await
+    }
+
+    /// Reports the server's identity and progress to the bootstrap state machine.
+    async fn report_server(
+        &self,
+        answer: &ServerPollResult,
+        belonging: ClusterMatch,
+        snapshot: &Snapshot,
+    ) -> Result<(), Stopped> {
+        let kind = self.driver.kind();
+        let last = snapshot.founding.server.as_ref();
+        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let is_numbered = me.is_some_and(|me| me.number.is_some());
+        // A member number does not identify the data, so keep the id that `exec` stores with the data.
+        let kept = last.map(|last| &last.report).filter(|_| kind.facts().data.is_none() && is_numbered);
+        let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| answer.identity.server_id(kind));
+        if let Some(server_id) = server_id {
+            let cluster_id = belonging.proven();
+            // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the quorum.
+            let is_reported =
+                last.is_some_and(|it| it.report.server_id == server_id && it.report.cluster_id == cluster_id);
+            if is_reported && matches!(belonging, ClusterMatch::Other(_)) {
+                return Ok(());
+            }
+            if last.is_some_and(|last| last.excludes(&server_id)) {
+                // The previous local server is gone, and a different one now responds at its address.
+                self.handle.see(self.status.clone(), true, None).await?;
+            }
+            // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
+            let applied = answer.index.filter(|_| kind.facts().data.is_some());
+            let starts = kept.and_then(|kept| kept.starts).or(applied);
+            let report = ServerReport::running(server_id, cluster_id, starts);
+            self.handle.attest(report).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the voter list should be reported: the cluster is not established yet, this agent has not
+    /// reported this list, or a different list has been accepted since. In this way, agents correct a wrong list when
+    /// they learn of it.
+    fn should_report_voters(&self, list: &VoterMap, cluster: &Cluster) -> bool {
+        let is_told = self.last_reported.as_ref().is_some_and(|told| {
+            told.cluster_id == cluster.id
+                && told.list == *list
+                && (list.matches_cluster(cluster) || told.config_index == cluster.config_index)
+        });
+        !cluster.established || !is_told
+    }
+
+    /// Polls the server and returns its status and cluster, if it is the leader of the cluster that this agent knows.
+    /// Otherwise returns the response with which to defer or reject a membership change request.
+    async fn confirm_leader(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
+        let (waits, refused) =
+            (ChangeResult::of(ChangeResultKind::Waits), ChangeResult::of(ChangeResultKind::Refused));
+        let kind = self.driver.kind().word();
+        let answer = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
+        let snapshot = self.handle.snapshot();
+        if let Some((_, problem)) = self.verifier(&answer, &snapshot).rejection() {
+            return Err(refused(problem));
+        }
+        if answer.leader.as_ref() != Some(&answer.identity.member) {
+            return Err(waits("the server is no longer the leader".to_owned()));
+        }
+        let cluster = snapshot.founding.cluster.clone();
+        let belonging =
+            ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster.as_ref());
+        match (belonging, cluster) {
+            (ClusterMatch::Same(_), Some(cluster)) => Ok((answer, cluster)),
+            _ => Err(refused(format!(
+                "cannot verify that {kind} at {} is in this agent's cluster: see `chronik-agent self`",
+                self.driver.place()
+            ))),
+        }
+    }
+
+    /// Reports the voter list to the agent. Returns a description of the problem if it is rejected or not persisted.
+    async fn report_voters(
+        &mut self,
+        report: EstablishedReport,
+        list: VoterMap,
+        cluster: &Cluster,
+    ) -> Result<Option<String>, Stopped> {
+        match self.handle.establish(report).await {
+            Ok(()) => {
+                self.last_reported = Some(ReportedVoterList {
+                    cluster_id: cluster.id,
+                    list,
+                    config_index: cluster.config_index,
+                });
+                Ok(None)
+            }
+            Err(HandleError::Stopped(stopped)) => Err(stopped),
+            // The next poll repeats the report anyway.
+            Err(HandleError::Unwritten(unwritten)) => Ok(Some(unwritten.to_string())),
+            Err(HandleError::Refused(refused)) => Ok(Some(refused.to_string())),
+        }
+    }
+
+    /// Returns the server's voter list if it has differed from the accepted one for several consecutive polls.
+    fn persistent_mismatch(
+        &mut self,
+        list: &VoterMap,
+        id: ClusterId,
+        answer: &ServerPollResult,
+    ) -> Option<EstablishedReport> {
+        let snapshot = self.handle.snapshot();
+        let counting = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.id == id)?;
+        // A server without a leader may have a stale list.
+        let report = list.to_report(counting, answer).filter(|_| answer.leader.is_some());
+        let differs = report.is_some() && !list.matches_cluster(counting);
+        self.mismatches = if differs { self.mismatches.saturating_add(1) } else { 0 };
+        report.filter(|_| self.mismatches >= MISMATCH_THRESHOLD)
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell's own pace")]
+fn now() -> Instant {
+    Instant::now()
+}

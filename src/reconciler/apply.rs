@@ -1,0 +1,373 @@
+//! Applies membership changes through the leader. Each change is based on a fresh observation. A rejected change is not
+//! queued for retry; the next observation decides again.
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use super::{
+    change_requests::QueuedChangeRequest,
+    decide::{self, ChangeDecider, member_change, member_name},
+    observe::{MembershipPolicy, ObservationInputs},
+    pending_joins::PendingJoins,
+    refused_changes::RefusalTracker,
+    replication::ReplicationMonitor,
+    voter_map,
+};
+use crate::{
+    admission::{
+        Change, ClusterMemberEntry, ClusterObservation, ObservedHealth, ReconfigCapabilities as Ability,
+        Safeguards,
+    },
+    bootstrap::{AdmissionStatus, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
+    handle::{Handle, HandleError, MembershipRpcCommand, Stopped},
+    membership_rpc::{AgentStatusReport, ChangeResult, ChangeResultKind},
+    node::{EndpointName, Endpoints, NodeId},
+    servers::{
+        Driver, Fault, Kind, MemberHealth, PolledMemberStatus, ServerPollResult, ServerRequestError,
+        WaitingServerStatus,
+    },
+    snapshot::Snapshot,
+    string_enum::StringEnum as _,
+};
+
+/// The cluster's members and waiting servers, for publication in snapshots.
+#[derive(Debug, Default)]
+pub(super) struct ReconcileStatus {
+    pub(super) listed: Vec<PolledMemberStatus>,
+    pub(super) waits: Vec<WaitingServerStatus>,
+    pub(super) unknown: BTreeMap<String, String>,
+    pub(super) replication_pending: Option<String>,
+}
+
+/// The inputs of one membership decision.
+struct ReconcileInputs<'a> {
+    response: &'a ServerPollResult,
+    cluster: ClusterObservation,
+    safeguards: Safeguards,
+}
+
+/// The part of the reporter task that changes the cluster's membership.
+#[derive(Debug)]
+pub(super) struct ChangeApplier {
+    driver: Arc<dyn Driver>,
+    /// The local server's endpoints, as announced by this agent.
+    own_endpoints: Endpoints,
+    handle: Handle,
+    decider: ChangeDecider,
+    refusals: RefusalTracker,
+    replication: ReplicationMonitor,
+    pending_joins: PendingJoins,
+    /// True while a membership change is in progress, which shortens the polling interval.
+    pub(super) is_in_progress: bool,
+}
+
+impl ChangeApplier {
+    pub(super) fn new(
+        driver: Arc<dyn Driver>,
+        own: Endpoints,
+        policy: MembershipPolicy,
+        handle: Handle,
+    ) -> Self {
+        Self {
+            driver,
+            own_endpoints: own,
+            handle,
+            decider: ChangeDecider::new(policy),
+            refusals: RefusalTracker::default(),
+            replication: ReplicationMonitor::default(),
+            pending_joins: PendingJoins::default(),
+            is_in_progress: false,
+        }
+    }
+
+    /// Describes a change that the server keeps refusing, or a failure to restore replicas.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.refusals.problem(now()).or_else(|| self.replication.problem())
+    }
+
+    /// Evaluates the membership in the server's latest status. If the local server is the leader, makes at most one
+    /// change, or notifies waiting servers of why they must wait.
+    pub(super) async fn reconcile(
+        &mut self,
+        answer: &ServerPollResult,
+        cluster: &Cluster,
+    ) -> Result<ReconcileStatus, Stopped> {
+        let Some(ability) = self.driver.ability() else {
+            self.is_in_progress = false;
+            return Ok(ReconcileStatus::default());
+        };
+        let leads = answer.leader.as_ref() == Some(&answer.identity.member);
+        let observed = self.observe(ability, answer, cluster, leads).await?;
+        let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
+        let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
+        let comes_or_goes =
+            outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
+        self.is_in_progress = comes_or_goes || !outcome.waits.is_empty();
+        let mut members = ReconcileStatus {
+            listed: member_statuses(&observation.list.members),
+            waits: Vec::new(),
+            unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
+            replication_pending: safeguards.replication_pending.clone(),
+        };
+        if !leads {
+            self.refusals.clear();
+            return Ok(members);
+        }
+        members.waits = decide::waiting_servers(observation, &outcome.waits, &holds);
+        if let Some(step) = &outcome.step {
+            if self.apply_and_record(&step.change, &observed).await.is_ok() {
+                self.report_new_voter(&step.change, answer, cluster, observation).await?;
+            }
+            let Some(problem) = self.refusals.problem(now()) else { return Ok(members) };
+            // A refusal that persists is retried at the idle interval.
+            self.is_in_progress = false;
+            self.notify_refusal(&step.change, problem, cluster).await?;
+        }
+        let me = self.handle.snapshot().about.id;
+        let words = decide::admission_statuses(
+            (cluster.id, self.peer_endpoint(answer)),
+            observation,
+            (&outcome, &holds),
+            me,
+        );
+        if !words.is_empty() {
+            self.handle.council(MembershipRpcCommand::Tell(words)).await?;
+        }
+        self.replication.restore(&*self.driver, answer).await;
+        Ok(members)
+    }
+
+    /// Checks replication, then probes the members in `reported` and surveys their agents.
+    async fn observe<'a>(
+        &mut self,
+        ability: Ability,
+        reported: &'a ServerPollResult,
+        cluster: &Cluster,
+        leads: bool,
+    ) -> Result<ReconcileInputs<'a>, Stopped> {
+        let kind = self.driver.kind();
+        let mut safeguards = Safeguards::default();
+        safeguards.replication_pending = self.replication.check(&*self.driver, reported, now()).await;
+        let answer = &self.pending_joins.merge_into(reported);
+        let about = self.decider.member_agents(kind, answer, &self.handle.snapshot());
+        let mut health = self.driver.probe(answer).await;
+        health.up.insert(answer.identity.member.clone());
+        let are_all_up = answer.members.iter().all(|it| health.up.contains(&it.member));
+        // If all members are up, only the leader's agent has anything to decide.
+        let accounts = if leads || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
+        let snapshot = self.handle.snapshot();
+        consult_agents(kind, answer, &snapshot, &accounts, &mut health);
+        for member in answer.members.iter().filter(|it| !health.up.contains(&it.member)) {
+            safeguards
+                .unknown
+                .extend(answer.member_id(kind, member).zip(health.unknown.remove(&member.member)));
+        }
+        let inputs = ObservationInputs {
+            kind,
+            capabilities: ability,
+            response: answer,
+            up: &health.up,
+            reports: &accounts,
+            snapshot: &snapshot,
+            cluster,
+            own_endpoints: &self.own_endpoints,
+            policy: self.decider.policy,
+        };
+        Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs), safeguards })
+    }
+
+    /// Makes a change. A failed change is not retried: the next observation decides again.
+    async fn apply_and_record(
+        &mut self,
+        change: &Change,
+        observed: &ReconcileInputs<'_>,
+    ) -> Result<(), ServerRequestError> {
+        let server = self.driver.kind().word();
+        let Err(error) = self.apply(change, observed).await else {
+            tracing::info!(server, "{change}: done");
+            self.refusals.clear();
+            return Ok(());
+        };
+        tracing::debug!(server, %error, "{change}: refused");
+        let all_voters_up =
+            observed.cluster.list.members.values().all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
+        self.refusals.record(change, &error, all_voters_up, now());
+        if let Some(transfer) = self.driver.clear_stuck_leader(observed.response, &error)
+            && self.refusals.take_transfer(now())
+        {
+            match transfer.await {
+                Ok(()) => {
+                    tracing::info!(server, %change, %error, "transferred leadership because the leader kept refusing a change")
+                }
+                Err(error) => {
+                    tracing::warn!(server, %error, "cannot transfer leadership; restart the leader")
+                }
+            }
+        }
+        Err(error)
+    }
+
+    async fn apply(
+        &mut self,
+        change: &Change,
+        observed: &ReconcileInputs<'_>,
+    ) -> Result<(), ServerRequestError> {
+        let ReconcileInputs { cluster: observation, safeguards, .. } = observed;
+        let gone = self.decider.removable_with(change, &safeguards.assume_up(observation), now());
+        let agents = &self.handle.snapshot().membership;
+        let Some(member_change) = member_change(change, observation, agents, &gone) else {
+            let problem = "its agent announces no peer address: start it with --endpoint".to_owned();
+            return Err(ServerRequestError {
+                place: self.driver.place(),
+                path: String::new(),
+                fault: Fault::Refused(problem),
+            });
+        };
+        let is_here = self.driver.kind().facts().takes_place_itself
+            && self.pending_joins.record_change(change, &member_change);
+        if is_here { Ok(()) } else { self.driver.change(&member_change, observation.list.version).await }
+    }
+
+    /// Reports a newly added voter and its member number immediately, if the server's configuration has no index. Such
+    /// a configuration may list only numbers, and no other agent would know which node has the new one.
+    async fn report_new_voter(
+        &self,
+        change: &Change,
+        answer: &ServerPollResult,
+        cluster: &Cluster,
+        observation: &ClusterObservation,
+    ) -> Result<(), Stopped> {
+        let (Change::AdmitVoter(joiner), None) = (change, answer.index) else { return Ok(()) };
+        let Some(number) = joiner.number else { return Ok(()) };
+        let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
+        let listed = observation.list.members.values().filter(|member| member.is_voter);
+        let listed = listed.filter_map(|member| Some(voter(member.node?, member.number)));
+        let report = EstablishedReport {
+            cluster_id: cluster.id,
+            config_index: None,
+            voters: listed.chain([voter(joiner.node, Some(number))]).collect(),
+            highest_number: Some(number),
+            adopt: false,
+        };
+        match self.handle.establish(report).await {
+            Err(HandleError::Stopped(stopped)) => Err(stopped),
+            // The next poll repeats this report and surfaces any rejection.
+            Ok(()) | Err(HandleError::Unwritten(_) | HandleError::Refused(_)) => Ok(()),
+        }
+    }
+
+    /// Notifies a joining server's agent of why the leader refuses to add it.
+    async fn notify_refusal(
+        &self,
+        change: &Change,
+        problem: String,
+        cluster: &Cluster,
+    ) -> Result<(), Stopped> {
+        let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else { return Ok(()) };
+        let remedy = "fix that on the leader's host".to_owned();
+        let wait = Some(decide::wait_reason_from_error(&problem, remedy));
+        let word = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
+        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, word)])).await
+    }
+
+    /// Handles an operator's membership change request using a fresh observation, and executes the first step of the
+    /// plan if requested.
+    pub(super) async fn handle_change_request(
+        &mut self,
+        wished: QueuedChangeRequest,
+        ready: Result<(ServerPollResult, Cluster), ChangeResult>,
+    ) -> Result<(), Stopped> {
+        let refused = ChangeResult::of(ChangeResultKind::Refused);
+        let ability = self.driver.ability().ok_or_else(|| {
+            let kind = self.driver.kind().word();
+            refused(format!(
+                "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
+            ))
+        });
+        let granted = match ability.and_then(|ability| Ok((ability, ready?))) {
+            Err(granted) => granted,
+            Ok((ability, (answer, cluster))) => {
+                self.replication.invalidate();
+                let observed = self.observe(ability, &answer, &cluster, true).await?;
+                let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
+                let request = (wished.operation, wished.node.as_str());
+                match self.decider.evaluate_request(request, observation, safeguards, now()) {
+                    (Some(change), granted) if wished.execute => {
+                        match self.apply_and_record(&change, &observed).await {
+                            Ok(()) => {
+                                self.report_new_voter(&change, &answer, &cluster, observation).await?;
+                                ChangeResult {
+                                    verdict: ChangeResultKind::Made,
+                                    text: format!("{change}: done"),
+                                    ..granted
+                                }
+                            }
+                            Err(error) => refused(format!("{change}: {error}; retry in a moment")),
+                        }
+                    }
+                    (_, granted) => granted,
+                }
+            }
+        };
+        self.is_in_progress = true;
+        wished.requester.respond(granted, &self.handle).await
+    }
+
+    /// Returns the name of the endpoint under which servers announce their peer address.
+    fn peer_endpoint(&self, answer: &ServerPollResult) -> Option<EndpointName> {
+        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let mine = self
+            .own_endpoints
+            .iter()
+            .find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
+        let usual = || self.driver.kind().facts().endpoints.first()?.names.first()?.parse().ok();
+        mine.map(|(name, _)| name.clone()).or_else(usual)
+    }
+}
+
+/// Marks a member as up if the driver could not check it and the member's own agent reports that its server responds.
+fn consult_agents(
+    kind: Kind,
+    answer: &ServerPollResult,
+    snapshot: &Snapshot,
+    reports: &BTreeMap<NodeId, AgentStatusReport>,
+    health: &mut MemberHealth,
+) {
+    for member in &answer.members {
+        // Hooks may leave liveness to the agents entirely.
+        let is_delegated = kind.properties().is_status_optional && member.is_up.is_none();
+        let agent = voter_map::agent(kind, answer, member, snapshot).filter(|agent| agent.status.is_active());
+        let Some(agent) = agent.filter(|_| is_delegated || health.unknown.contains_key(&member.member))
+        else {
+            continue;
+        };
+        // An agent reports an applied index only while its server responds, and sooner than gossip would.
+        let responds = reports.get(&agent.id).and_then(|report| report.applied).map(|_| true);
+        match responds.or(agent.founding.server_up) {
+            Some(true) if is_delegated || reports.contains_key(&agent.id) => {
+                health.up.insert(member.member.clone());
+            }
+            None if is_delegated => {
+                health.unknown.insert(member.member.clone(), "its agent cannot query it".to_owned());
+            }
+            // Older agents also report a server as down if they cannot authenticate, so that settles nothing.
+            Some(_) | None => {}
+        }
+    }
+}
+
+fn member_statuses(members: &BTreeMap<ServerId, ClusterMemberEntry>) -> Vec<PolledMemberStatus> {
+    let member = |(id, listed): (&ServerId, &ClusterMemberEntry)| PolledMemberStatus {
+        member: member_name(id),
+        name: listed.name.clone(),
+        id: listed.node,
+        address: listed.address.clone(),
+        votes: listed.is_voter,
+        up: listed.seen != ObservedHealth::Down,
+    };
+    members.iter().map(member).collect()
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell's own pace")]
+fn now() -> Instant {
+    Instant::now()
+}

@@ -1,0 +1,47 @@
+//! Defines operators' membership change requests, as delivered to the leader's agent.
+
+use tokio::sync::oneshot;
+
+use crate::{
+    handle::{Handle, MembershipRpcCommand, Stopped},
+    membership_rpc::{ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult},
+    node::NodeId,
+};
+
+/// A membership change request for the reporter task to handle.
+#[derive(Debug)]
+pub(crate) struct QueuedChangeRequest {
+    /// The operation: add, remove or replace.
+    pub(crate) operation: ChangeOperation,
+    /// The agent or member to change, by id or name.
+    pub(crate) node: String,
+    /// True to execute the first step of the plan; false to only return the plan.
+    pub(crate) execute: bool,
+    /// The destination of the response.
+    pub(crate) requester: ChangeRequester,
+}
+
+/// The destination of the response to a membership change request.
+#[derive(Debug)]
+pub(crate) enum ChangeRequester {
+    /// A client of this agent's own API.
+    Local(oneshot::Sender<ChangeResponse>),
+    /// The node that forwarded the request, with the original request.
+    Remote(NodeId, ChangeRequest),
+}
+
+impl ChangeRequester {
+    /// Sends the response to the requester.
+    pub(super) async fn respond(self, granted: ChangeResult, handle: &Handle) -> Result<(), Stopped> {
+        match self {
+            Self::Local(reply) => {
+                // The client may have gone.
+                reply.send(ChangeResponse::here(granted)).ok();
+                Ok(())
+            }
+            Self::Remote(to, request) => {
+                handle.council(MembershipRpcCommand::Grant { to, wish: request, granted }).await
+            }
+        }
+    }
+}

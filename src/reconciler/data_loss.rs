@@ -1,0 +1,45 @@
+//! Finds out which voters have lost their data, for status output and the log. No decision depends on the result.
+//!
+//! Gossip shows that a voter's server has no data, but not whether it ever had any. Only that voter's agent knows, so it
+//! is asked through the membership RPC. A healthy cluster has no such voter and sends nothing.
+
+use std::time::Duration;
+
+use crate::{
+    handle::{Handle, Stopped},
+    membership_rpc::ReportedServerState,
+    snapshot::LostVoters,
+};
+
+/// Interval between checks on an agent without a driver.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Asks the agents of all voters without data whether they have lost it, and publishes the result.
+///
+/// A new survey ends the one in progress, so this must not run concurrently with the reporter's own surveys.
+pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
+    let mut candidates = LostVoters::candidates(&handle.snapshot());
+    if !candidates.is_empty() {
+        let reports = handle.survey_ways(candidates.clone()).await?;
+        let previous = handle.data_loss.borrow().clone();
+        candidates.retain(|id| match reports.get(id).map(|report| report.server) {
+            Some(ReportedServerState::Lost) => true,
+            Some(ReportedServerState::Waiting | ReportedServerState::Begun) => false,
+            // The agent reports the loss only while a launcher is waiting, but the data stays lost.
+            Some(ReportedServerState::Unknown) | None => previous.confirmed.contains(id),
+        });
+    }
+    handle.data_loss.send_replace(LostVoters { confirmed: candidates });
+    Ok(())
+}
+
+/// Repeats the check until the agent stops. This replaces the reporter on an agent without a driver.
+pub(crate) async fn watch(handle: Handle) -> Result<(), Stopped> {
+    loop {
+        if handle.data_loss.borrow().confirmed.is_empty() {
+            handle.wait_for(|snapshot| !LostVoters::candidates(snapshot).is_empty()).await?;
+        }
+        check(&handle).await?;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}

@@ -1,0 +1,286 @@
+//! Applies the admission policy to each observation of the cluster: decides the next membership change for the leader,
+//! and explains to waiting servers why they must wait.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use super::observe::{MembershipPolicy, ObservationBuilder, ObservationInputs};
+use crate::{
+    admission::{
+        Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry, ClusterObservation,
+        Hold, JoiningServer, MembershipWaitReason, NamedMember, OperatorRequest, PlannedStep, PolicyOutcome,
+        RequestEvaluation as Asked, Safeguards,
+    },
+    bootstrap::{AdmissionDelay, AdmissionStatus, ClusterId, ServerId, Voter, VoterName},
+    membership::Membership,
+    membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind},
+    node::{EndpointName, NodeId},
+    servers::{Kind, MemberChange, ServerPollResult, WaitingServerStatus},
+    snapshot::Snapshot,
+};
+
+/// The admission policy, with the state that it keeps between observations.
+#[derive(Debug)]
+pub(super) struct ChangeDecider {
+    admission: Admission,
+    observer: ObservationBuilder,
+    pub(super) policy: MembershipPolicy,
+}
+
+/// A resolved membership change request, or the response to send if it cannot be resolved.
+type ResolvedChangeRequest = Result<OperatorRequest, ChangeResult>;
+
+impl ChangeDecider {
+    pub(super) fn new(policy: MembershipPolicy) -> Self {
+        Self { admission: Admission::default(), observer: ObservationBuilder::default(), policy }
+    }
+
+    /// Returns the node ids of the agents that belong to the cluster's members.
+    pub(super) fn member_agents(
+        &mut self,
+        kind: Kind,
+        answer: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> BTreeSet<NodeId> {
+        self.observer.member_agents(kind, answer, snapshot)
+    }
+
+    pub(super) fn observe(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
+        self.observer.build(inputs)
+    }
+
+    /// Returns the other failed voters that may be removed together with `change`.
+    pub(super) fn removable_with(
+        &self,
+        change: &Change,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> BTreeSet<ServerId> {
+        self.admission.gone_beside(change, observation, now)
+    }
+
+    pub(super) fn reconcile(
+        &mut self,
+        observation: &ClusterObservation,
+        safeguards: &Safeguards,
+        now: Instant,
+    ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
+        self.admission.reconcile(observation, safeguards, now)
+    }
+
+    /// Evaluates an operator's membership change request. Returns the change to make now, if any, and the response.
+    pub(super) fn evaluate_request(
+        &mut self,
+        (operation, node): (ChangeOperation, &str),
+        observation: &ClusterObservation,
+        safeguards: &Safeguards,
+        now: Instant,
+    ) -> (Option<Change>, ChangeResult) {
+        let granted = |verdict, text: String| (None, ChangeResult { verdict, text, newcomer: None });
+        let ask = match resolve_request(operation, node, observation) {
+            Ok(ask) => ask,
+            Err(refused) => return (None, refused),
+        };
+        let answer = match self.admission.request(&ask, observation, safeguards, now) {
+            Ok(answer) => answer,
+            // Replication finishes without an operator, so the command waits for it.
+            Err(hold @ Hold::ReplicationPending(_)) => {
+                return granted(ChangeResultKind::Waits, hold.to_string());
+            }
+            Err(hold) => return granted(ChangeResultKind::Refused, hold.to_string()),
+        };
+        match answer {
+            Err(refused) => granted(ChangeResultKind::Refused, refused.to_string()),
+            Ok(Asked::Done) => {
+                granted(ChangeResultKind::Done, "the cluster is already in the requested state".to_owned())
+            }
+            Ok(Asked::Waits(wait)) => granted(ChangeResultKind::Waits, wait.sentence()),
+            Ok(Asked::Does(plan)) => {
+                let joiner = matches!(plan.step.change, Change::Remove(..))
+                    .then(|| find_replacement(&plan.then, observation))
+                    .flatten()
+                    .map(|id| id.to_string());
+                let text = plan.to_string();
+                (
+                    Some(plan.step.change),
+                    ChangeResult { verdict: ChangeResultKind::Plan, text, newcomer: joiner },
+                )
+            }
+        }
+    }
+}
+
+/// Returns the agent whose server will replace a removed member, if exactly one live agent matches.
+fn find_replacement(then: &[PlannedStep], observation: &ClusterObservation) -> Option<NodeId> {
+    let name = match then.first()? {
+        PlannedStep::Starts(name) | PlannedStep::Votes(name) | PlannedStep::Admitted(name) => name,
+        PlannedStep::Swapped { learner, .. } => learner,
+    };
+    let is_meant = |agent: &&Agent| agent.name == *name && agent.life == AgentLiveness::Alive;
+    let mut named = observation.agents.iter().filter(|(_, agent)| is_meant(agent));
+    named.next().map(|(node, _)| *node).filter(|_| named.next().is_none())
+}
+
+/// Resolves the name or id in an operator's request to an agent or a cluster member.
+fn resolve_request(
+    operation: ChangeOperation,
+    node: &str,
+    observation: &ClusterObservation,
+) -> ResolvedChangeRequest {
+    let refuse =
+        |text: String| Err(ChangeResult { verdict: ChangeResultKind::Refused, text, newcomer: None });
+    let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
+    let agents: Vec<(&NodeId, &Agent)> = observation.agents.iter().filter(is_named).collect();
+    // If several agents have this name, the live one is meant; the others are its predecessors.
+    let living: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == AgentLiveness::Alive).collect();
+    let is_of = |member: &ClusterMemberEntry| agents.iter().any(|(id, _)| member.node == Some(**id));
+    let is_member = |(id, member): &(&ServerId, &ClusterMemberEntry)| {
+        is_of(member) || member.name == node || id.to_string().ends_with(&format!("/{node}"))
+    };
+    let members: Vec<(&ServerId, &ClusterMemberEntry)> =
+        observation.list.members.iter().filter(is_member).collect();
+    match (operation, members.as_slice(), living.as_slice()) {
+        (ChangeOperation::Remove, [(id, _)], _) => Ok(OperatorRequest::Remove((*id).clone())),
+        (ChangeOperation::Replace, [(id, _)], _) => Ok(OperatorRequest::Replace((*id).clone())),
+        (ChangeOperation::Remove | ChangeOperation::Replace, [_, _, ..], _) => {
+            let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
+            let all = all.join(", ");
+            refuse(format!(
+                "several members are called {node:?}: specify one by the part after the `/` in {all}"
+            ))
+        }
+        (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
+            let text = format!("{node} is not in the cluster configuration");
+            Err(ChangeResult { verdict: ChangeResultKind::Done, text, newcomer: None })
+        }
+        // For a replacement, the old member has already been removed, so only adding remains.
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [(id, _)]) => Ok(OperatorRequest::Add(**id)),
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [_, _, ..]) => refuse(format!(
+            "several agents are called {node:?}: specify one by its id, which `chronik-agent members` lists"
+        )),
+        (ChangeOperation::Add, _, []) if !agents.is_empty() => {
+            refuse(format!("agent {node} is not alive: start it first"))
+        }
+        _ => refuse(format!(
+            "no agent or member is called {node:?}: `chronik-agent members` and `chronik-agent voters` list them"
+        )),
+    }
+}
+
+/// Translates a membership change into the driver's representation. Returns `None` for a joining server that announces
+/// no address. The voters in `gone` may be removed together with a removed member.
+pub(super) fn member_change(
+    change: &Change,
+    observation: &ClusterObservation,
+    agents: &Membership,
+    gone: &BTreeSet<ServerId>,
+) -> Option<MemberChange> {
+    let member = |named: &NamedMember| member_name(&named.id);
+    let admit = |joiner: &JoiningServer, votes| {
+        Some(MemberChange::Admit {
+            name: joiner.name.clone(),
+            address: observation.agents.get(&joiner.node)?.address.clone()?,
+            endpoints: agents.members.get(&joiner.node)?.endpoints.clone(),
+            number: joiner.number,
+            votes,
+        })
+    };
+    match change {
+        Change::AdmitLearner(joiner) => admit(joiner, false),
+        Change::AdmitVoter(joiner) => admit(joiner, true),
+        Change::Promote(named) => Some(MemberChange::Promote { member: member(named) }),
+        Change::Remove(named, _) => {
+            Some(MemberChange::Remove { member: member(named), gone: gone.iter().map(member_name).collect() })
+        }
+        Change::UpdateAddress { member: named, address } => {
+            Some(MemberChange::Move { member: member(named), address: address.clone() })
+        }
+        Change::RemoveAndPromote { voter, learner } => {
+            Some(MemberChange::Swap { leaving: member(voter), member: member(learner) })
+        }
+    }
+}
+
+/// Returns the server's own identifier for a member: the part of `id` after the last `/`.
+pub(super) fn member_name(id: &ServerId) -> String {
+    id.to_string().rsplit('/').next().unwrap_or_default().to_owned()
+}
+
+/// Returns the admission status to send to each live agent whose server is not yet a running voter.
+pub(super) fn admission_statuses(
+    (id, endpoint): (ClusterId, Option<EndpointName>),
+    observation: &ClusterObservation,
+    (outcome, holds): (&PolicyOutcome, &BTreeMap<NodeId, Hold>),
+    me: NodeId,
+) -> Vec<(NodeId, AdmissionStatus)> {
+    // List the leader first, because some kinds of server start by following the first member.
+    let (first, others): (Vec<&ClusterMemberEntry>, _) =
+        observation.list.members.values().partition(|member| member.node == Some(me));
+    let members: Vec<Voter> =
+        first.into_iter().chain(others).map(|member| voter(member, endpoint.as_ref())).collect();
+    let word = |(node, agent): (&NodeId, &Agent)| {
+        let listed = observation.list.members.values().find(|member| member.node == Some(*node));
+        let hold = holds.get(node).map(|hold| wait_reason_from_error(&hold.problem(), hold.remedy()));
+        let wait = hold.or_else(|| outcome.waits.get(node).map(to_wire_reason));
+        // A member that has run before but now has no data has lost state that the others rely on.
+        let has_begun = agent.server == AgentServerState::Begun;
+        let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
+        let runs = listed.is_some_and(|it| it.is_voter && it.has_run != Some(false));
+        let is_told =
+            *node != me && agent.life == AgentLiveness::Alive && !runs && (is_listed || wait.is_some());
+        let members = if is_listed { members.clone() } else { Vec::new() };
+        is_told.then_some((*node, AdmissionStatus { cluster_id: id, is_listed, wait, members }))
+    };
+    observation.agents.iter().filter_map(word).collect()
+}
+
+fn voter(member: &ClusterMemberEntry, endpoint: Option<&EndpointName>) -> Voter {
+    let address = endpoint.cloned().zip(member.address.clone());
+    Voter {
+        id: member.node,
+        ordinal: member.number,
+        name: member.name.parse().ok().map(VoterName),
+        endpoints: address.into_iter().collect(),
+    }
+}
+
+/// Builds a reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without
+/// control characters.
+pub(super) fn wait_reason_from_error(problem: &str, remedy: String) -> AdmissionDelay {
+    let mut problem = problem.replace(char::is_control, " ");
+    problem.truncate(problem.floor_char_boundary(512));
+    AdmissionDelay::Other(problem, remedy)
+}
+
+/// Converts a reason to wait into the form that is sent to the waiting agent.
+fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
+    if let MembershipWaitReason::VoterToReplace { voter, .. } = wait {
+        AdmissionDelay::VoterToReplace(voter.name.clone())
+    } else if let MembershipWaitReason::VoterDown { voter } = wait {
+        AdmissionDelay::VoterDown(voter.name.clone())
+    } else if let MembershipWaitReason::EnoughVoters { voters, most: max } = wait {
+        AdmissionDelay::EnoughVoters(*voters as u64, *max as u64)
+    } else if *wait == MembershipWaitReason::RemovedVoter {
+        AdmissionDelay::Removed
+    } else {
+        let wait = wait.clone().without_times();
+        AdmissionDelay::Other(wait.sentence(), wait.remedy())
+    }
+}
+
+/// Returns the waiting servers and their reasons, for publication in snapshots.
+pub(super) fn waiting_servers(
+    observation: &ClusterObservation,
+    waits: &BTreeMap<NodeId, MembershipWaitReason>,
+    holds: &BTreeMap<NodeId, Hold>,
+) -> Vec<WaitingServerStatus> {
+    let waits = waits.iter().map(|(id, wait)| (*id, wait.code(), wait.clone().without_times().to_string()));
+    let holds = holds.iter().map(|(id, hold)| (*id, hold.code(), hold.to_string()));
+    let named = |(id, code, message)| {
+        let name = observation.agents.get(&id).map(|agent| agent.name.clone()).unwrap_or_default();
+        WaitingServerStatus { id, name, code, message }
+    };
+    waits.chain(holds).map(named).collect()
+}

@@ -1,0 +1,239 @@
+//! Builds one observation of the cluster for the admission policy, combining the cluster configuration, member health
+//! and the agents' status reports from a single poll.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::voter_map;
+use crate::{
+    admission::{
+        AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry, ClusterMemberList,
+        ClusterObservation, ObservedHealth, PersistedOrdinals, ReconfigCapabilities as Ability, Settings,
+        VoterCount,
+    },
+    bootstrap::{Cluster, InitialConfig, ServerId},
+    membership::{Member, MemberStatus},
+    membership_rpc::AgentStatusReport,
+    node::{EndpointName, Endpoints, NodeId, Role},
+    servers::{Kind, ServerMember, ServerPollResult},
+    snapshot::Snapshot,
+};
+
+/// The fraction of the leader's index, in tenths, that a learner must have applied to count as caught up. It matches
+/// etcd's `readyPercent`.
+const CAUGHT_UP_NUMERATOR: u64 = 9;
+const CAUGHT_UP_DENOMINATOR: u64 = 10;
+
+/// The operator's policy for adding and removing cluster members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MembershipPolicy {
+    /// `--voters`: the maximum number of voters.
+    pub(crate) voters: Option<VoterCount>,
+    /// `--replace-failed`; `None` for `never`.
+    pub(crate) replace_failed: Option<Duration>,
+    /// True if a gossip encryption key is configured.
+    pub(crate) has_gossip_key: bool,
+}
+
+/// The builder of observations. It remembers each member's agent, even after gossip has forgotten that agent.
+#[derive(Debug, Default)]
+pub(super) struct ObservationBuilder {
+    /// The last known agent of each member, keyed by the server's member id. An agent that gossip has forgotten counts
+    /// as gone.
+    agents_by_member: BTreeMap<String, NodeId>,
+}
+
+/// The inputs from which one observation of the cluster is built.
+pub(super) struct ObservationInputs<'a> {
+    pub(super) kind: Kind,
+    pub(super) capabilities: Ability,
+    pub(super) response: &'a ServerPollResult,
+    /// The members that are up, by the server's member ids.
+    pub(super) up: &'a BTreeSet<String>,
+    pub(super) reports: &'a BTreeMap<NodeId, AgentStatusReport>,
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) cluster: &'a Cluster,
+    /// The local server's endpoints, as announced by this agent.
+    pub(super) own_endpoints: &'a Endpoints,
+    pub(super) policy: MembershipPolicy,
+}
+
+impl ObservationBuilder {
+    /// Updates the mapping from members to agents, and returns the agents' ids, including agents that gossip has
+    /// forgotten.
+    pub(super) fn member_agents(
+        &mut self,
+        kind: Kind,
+        answer: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> BTreeSet<NodeId> {
+        self.agents_by_member
+            .retain(|member, _| answer.members.iter().any(|listed| listed.member == *member));
+        for member in &answer.members {
+            let agent = voter_map::agent(kind, answer, member, snapshot).map(|agent| agent.id);
+            let former = || {
+                voter_map::agent_by_ordinal(member, snapshot)
+                    .or_else(|| voter_map::agent_by_recorded_address(member, snapshot))
+            };
+            if let Some(id) = agent.or_else(former) {
+                self.agents_by_member.insert(member.member.clone(), id);
+            }
+        }
+        self.agents_by_member.values().copied().collect()
+    }
+
+    /// Builds the observation that the admission policy evaluates.
+    pub(super) fn build(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
+        let members: BTreeMap<ServerId, ClusterMemberEntry> =
+            inputs.response.members.iter().filter_map(|member| self.member_entry(inputs, member)).collect();
+        let voters: BTreeSet<NodeId> =
+            members.values().filter(|member| member.is_voter).filter_map(|member| member.node).collect();
+        let gossips = inputs.snapshot.membership.members.values();
+        let is_of_interest = |member: &&Member| {
+            member.role == Role::Server || self.agents_by_member.values().any(|id| *id == member.id)
+        };
+        let known = self.agents_by_member.values().map(|id| (*id, inputs.agent(*id, &voters)));
+        let agents =
+            gossips.filter(is_of_interest).map(|member| (member.id, inputs.agent(member.id, &voters)));
+        ClusterObservation {
+            list: ClusterMemberList {
+                kind: inputs.capabilities,
+                version: inputs.response.list_version,
+                members,
+            },
+            agents: known.chain(agents).collect(),
+            settings: Settings {
+                voters: inputs.policy.voters,
+                founders: inputs.founders(),
+                replace_failed: inputs.policy.replace_failed,
+                has_group_key: inputs.policy.has_gossip_key,
+            },
+            numbers: inputs.ordinals(),
+        }
+    }
+
+    fn member_entry(
+        &self,
+        inputs: &ObservationInputs<'_>,
+        member: &ServerMember,
+    ) -> Option<(ServerId, ClusterMemberEntry)> {
+        let node = self.agents_by_member.get(&member.member).copied();
+        let announced = node.and_then(|node| inputs.address(node));
+        let is_listed = |address: &String| member.addresses.contains(address);
+        let name = node.and_then(|node| inputs.name(node)).unwrap_or_else(|| match member.name.as_str() {
+            "" => member.member.clone(),
+            name => name.to_owned(),
+        });
+        let listed = ClusterMemberEntry {
+            name,
+            node,
+            is_voter: member.votes,
+            seen: inputs.health(member, node),
+            has_run: member.has_run,
+            address: announced.filter(is_listed).or_else(|| member.addresses.first().cloned()),
+            number: member.number,
+        };
+        Some((inputs.response.member_id(inputs.kind, member)?, listed))
+    }
+}
+
+impl ObservationInputs<'_> {
+    fn founders(&self) -> usize {
+        let initial_config = self.cluster.founding.as_ref();
+        initial_config.map_or(self.cluster.voters.len(), |initial_config: &InitialConfig| {
+            initial_config.founders().len()
+        })
+    }
+
+    /// Returns the highest member number that each agent has persisted, or `None` if this cluster does not number its
+    /// members.
+    fn ordinals(&self) -> Option<PersistedOrdinals> {
+        let has_numbers = self.response.members.iter().any(|member| member.number.is_some());
+        let on_disk = self.reports.iter().filter_map(|(node, report)| Some((*node, report.number?)));
+        has_numbers.then(|| PersistedOrdinals { on_disk: on_disk.collect() })
+    }
+
+    /// Looks up a node in the gossip member list.
+    fn gossip_member(&self, node: NodeId) -> Option<&Member> {
+        self.snapshot.membership.members.get(&node)
+    }
+
+    fn name(&self, node: NodeId) -> Option<String> {
+        self.gossip_member(node).map(|member| member.name.to_string())
+    }
+
+    /// Returns the name of the endpoint that holds a server's peer address: the local endpoint that appears in the
+    /// cluster configuration, or else the default for this kind of server.
+    pub(super) fn endpoint(&self) -> Option<EndpointName> {
+        let me = self.response.members.iter().find(|member| member.member == self.response.identity.member);
+        let is_mine =
+            |(_, address): &(&EndpointName, &String)| me.is_some_and(|me| me.addresses.contains(address));
+        let named = self.own_endpoints.iter().find(is_mine).map(|(name, _)| name.clone());
+        named.or_else(|| self.kind.facts().endpoints.first()?.names.first()?.parse().ok())
+    }
+
+    /// Returns the peer address that an agent announces for its server.
+    fn address(&self, node: NodeId) -> Option<String> {
+        let endpoints = &self.gossip_member(node)?.endpoints;
+        let named = self.endpoint().and_then(|name| endpoints.get(&name).cloned());
+        let usual = || self.kind.facts().endpoints.first()?.of(endpoints);
+        named.or_else(|| usual().map(|(_, address)| address.to_owned()))
+    }
+
+    fn health(&self, member: &ServerMember, node: Option<NodeId>) -> ObservedHealth {
+        let is_me = member.member == self.response.identity.member;
+        if !is_me && !self.up.contains(&member.member) {
+            return ObservedHealth::Down;
+        }
+        let applied = node.and_then(|node| self.reports.get(&node)).and_then(|report| report.applied);
+        let leaders = self.response.index.unwrap_or(u64::MAX);
+        let has_caught_up =
+            applied.is_some_and(|applied| applied >= leaders / CAUGHT_UP_DENOMINATOR * CAUGHT_UP_NUMERATOR);
+        if is_me || member.votes || has_caught_up { ObservedHealth::CaughtUp } else { ObservedHealth::Up }
+    }
+
+    /// Describes an agent for the admission policy. If the agent is down, includes whether all live voters' agents
+    /// agree.
+    fn agent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Agent {
+        let gossips = self.gossip_member(node);
+        let is_me = node == self.snapshot.about.id;
+        let report = self.reports.get(&node);
+        let away = match gossips.map(|member| member.status) {
+            _ if is_me => None,
+            Some(MemberStatus::Alive | MemberStatus::Suspect) => None,
+            Some(MemberStatus::Failed) => Some(AbsenceReason::Failed),
+            Some(MemberStatus::Left) => Some(AbsenceReason::Left),
+            None => Some(AbsenceReason::Forgotten),
+        };
+        Agent {
+            name: self.name(node).unwrap_or_else(|| node.to_string()),
+            life: away.map_or(AgentLiveness::Alive, |away| {
+                if self.is_confirmed_absent(node, voters) {
+                    AgentLiveness::AwayForAll(away)
+                } else {
+                    AgentLiveness::AwayForSome(away)
+                }
+            }),
+            role: gossips.map_or(Role::Server, |member| member.role),
+            // The local server has just responded, so it has been started.
+            server: report
+                .map_or(if is_me { AgentServerState::Begun } else { AgentServerState::Unknown }, |it| {
+                    it.server.into()
+                }),
+            is_proven: self.policy.has_gossip_key && (is_me || report.is_some()),
+            // An agent that leaves permanently requests its own removal.
+            is_leaving: false,
+            address: self.address(node),
+        }
+    }
+
+    /// Returns true if the live agents of all other voters have confirmed that `node` is down.
+    fn is_confirmed_absent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let lives = |id: &&NodeId| self.gossip_member(**id).is_some_and(|member| member.status.is_active());
+        let others = voters.iter().filter(|id| **id != node && **id != self.snapshot.about.id);
+        let says_so = |id: &NodeId| self.reports.get(id).is_some_and(|report| report.has_away(node));
+        others.filter(lives).all(says_so)
+    }
+}

@@ -1,0 +1,125 @@
+//! Verifies that the server which responded is the local one, and that it is in the expected cluster.
+
+use super::voter_map;
+use crate::{
+    membership::Member,
+    node::Endpoints,
+    servers::{ClusterMatch, Driver, LocalServerState, ServerMember, ServerPollResult},
+    snapshot::Snapshot,
+    string_enum::StringEnum as _,
+};
+
+const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and start it with `chronik-agent exec`, \
+                                 or point --server at the right server";
+
+/// One answer from the server, and what the agent knows to compare it with.
+pub(super) struct Verifier<'a> {
+    pub(super) driver: &'a dyn Driver,
+    /// The server addresses that this agent announces.
+    pub(super) own_endpoints: &'a Endpoints,
+    pub(super) response: &'a ServerPollResult,
+    pub(super) snapshot: &'a Snapshot,
+}
+
+impl Verifier<'_> {
+    /// Returns the state and the problem if the answer must not be used at all.
+    pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
+        self.not_local().or_else(|| Some((LocalServerState::WrongCluster, self.separate_cluster()?)))
+    }
+
+    /// Describes the problem if the server's cluster id is not the expected one, or cannot be verified.
+    pub(super) fn cluster_mismatch(&self) -> Option<String> {
+        let (kind, place) = (self.driver.kind().word(), self.driver.place());
+        let expected = self.snapshot.founding.cluster.as_ref()?.id;
+        match self.cluster_match() {
+            ClusterMatch::Same(_) => None,
+            ClusterMatch::Open => Some(format!(
+                "cannot verify that {kind} at {place} is in cluster {expected}; start it with `chronik-agent exec`, or report \
+                 it with `chronik-agent bootstrap complete`"
+            )),
+            ClusterMatch::Other(_) => Some(format!(
+                "{kind} at {place} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
+                 {WRONG_CLUSTER_FIX}",
+                self.response.identity.group
+            )),
+        }
+    }
+
+    fn cluster_match(&self) -> ClusterMatch {
+        let Snapshot { about, founding: bootstrap, .. } = self.snapshot;
+        ClusterMatch::of(self.driver, &about.cluster, &self.response.identity, bootstrap.cluster.as_ref())
+    }
+
+    /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters are
+    /// running and missing from its member list. No single membership change has that result.
+    fn separate_cluster(&self) -> Option<String> {
+        let Self { driver, response: answer, snapshot, .. } = *self;
+        let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
+        if !answer.identity.group.is_empty() || answer.leader.is_none() {
+            return None;
+        }
+        let is_listed = |agent: &Member| {
+            let is_its = |member: &ServerMember| {
+                voter_map::agent(driver.kind(), answer, member, snapshot).is_some_and(|it| it.id == agent.id)
+            };
+            agent.id == snapshot.about.id || answer.members.iter().any(is_its)
+        };
+        let voters = snapshot.membership.active().filter(|agent| cluster.has_voter(agent.id));
+        let missing = voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
+        let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
+        (missing.len() > cluster.voters.len() / 2).then(|| {
+            format!(
+                "{} at {} is in the wrong cluster: it should be in {}, but does not list the running voters {}; if \
+                 this persists, {WRONG_CLUSTER_FIX}",
+                driver.kind().word(),
+                driver.place(),
+                cluster.id,
+                missing.join(", ")
+            )
+        })
+    }
+
+    /// Returns the state and the problem if the responding server is not the local one. A server is local if this agent
+    /// announces its peer address or has reported its data before.
+    fn not_local(&self) -> Option<(LocalServerState, String)> {
+        let Self { response: answer, snapshot, .. } = *self;
+        let (kind, url) = (self.driver.kind(), self.driver.place());
+        let about = &snapshot.about;
+        let holder =
+            answer.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
+        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
+        let is_announced = |announced: &String| addresses.contains(announced);
+        let is_mine = self.own_endpoints.values().any(is_announced);
+        if is_mine || holder == Some(about.id) {
+            return None;
+        }
+        let others = snapshot.membership.active().filter(|member| member.id != about.id);
+        let other = others
+            .into_iter()
+            .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
+        if other.is_none() && matches!(self.cluster_match(), ClusterMatch::Other(_)) {
+            return Some((LocalServerState::WrongCluster, self.cluster_mismatch()?));
+        }
+        let problem = match other {
+            None if addresses.is_empty() => format!(
+                "{} at {url} is member {}, which no agent knows: start it with the member number that its agent has, \
+                 or point --server at this agent's local server",
+                kind.word(),
+                answer.identity.member
+            ),
+            Some(other) => format!(
+                "{} at {url} is the local server of agent {}: point --server at this agent's local server",
+                kind.word(),
+                other.name
+            ),
+            None => format!(
+                "{} at {url} has the peer address {}, which this agent does not announce: announce it with \
+                 --endpoint, or point --server at this agent's local server",
+                kind.word(),
+                addresses[0]
+            ),
+        };
+        Some((LocalServerState::Unknown, problem))
+    }
+}

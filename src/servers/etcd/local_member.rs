@@ -1,0 +1,231 @@
+//! The state of the local member, from the sources that it can serve.
+//!
+//! | Member | Status | Member list |
+//! |---|---|---|
+//! | voter | `Status` | `MemberList` |
+//! | learner | `Status` | peer port |
+//! | needs a login, but is a learner or has no leader | `/metrics` | peer port |
+//! | has had no leader since it started | peer port | peer port |
+//!
+//! A learner whose peer port rejects the agent lists only itself. The password never goes to another member.
+
+use std::time::Duration;
+
+use tokio::net::{UdpSocket, lookup_host};
+
+use super::{
+    messages::{Empty, EtcdMemberListResponse, Header, LIST, LOGIN, Method, STATUS, Status, hex},
+    metrics::Metrics,
+    peer_client::EtcdPeerClient,
+    session::{Session, is_refusal},
+};
+use crate::{
+    bootstrap::ServerId,
+    servers::{
+        client::url::Url,
+        driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
+    },
+};
+
+/// Timeout for one read request. Three of them fit into the timeout for a poll.
+const READ_TIMEOUT: Duration = Duration::from_millis(1_300);
+const METRICS: &str = "/metrics";
+const NO_LEADER: &str = "it has no leader: start a majority of the members, and look at its log";
+
+/// The local etcd member.
+#[derive(Debug)]
+pub(super) struct LocalEtcdMember {
+    pub(super) session: Session,
+    pub(super) peers: EtcdPeerClient,
+    /// The peer address that the agent advertises.
+    pub(super) address: Option<String>,
+}
+
+impl LocalEtcdMember {
+    /// Reads the member's state. `known` are the server ids that agents have reported.
+    pub(super) async fn read_state(
+        &self,
+        known: &[ServerId],
+    ) -> Result<ServerPollResult, ServerRequestError> {
+        match self.read_from_api().await {
+            Err(error)
+                if error.path == LOGIN.grpc
+                    && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless) =>
+            {
+                self.read_from_metrics(error, known).await
+            }
+            // Until its first leader, etcd accepts client connections but does not serve them.
+            Err(error)
+                if error.path == STATUS.grpc
+                    && matches!(error.fault, Fault::Silent(_) | Fault::Leaderless) =>
+            {
+                self.read_from_peer_port(error).await
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the state through the v3 API. The index is read first, so the list is at least as new.
+    pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
+        let identity = self.identity(STATUS, &status.header)?;
+        let members = if status.is_learner {
+            self.learner_members(&identity, self.peer_list().await).await?
+        } else {
+            self.voter_members(&identity).await?
+        };
+        let explain =
+            |error: String| if error == "etcdserver: no leader" { NO_LEADER.to_owned() } else { error };
+        Ok(ServerPollResult {
+            identity,
+            version: Some(status.version),
+            leader: (status.leader != 0).then(|| hex(status.leader)),
+            index: Some(status.applied),
+            list_version: None,
+            members,
+            troubles: status.errors.into_iter().map(explain).collect(),
+        })
+    }
+
+    /// Reads the member's state from `/metrics` after a login failed with the error `login`.
+    async fn read_from_metrics(
+        &self,
+        login: ServerRequestError,
+        known: &[ServerId],
+    ) -> Result<ServerPollResult, ServerRequestError> {
+        let invalid = |problem: &str| self.error(METRICS, Fault::not_understood(problem));
+        let is_learner = is_refusal(&login, "not supported for learner");
+        let text = match self.session.client.get_prefix(METRICS, READ_TIMEOUT).await {
+            Ok(text) => text,
+            Err(_) if is_learner => {
+                let problem = "a learner cannot serve a login, and /metrics is unavailable on this port; authenticate with \
+                               a client certificate, or point --server at --listen-client-http-urls";
+                return Err(self.error("", Fault::refused(problem)));
+            }
+            Err(_) => return Err(login),
+        };
+        let metrics = Metrics::parse(&String::from_utf8_lossy(&text))
+            .ok_or_else(|| invalid("etcd's server metrics are missing"))?;
+        if metrics.has_leader && !is_learner {
+            return Err(login);
+        }
+        let listed = self.peer_list().await;
+        let group =
+            listed.as_ref().ok().map(|(cluster, _)| cluster.clone()).or_else(|| metrics.cluster(known));
+        let identity = Identity { group: group.ok_or(login)?, member: metrics.member };
+        let members = if is_learner {
+            self.learner_members(&identity, listed).await?
+        } else {
+            listed.map(|(_, members)| members).unwrap_or_default()
+        };
+        Ok(ServerPollResult {
+            identity,
+            version: Some(metrics.version),
+            leader: None,
+            index: Some(metrics.applied),
+            list_version: None,
+            members,
+            troubles: if metrics.has_leader { Vec::new() } else { vec![NO_LEADER.to_owned()] },
+        })
+    }
+
+    /// Identifies the member through its peer port, after the client port failed with the error `unserved`.
+    async fn read_from_peer_port(
+        &self,
+        unserved: ServerRequestError,
+    ) -> Result<ServerPollResult, ServerRequestError> {
+        let leaderless = || self.error("", Fault::Leaderless);
+        let (group, members) = match self.peer_list().await {
+            Ok(listed) => listed,
+            Err(error) if error.fault.is_inconclusive() => return Err(leaderless()),
+            Err(_) => return Err(unserved),
+        };
+        // A joining member is missing from its own list until it has replayed the entry that added it.
+        let me = members.iter().find(|member| self.address.iter().any(|own| member.addresses.contains(own)));
+        Ok(ServerPollResult {
+            identity: Identity { group, member: me.ok_or_else(leaderless)?.member.clone() },
+            version: None,
+            leader: None,
+            index: None,
+            list_version: None,
+            members,
+            troubles: vec![NO_LEADER.to_owned()],
+        })
+    }
+
+    async fn voter_members(&self, identity: &Identity) -> Result<Vec<ServerMember>, ServerRequestError> {
+        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
+        let other = self.identity(LIST, &list.header)?;
+        if *identity != other {
+            return Err(self.error(LIST.grpc, Fault::TwoServers(describe(identity), describe(&other))));
+        }
+        let members = self.peers.record(list.members);
+        if members.iter().all(|member| member.member != identity.member) {
+            let problem = format!("member {} is missing from its own member list", identity.member);
+            return Err(self.error(LIST.grpc, Fault::NotUnderstood(problem)));
+        }
+        Ok(members)
+    }
+
+    /// Returns the member list from a learner's peer port, or only the learner itself if that port rejects the agent. A
+    /// list without voters is never reported to other agents.
+    async fn learner_members(
+        &self,
+        identity: &Identity,
+        listed: Result<(String, Vec<ServerMember>), ServerRequestError>,
+    ) -> Result<Vec<ServerMember>, ServerRequestError> {
+        match listed {
+            Ok((cluster, members)) if cluster == identity.group => Ok(members),
+            Ok((cluster, _)) => Err(self
+                .error("", Fault::TwoServers(describe(identity), format!("a member of cluster {cluster}")))),
+            Err(error) if error.fault.is_inconclusive() && self.is_on_advertised_host().await => {
+                Ok(vec![ServerMember {
+                    member: identity.member.clone(),
+                    name: String::new(),
+                    addresses: self.address.iter().cloned().collect(),
+                    votes: false,
+                    number: None,
+                    has_run: Some(true),
+                    is_up: Some(true),
+                }])
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns true if `--server` names this host or the advertised one, so that the advertised peer address belongs to
+    /// that server.
+    async fn is_on_advertised_host(&self) -> bool {
+        let url = self.session.client.url();
+        if self.address.iter().flat_map(|address| Url::of_port(address)).any(|peer| peer.host == url.host) {
+            return true;
+        }
+        for addr in lookup_host(url.authority()).await.into_iter().flatten() {
+            // Only a local address can be bound.
+            if UdpSocket::bind((addr.ip(), 0)).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn peer_list(&self) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
+        let missing = || self.error("", Fault::not_understood("the agent advertises no peer endpoint"));
+        self.peers.local(self.address.as_deref().ok_or_else(missing)?, READ_TIMEOUT).await
+    }
+
+    fn identity(&self, method: Method, header: &Header) -> Result<Identity, ServerRequestError> {
+        let missing =
+            || self.error(method.grpc, Fault::not_understood("the response has no cluster or member id"));
+        header.identity().ok_or_else(missing)
+    }
+
+    /// Builds the error for a failed request to the client port.
+    pub(super) fn error(&self, path: &str, fault: Fault) -> ServerRequestError {
+        self.session.client.fault(path, fault)
+    }
+}
+
+fn describe(identity: &Identity) -> String {
+    format!("{} of cluster {}", identity.member, identity.group)
+}

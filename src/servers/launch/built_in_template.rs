@@ -1,0 +1,82 @@
+//! Describes a built-in template of `exec`, and how it is combined with the server's own configuration.
+
+use std::path::{Path, PathBuf};
+
+use super::{
+    command_line::ServerCommandLine, config_file::RenderedConfigFile, config_merge::ConfigMergeContext,
+    error::ExecError, setting::Setting, template::TemplateRenderer,
+};
+
+/// A template that is compiled into the agent and selected with `--template NAME` or by the agent's `--server`.
+#[derive(Debug)]
+pub(crate) struct BuiltInTemplate {
+    /// The name in `--template`.
+    pub(crate) name: &'static str,
+    /// The template's source.
+    pub(crate) text: &'static str,
+    /// The default path of the rendered file, relative to the data directory; `None` if the template renders arguments.
+    pub(crate) output: Option<&'static str>,
+    /// The possible names of the server's executable.
+    pub(crate) programs: &'static [&'static str],
+    /// True if the server never modifies the file, so it is rendered again at every start.
+    pub(crate) is_always_rewritten: bool,
+    /// True if quorum recovery is applied through the rendered file rather than through the running server.
+    pub(crate) is_rewritten_on_recovery: bool,
+    /// True if the rendered file contains the server's credential.
+    pub(crate) holds_secret: bool,
+    /// The names and templates of defaults for the server's environment variables. One that renders as empty is not set.
+    pub(crate) variables: &'static [(&'static str, &'static str)],
+    /// The names and templates of further files to write to the data directory while the server has no data.
+    pub(crate) initial_files: &'static [(&'static str, &'static str)],
+    /// The files that `configure` may write to the data directory, which do not count as server data.
+    pub(crate) merged_files: &'static [&'static str],
+    /// The template of the instructions for adding the server to its cluster manually.
+    pub(crate) join_instructions: Option<&'static str>,
+    /// Sets defaults for template variables from the server's own configuration, before the template is rendered.
+    pub(crate) set_defaults:
+        fn(&ServerCommandLine, &[RenderedConfigFile], &mut TemplateRenderer) -> Result<(), ExecError>,
+    /// Merges the rendered template with the server's own configuration, and fails if they conflict.
+    pub(crate) configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
+    /// Set if the server's directories can be read from its own configuration before the bootstrap decision is known.
+    pub(crate) read_directories: Option<ReadDirectories>,
+    /// Set if the template has a default data directory of its own.
+    pub(crate) choose_data_dir: Option<ChooseDataDir>,
+}
+
+/// Reads the server's directories from its command and configuration, given the files that are not written yet.
+type ReadDirectories = fn(&ServerCommandLine, &[RenderedConfigFile]) -> Result<Directories, ExecError>;
+
+/// Chooses the data directory if there is no `--set data_dir`. Takes the directory named on the command line, this
+/// template's output file and all output files. Returns the directory and, optionally, a message for standard error.
+type ChooseDataDir = fn(Option<PathBuf>, &Path, &[PathBuf]) -> (PathBuf, Option<String>);
+
+/// The directories named by a server's own configuration.
+#[derive(Debug)]
+pub(crate) struct Directories {
+    pub(crate) data: Option<Setting>,
+    /// The directory of the write-ahead log, if it is kept separately.
+    pub(crate) log: Option<Setting>,
+}
+
+impl BuiltInTemplate {
+    /// Creates a template whose rendered text is used unchanged, and kept once the server has data.
+    pub(crate) const fn new(name: &'static str, text: &'static str) -> Self {
+        Self {
+            name,
+            text,
+            output: None,
+            programs: &[],
+            is_always_rewritten: false,
+            is_rewritten_on_recovery: true,
+            holds_secret: false,
+            variables: &[],
+            initial_files: &[],
+            merged_files: &[],
+            join_instructions: None,
+            set_defaults: |_, _, _| Ok(()),
+            configure: |_| Ok(()),
+            read_directories: None,
+            choose_data_dir: None,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The inputs and results of reconciling a server's own configuration with the decision.
+
+use std::path::{Path, PathBuf};
+
+use super::{
+    command_line::ServerCommandLine,
+    config_file::{self, RenderedConfigFile},
+    error::ExecError,
+    setting::{Setting, config_error, resolve},
+    template::TemplateRenderer,
+};
+
+/// The data directory whose state is reported to the agent.
+#[derive(Debug, Clone)]
+pub(crate) struct ReportedDataDir {
+    pub(crate) dir: PathBuf,
+    /// True if a driver reads the data at fixed paths, so the server must use exactly this directory. Otherwise a
+    /// subdirectory is accepted too.
+    pub(crate) is_exact: bool,
+}
+
+impl ReportedDataDir {
+    /// Rejects a data directory setting that points outside the reported directory, where the agent would not notice
+    /// data loss.
+    pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
+        let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
+        if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
+            return Ok(());
+        }
+        let cause = format!("{setting}, but the attested data directory is {}", self.dir.display());
+        Err(config_error(cause, "make --attest and that setting name the same directory"))
+    }
+}
+
+/// The working state for applying one built-in template. Nothing is written until all templates have been accepted.
+pub(crate) struct ConfigMergeContext<'a> {
+    pub(crate) launch: &'a mut ServerCommandLine,
+    pub(crate) renderer: &'a TemplateRenderer,
+    pub(crate) reported_dir: Option<&'a ReportedDataDir>,
+    pub(crate) has_data: bool,
+    /// The path of the generated file; empty for etcd, whose template gives flags.
+    pub(crate) path: &'a Path,
+    /// The content of the generated file.
+    pub(crate) text: String,
+    /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
+    pub(crate) is_kept: bool,
+    /// The other files to write.
+    pub(crate) files: &'a mut Vec<RenderedConfigFile>,
+    /// Messages for standard error.
+    pub(crate) notes: &'a mut Vec<String>,
+}
+
+impl ConfigMergeContext<'_> {
+    /// Evaluates a template expression.
+    pub(crate) fn evaluate(&self, expression: &str) -> Result<String, ExecError> {
+        Ok(self.renderer.render("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
+    }
+
+    pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
+        let attested = self.reported_dir.filter(|_| !self.launch.is_in_container());
+        attested.map_or(Ok(()), |attested| attested.check(setting))
+    }
+
+    pub(crate) fn is_generated(&self, path: impl AsRef<Path>) -> bool {
+        resolve(path) == resolve(self.path)
+    }
+
+    /// Reads a file as it will be when the server starts.
+    pub(crate) fn read(&self, path: &Path) -> Result<String, ExecError> {
+        if self.is_generated(path) { Ok(self.text.clone()) } else { config_file::read(path, self.files) }
+    }
+
+    /// Passes the generated file to the server after `flag`, unless the command already names it.
+    pub(crate) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
+        if !self.launch.arguments().iter().any(|word| self.is_generated(word)) {
+            self.launch.require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
+            flag.into_iter().for_each(|flag| self.launch.append(flag));
+            self.launch.append(self.path);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn note_replaced(&mut self, setting: &Setting) {
+        self.notes.push(format!("{} is superseded by the cluster settings", setting.origin));
+    }
+
+    /// Replaces the user's `file` with the generated copy on the command line, for a server that rewrites its
+    /// configuration file.
+    pub(crate) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
+        let path = self.path.display();
+        self.notes
+            .push(format!("{file} is merged into {path} only until the server has data; then edit {path}"));
+        self.launch.replace_path(file, self.path)
+    }
+}

@@ -1,0 +1,102 @@
+//! Planned failover of the local master without losing acknowledged writes.
+//!
+//! `SENTINEL FAILOVER` alone promotes a replica while the old master keeps acknowledging writes, which are later discarded. So
+//! writes are paused first, every replica that Sentinel could promote catches up, and the pause ends only when the old master has
+//! become a replica. The writes that were waiting then fail with `READONLY`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::{
+    client::RedisClient,
+    replication::{POLL_INTERVAL, lagging_replica},
+    replies::{SentinelView, split},
+};
+use crate::servers::driver::{Fault, ServerRequestError};
+
+/// Length of the pause if the agent dies: three times the template's `failover-timeout`. The pause also blocks the Sentinels'
+/// hello messages, so they consider the master down and replace it in that time.
+const PAUSE_MILLISECONDS: &str = "60000";
+
+/// Remembers a handover that timed out, so that a later poll can finish it.
+#[derive(Debug, Default)]
+pub(super) struct PlannedRedisFailover {
+    is_pending: AtomicBool,
+}
+
+impl PlannedRedisFailover {
+    /// Transfers the master role from `server`, which `monitor` names as the master. Safe to cancel.
+    pub(super) async fn run(
+        &self,
+        server: &RedisClient,
+        sentinel: &RedisClient,
+        monitor: &SentinelView,
+    ) -> Result<(), ServerRequestError> {
+        let was_pending = self.is_pending.swap(true, Ordering::Relaxed);
+        if let Err(error) = start(server, sentinel, monitor).await {
+            // The failover of an earlier attempt may still be running.
+            if !was_pending {
+                self.unpause(server).await.ok();
+            }
+            return Err(error);
+        }
+        loop {
+            // Unlike `SENTINEL MASTERS`, this names the new master as soon as it is promoted.
+            let reply =
+                sentinel.run_command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &monitor.master.name]).await?;
+            let [host, port] = &reply[..] else {
+                return Err(sentinel.fault(Fault::not_understood("the master's address is missing")));
+            };
+            if (host.as_str(), port.as_str()) != split(&monitor.master.address) {
+                return self.finish(server, (host, port)).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Relaxed)
+    }
+
+    /// Makes `server` a replica of the new master, and releases its clients.
+    pub(super) async fn finish(
+        &self,
+        server: &RedisClient,
+        (host, port): (&str, &str),
+    ) -> Result<(), ServerRequestError> {
+        server.run_command(&["REPLICAOF", host, port]).await?;
+        self.unpause(server).await?;
+        // Otherwise the server would restart as a master.
+        server.run_command(&["CONFIG", "REWRITE"]).await.map(drop)
+    }
+
+    /// Ends the handover and resumes writes.
+    pub(super) async fn unpause(&self, server: &RedisClient) -> Result<(), ServerRequestError> {
+        self.is_pending.store(false, Ordering::Relaxed);
+        server.run_command(&["CLIENT", "UNPAUSE"]).await.map(drop)
+    }
+}
+
+/// Pauses writes and requests the failover. An error means that no failover was started.
+async fn start(
+    server: &RedisClient,
+    sentinel: &RedisClient,
+    monitor: &SentinelView,
+) -> Result<(), ServerRequestError> {
+    server.run_command(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"]).await?;
+    if let Some(problem) = lagging_replica(server, monitor, &server.info().await?).await? {
+        return Err(server.fault(Fault::Refused(format!("cannot transfer the master role: {problem}"))));
+    }
+    match request_failover(sentinel, &monitor.master.name).await {
+        Err(error) if matches!(error.fault, Fault::Refused(_) | Fault::Secret(_)) => Err(error),
+        // Without a reply, the failover may have started.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Starts a failover without the agreement of the other Sentinels, unless one is in progress.
+pub(super) async fn request_failover(sentinel: &RedisClient, name: &str) -> Result<(), ServerRequestError> {
+    match sentinel.run_command(&["SENTINEL", "FAILOVER", name]).await {
+        Err(ServerRequestError { fault: Fault::Refused(text), .. }) if text.starts_with("INPROG") => Ok(()),
+        result => result.map(drop),
+    }
+}

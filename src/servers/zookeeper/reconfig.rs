@@ -1,0 +1,131 @@
+//! The `reconfig` request, sent in its own session over the client protocol (`zookeeper.jute`: length-prefixed frames of big-endian
+//! fields).
+
+use super::client::ZooKeeperClient;
+use crate::servers::{
+    client::line_protocol::LineConnection,
+    driver::{Fault, ServerRequestError},
+};
+
+/// Name of the request, for errors.
+pub(super) const RECONFIGURE: &str = "reconfig";
+const OP_CLOSE: i32 = -11;
+const OP_RECONFIGURE: i32 = 16;
+const OP_AUTHENTICATE: i32 = 100;
+const XID_AUTHENTICATE: i32 = -4;
+/// Session timeout, after which the server expires a session whose connection was lost.
+const SESSION_MS: i32 = 6_000;
+
+/// One membership change, which ZooKeeper applies atomically.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Reconfiguration {
+    /// Configuration lines of the members to add or update.
+    pub(super) joining: Option<String>,
+    /// Ids of the members to remove.
+    pub(super) leaving: Option<String>,
+    /// All lines of the new configuration. If set, ZooKeeper ignores `joining` and `leaving`.
+    pub(super) members: Option<String>,
+    /// The expected configuration version. The change fails if the current version differs.
+    pub(super) version: u64,
+}
+
+/// Applies `change`; `password` is that of the user `super`.
+pub(super) async fn reconfigure(
+    port: &ZooKeeperClient,
+    password: Option<&str>,
+    change: &Reconfiguration,
+) -> Result<(), ServerRequestError> {
+    send_reconfig(port, password, change).await.map_err(|fault| port.fault(RECONFIGURE, fault))
+}
+
+async fn send_reconfig(
+    port: &ZooKeeperClient,
+    password: Option<&str>,
+    change: &Reconfiguration,
+) -> Result<(), Fault> {
+    let mut stream = port.connect().await?;
+    // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
+    let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
+    exchange(&mut stream, greeting).await?;
+    if let Some(password) = password {
+        let login = format!("super:{password}");
+        let frame = Frame::default().int(XID_AUTHENTICATE).int(OP_AUTHENTICATE);
+        check_reply_code(
+            &exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?,
+        )?;
+    }
+    let Reconfiguration { joining, leaving, members, version } = change;
+    let frame = Frame::default().int(1).int(OP_RECONFIGURE);
+    let frame =
+        frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version);
+    let answer = exchange(&mut stream, frame).await?;
+    // Ignore errors: the server expires the session anyway.
+    exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
+    check_reply_code(&answer)
+}
+
+/// A builder for a message in ZooKeeper's wire format.
+#[derive(Debug, Default)]
+struct Frame(Vec<u8>);
+
+impl Frame {
+    fn raw(mut self, bytes: &[u8]) -> Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    fn int(self, value: i32) -> Self {
+        self.raw(&value.to_be_bytes())
+    }
+
+    fn long(self, value: u64) -> Self {
+        self.raw(&value.to_be_bytes())
+    }
+
+    fn flag(self, value: bool) -> Self {
+        self.raw(&[u8::from(value)])
+    }
+
+    fn bytes(self, bytes: &[u8]) -> Self {
+        let length = i32::try_from(bytes.len()).unwrap_or(i32::MAX);
+        self.int(length).raw(bytes)
+    }
+
+    fn text(self, text: Option<&str>) -> Self {
+        match text {
+            Some(text) => self.bytes(text.as_bytes()),
+            None => self.int(-1),
+        }
+    }
+}
+
+/// Sends a frame and reads the reply.
+async fn exchange(stream: &mut LineConnection, frame: Frame) -> Result<Vec<u8>, Fault> {
+    stream.send_bytes(&Frame::default().bytes(&frame.0).0).await?;
+    let length = stream.bytes(4).await?.into_iter().fold(0, |length, byte| length << 8 | u64::from(byte));
+    stream.bytes(length).await
+}
+
+/// Checks a reply's error code, which follows the request number and the transaction id.
+fn check_reply_code(reply: &[u8]) -> Result<(), Fault> {
+    let code = reply.get(12..).and_then(|rest| rest.first_chunk::<4>());
+    let code = code.ok_or_else(|| Fault::not_understood("the reply has no error code"))?;
+    let refused = |error: &str| Err(Fault::refused(error));
+    let denied = |error: &str| {
+        Err(Fault::Secret(format!(
+            "{error}: the file must hold the password that matches superDigest in zoo.cfg"
+        )))
+    };
+    match i32::from_be_bytes(*code) {
+        0 => Ok(()),
+        -8 => refused("BadArguments: the new configuration is invalid"),
+        -13 => refused("NewConfigNoQuorum: no majority of the new configuration follows the leader"),
+        -14 => refused("ReconfigInProgress: another change is in progress"),
+        -102 => denied("NoAuth"),
+        -103 => refused("BadVersion: the configuration has changed"),
+        -115 => denied("AuthFailed"),
+        -123 => refused("ReconfigDisabled: set `reconfigEnabled=true` in zoo.cfg"),
+        -124 => refused("SessionClosedRequireAuth: add x509 or digest to `enforce.auth.schemes` in zoo.cfg"),
+        code => refused(&format!("error {code}")),
+    }
+}

@@ -1,0 +1,5 @@
+//! The agent's own files: the state directory, the gossip key file and the API token.
+
+pub mod api_token;
+pub mod key_file;
+pub mod state_dir;

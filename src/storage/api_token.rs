@@ -1,0 +1,145 @@
+//! Loads and verifies the API token. It is one line in a file that only the agent's user and group can read, and it is
+//! never logged or displayed.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
+
+use chronik_providers::text;
+use subtle::ConstantTimeEq as _;
+
+use crate::os::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError};
+
+/// Minimum token length. 128 bits take 22 characters in base64, but 16 characters of any usual alphabet already make
+/// guessing through the local API infeasible.
+const MIN_LEN: usize = 16;
+/// Maximum token length, which fits easily into a request header.
+const MAX_LEN: usize = 512;
+
+/// The bearer token that authorises API requests, sent in the `Authorization` header.
+#[derive(Clone)]
+pub struct Token(String);
+
+/// The reason why the token file is unusable, with a suggested fix. Never includes the token.
+#[derive(Debug, thiserror::Error)]
+#[error("--http-token-file {}: {problem}", path.display())]
+pub struct TokenError {
+    /// The path of the token file.
+    pub path: PathBuf,
+    /// The problem and a suggested fix.
+    pub problem: String,
+}
+
+impl Token {
+    /// Reads the token file for use by the agent.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable, accessible to other users or owned by another user, or if the token is invalid.
+    pub fn read(path: &Path) -> Result<Self, TokenError> {
+        Self::read_from(path, AllowedOwner::CurrentUserOrRoot)
+    }
+
+    /// Reads the token file for use by an API client, which may have access through the agent's group.
+    ///
+    /// # Errors
+    /// As for [`Token::read`], except that the owner is not checked.
+    pub(crate) fn read_shared(path: &Path) -> Result<Self, TokenError> {
+        Self::read_from(path, AllowedOwner::Any)
+    }
+
+    fn read_from(path: &Path, owner: AllowedOwner) -> Result<Self, TokenError> {
+        let fault = |problem: String| TokenError { path: path.to_owned(), problem };
+        let unreadable = |error: io::Error| {
+            fault(format!("cannot be read: {error}; specify a file that contains the token on one line"))
+        };
+        let bytes = private_file::read(path, owner).map_err(|refused| match refused {
+            PrivateFileError::Io(error) => unreadable(error),
+            PrivateFileError::TooPermissive { mode } => fault(format!(
+                "others can read or change it (mode {mode:04o}): chmod 640 or 600; {KUBERNETES_MODE_HINT}"
+            )),
+            PrivateFileError::WrongOwner { owner, user } => fault(format!(
+                "it belongs to user {owner}, and this agent runs as user {user}: chown {user} {}",
+                path.display()
+            )),
+        })?;
+        Self::parse(&text::decode(&bytes).map_err(unreadable)?).map_err(fault)
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let line = text.trim();
+        let remedy = "make one with `openssl rand -hex 32`";
+        if line.len() > MAX_LEN || line.contains('\n') {
+            return Err(format!("holds more than one line of at most {MAX_LEN} characters: {remedy}"));
+        }
+        if line.len() < MIN_LEN {
+            return Err(format!("holds less than {MIN_LEN} characters: {remedy}"));
+        }
+        // RFC 6750 allows these characters in a bearer token.
+        if !line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
+            return Err(format!("holds other characters than letters, digits and -._~+/=: {remedy}"));
+        }
+        Ok(Self(line.to_owned()))
+    }
+
+    /// Returns the `Authorization` header value for this token.
+    pub(crate) fn bearer(&self) -> String {
+        format!("Bearer {}", self.0)
+    }
+
+    /// Returns true if an `Authorization` header contains this token. The comparison is constant-time, so it leaks only
+    /// the length.
+    pub(crate) fn matches_header(&self, authorization: &[u8]) -> bool {
+        let Some((scheme, given)) = authorization.split_at_checked("Bearer ".len()) else {
+            return false;
+        };
+        scheme.eq_ignore_ascii_case(b"Bearer ") && bool::from(given.ct_eq(self.0.as_bytes()))
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<redacted>")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_token_format_and_matches_bearer_header() {
+        let token = Token::parse("0123456789abcdef\n").unwrap();
+        assert_eq!(format!("{token:?}"), "<redacted>");
+        for header in ["Bearer 0123456789abcdef", "bearer 0123456789abcdef"] {
+            assert!(token.matches_header(header.as_bytes()), "{header}");
+        }
+        for header in [
+            "",
+            "Bearer",
+            "Bearer ",
+            "Bearer 0123456789abcdeg",
+            "Bearer 0123456789abcdef0",
+            "Basic 0123456789abcdef",
+        ] {
+            assert!(!token.matches_header(header.as_bytes()), "{header}");
+        }
+        for (text, expected) in [
+            ("", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
+            ("0123456789abcde\n", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
+            (
+                "0123456789abcdef\nx",
+                "holds more than one line of at most 512 characters: make one with `openssl rand -hex 32`",
+            ),
+            (
+                "0123456789 abcdef",
+                "holds other characters than letters, digits and -._~+/=: make one with `openssl rand -hex 32`",
+            ),
+        ] {
+            assert_eq!(Token::parse(text).unwrap_err(), expected, "{text:?}");
+        }
+        assert!(
+            Token::parse(&"a".repeat(MAX_LEN)).is_ok() && Token::parse(&"a".repeat(MAX_LEN + 1)).is_err()
+        );
+    }
+}

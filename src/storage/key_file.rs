@@ -1,0 +1,181 @@
+//! Reads and atomically rewrites the gossip key file. A file that is not private is rejected.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use chronik_providers::text::{self, SECRET_LIMIT};
+use zeroize::Zeroizing;
+
+use crate::{
+    os::{
+        atomic_file,
+        private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError},
+    },
+    wire::{KeyError, Keyring},
+};
+
+/// The reason why the key file is unusable. Never includes the file's content.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFileError {
+    /// The file cannot be read or written.
+    #[error("--encrypt-key-file {}: {error}", path.display())]
+    Io {
+        /// The path of the key file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// Other users can read or modify the file.
+    #[error(
+        "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): chmod 600 {0}; {KUBERNETES_MODE_HINT}",
+        path.display()
+    )]
+    Open {
+        /// The path of the key file.
+        path: PathBuf,
+        /// The file's permission bits.
+        mode: u32,
+    },
+    /// The file is owned by neither the agent's user nor root.
+    #[error(
+        "--encrypt-key-file {0}: it belongs to user {owner}, and this agent runs as user {user}: chown {user} {0}",
+        path.display()
+    )]
+    Owner {
+        /// The path of the key file.
+        path: PathBuf,
+        /// The user id of the file's owner.
+        owner: u32,
+        /// The user id that the agent runs as.
+        user: u32,
+    },
+    /// The file's content is not a valid keyring.
+    #[error("--encrypt-key-file {}: {error}", path.display())]
+    Keys {
+        /// The path of the key file.
+        path: PathBuf,
+        /// The parse error.
+        error: KeyError,
+    },
+}
+
+/// A fingerprint of the key file's metadata, used to detect changes without reading the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Version {
+    modified: Option<SystemTime>,
+    file: FileId,
+    length: u64,
+}
+
+/// A file's device and inode numbers, which change when the file is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
+
+/// Returns the file's current fingerprint, or `None` if its metadata cannot be read.
+pub fn version(path: &Path) -> Option<Version> {
+    let about = fs::metadata(path).ok()?;
+    let file = FileId { device: about.dev(), inode: about.ino() };
+    Some(Version { modified: about.modified().ok(), file, length: about.len() })
+}
+
+/// Reads the keyring from the key file.
+///
+/// # Errors
+/// Fails if the file is unreadable, not private or invalid. The error names the file and a fix.
+pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
+    let failed = |error| KeyFileError::Io { path: path.to_owned(), error };
+    let bytes = private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|fault| match fault {
+        PrivateFileError::Io(error) => failed(error),
+        PrivateFileError::TooPermissive { mode } => KeyFileError::Open { path: path.to_owned(), mode },
+        PrivateFileError::WrongOwner { owner, user } => {
+            KeyFileError::Owner { path: path.to_owned(), owner, user }
+        }
+    })?;
+    let text = Zeroizing::new(text::decode_commented(&bytes).map_err(failed)?);
+    Keyring::parse(&text).map_err(|error| KeyFileError::Keys { path: path.to_owned(), error })
+}
+
+/// Atomically and durably replaces the key file with `keyring`. If `path` is a symlink, its target is replaced. The
+/// file keeps its mode, owner, group and comments.
+///
+/// # Errors
+/// Fails on an I/O error, and names the file.
+pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
+    replace(path, keyring).map_err(|error| KeyFileError::Io { path: path.to_owned(), error })
+}
+
+fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
+    let target = fs::canonicalize(path)?;
+    let mode = fs::metadata(&target)?.mode() & 0o777;
+    let old = private_file::read_from(text::open(&target)?, SECRET_LIMIT)?;
+    let old = Zeroizing::new(text::decode_commented(&old)?);
+    let mut text = Zeroizing::new(String::with_capacity(old.len() + keyring.to_text().len() + 1));
+    for comment in old.lines().filter(|line| line.trim_start().starts_with('#')) {
+        text.push_str(comment);
+        text.push('\n');
+    }
+    text.push_str(&keyring.to_text());
+    atomic_file::replace(&target, text.as_bytes(), mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::wire::Key;
+
+    #[test]
+    fn write_keeps_comments_and_leaves_sibling_files_untouched() {
+        let dir = std::env::temp_dir().join(format!("chronik-agent-keys-beside-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("keys");
+        let keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
+        fs::write(&path, "\u{feff}# of rack 4\r\n\r\n# until May\r\n").unwrap();
+        let next = ["keys.new", "keys~", "keys.old", "keys.tmp"].map(|name| dir.join(name));
+        next.iter().for_each(|path| fs::write(path, "mine").unwrap());
+        write(&path, &keyring).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        assert_eq!(text, format!("# of rack 4\n# until May\n{}", *keyring.to_text()));
+        assert!(next.iter().all(|path| fs::read(path).unwrap() == b"mine"));
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1 + next.len());
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn read_requires_private_mode_and_write_preserves_it() {
+        let dir = std::env::temp_dir().join(format!("chronik-agent-keys-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("keys");
+        let mut keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
+        fs::write(&path, keyring.to_text().as_bytes()).unwrap();
+        for mode in [0o644, 0o660, 0o620, 0o601] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            let error = read(&path).unwrap_err().to_string();
+            assert!(
+                error.ends_with(&format!(
+                    "(mode {mode:04o}): chmod 600 {}; {KUBERNETES_MODE_HINT}",
+                    path.display()
+                )),
+                "{error}"
+            );
+        }
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
+        assert_eq!(read(&path).unwrap(), keyring);
+        let before = version(&path);
+        assert_eq!(version(&path), before);
+        keyring.install(Key::new(Zeroizing::new([2; 32]))).unwrap();
+        write(&path, &keyring).unwrap();
+        assert_eq!(read(&path).unwrap(), keyring);
+        assert_ne!(version(&path), before);
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o440, "as its owner wants it");
+        fs::remove_dir_all(&dir).unwrap();
+    }
+}

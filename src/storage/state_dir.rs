@@ -1,0 +1,313 @@
+//! Manages the state directory: crash-safe records, and a lock that keeps out a second agent.
+//!
+//! A record is one file: a header line with its format and checksum, then JSON. It is written to a temporary file,
+//! synced and renamed over the old one, and then the directory is synced. After a crash, either the old or the new
+//! record exists, intact.
+
+mod copy_detection;
+mod error;
+mod file_format;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
+mod legacy;
+mod migration;
+mod permissions;
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    io::{self, Read as _, Write as _},
+    net::SocketAddr,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{Access, access};
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::error::StateError;
+use self::{
+    copy_detection::{DirFingerprint, DirLocations},
+    file_format::{DecodedRecordFile, decode_record, encode_record},
+    permissions::{DIR_MODE, FILE_MODE},
+};
+pub use crate::bootstrap::NodeRecord;
+use crate::os::atomic_file;
+
+/// The state directory, locked until this value is dropped.
+#[derive(Debug)]
+pub struct StateDir {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl StateDir {
+    /// Creates the directory if it is missing, and locks it.
+    ///
+    /// # Errors
+    /// Fails if the directory is not writable, or another agent holds the lock.
+    pub fn open(path: &Path) -> Result<Self, StateError> {
+        let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIR_MODE)
+            .create(path)
+            .map_err(failed("make the directory"))?;
+        permissions::restrict_permissions(path)?;
+        let mut lock = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(FILE_MODE)
+            .open(path.join("lock"))
+            .map_err(failed("open its lock"))?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let mut holder = String::new();
+                // The holder's pid only improves the error message, so a read failure is ignored.
+                lock.read_to_string(&mut holder).ok();
+                return Err(StateError::Locked { path: path.to_owned(), pid: holder.trim().parse().ok() });
+            }
+            Err(TryLockError::Error(error)) => return Err(failed("lock it")(error)),
+        }
+        lock.set_len(0).map_err(failed("write its lock"))?;
+        writeln!(lock, "{}", std::process::id()).map_err(failed("write its lock"))?;
+        Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Checks whether an agent could use the directory, without changing it. Returns false if a running agent holds the
+    /// lock.
+    ///
+    /// # Errors
+    /// Fails if the directory could not be created or written, or if the node's record in it is unusable.
+    pub fn look(path: &Path) -> Result<bool, StateError> {
+        let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
+        let writable =
+            |path: &Path| access(path, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
+        if !path.exists() {
+            let above = path.ancestors().skip(1).find(|above| above.exists()).unwrap_or(Path::new("."));
+            return writable(above).map(|()| true).map_err(failed("make the directory"));
+        }
+        writable(path).map_err(failed("write to it"))?;
+        let lock = match File::open(path.join("lock")) {
+            // No agent has ever locked this directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(path),
+            opened => opened,
+        };
+        let lock = lock.map_err(failed("open its lock"))?;
+        if matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return Ok(false);
+        }
+        let dir = Self { path: path.to_owned(), _lock: lock };
+        if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
+    }
+
+    /// Reads this node's persistent state. Returns `None` on the first start, or if the record is in a legacy format
+    /// without node keys and holds nothing that must be kept. An agent migrates a `record 1` before it calls this.
+    ///
+    /// # Errors
+    /// Fails if the record is unreadable, or is a legacy record that holds a vote or a cluster. Neither case is ever
+    /// treated as a first start.
+    pub fn node(&self) -> Result<Option<NodeRecord>, StateError> {
+        match self.load("node")? {
+            Some(DecodedRecordFile::Current(record)) => Ok(Some(record)),
+            Some(DecodedRecordFile::Legacy(json)) if legacy::is_empty_record(&json) => Ok(None),
+            Some(DecodedRecordFile::Legacy(_)) => Err(StateError::Former { path: self.file("node") }),
+            None => Ok(None),
+        }
+    }
+
+    /// Writes this node's persistent state atomically and durably.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. Either the old or the new record then exists, intact.
+    pub fn keep_node(&self, record: &NodeRecord) -> Result<(), StateError> {
+        self.store("node", record)
+    }
+
+    /// Reads the member addresses cached by the previous run. They are only extra seeds, so an unreadable list counts
+    /// as empty.
+    pub fn peers(&self) -> Vec<SocketAddr> {
+        let peers = self.load("peers").unwrap_or_else(|error| {
+            tracing::info!(%error, "cannot read the member addresses cached by the last run");
+            None
+        });
+        match peers {
+            Some(DecodedRecordFile::Current(peers)) => peers,
+            Some(DecodedRecordFile::Legacy(json)) => serde_json::from_slice(&json).unwrap_or_default(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Caches the members' addresses for the next start.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn keep_peers(&self, peers: &[SocketAddr]) -> Result<(), StateError> {
+        self.store("peers", &peers)
+    }
+
+    /// Returns the directory's current and recorded locations (machine and inode), which differ if it was copied.
+    pub(crate) fn locations(&self) -> DirLocations {
+        let noted = match self.load("home") {
+            Ok(Some(DecodedRecordFile::Current(home))) => Some(home),
+            Ok(Some(DecodedRecordFile::Legacy(_)) | None) | Err(_) => None,
+        };
+        DirLocations { recorded: noted, current: DirFingerprint::of(&self.path) }
+    }
+
+    /// Records the directory's current location. A failure is only logged, because it merely prevents detecting a copy.
+    pub(crate) fn record_location(&self, DirLocations { recorded: noted, current: here }: DirLocations) {
+        let kept = match here {
+            Ok(here) if noted.as_ref() == Some(&here) => Ok(()),
+            // No sync is needed: a torn file is simply ignored.
+            Ok(here) => fs::write(self.file("home"), encode_record(&here)),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = kept {
+            tracing::warn!(
+                %error,
+                "cannot record the state directory's location; a copy of it will not be recognised at startup"
+            );
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.path.join(name).with_extension("json")
+    }
+
+    fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<DecodedRecordFile<T>>, StateError> {
+        let path = self.file(name);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => {
+                return Err(StateError::Io { path, action: "read it", error });
+            }
+        };
+        decode_record(&bytes).map(Some).map_err(|problem| StateError::Damaged { path, problem })
+    }
+
+    fn store<T: Serialize>(&self, name: &str, record: &T) -> Result<(), StateError> {
+        let path = self.file(name);
+        atomic_file::replace(&path, &encode_record(record), FILE_MODE).map_err(|error| StateError::Io {
+            path,
+            action: "write it",
+            error,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use zeroize::Zeroizing;
+
+    use super::*;
+    use crate::{
+        bootstrap::BootstrapRecord,
+        node::Epoch,
+        signing::{KEY_LEN, NodeKey},
+    };
+
+    struct Scratch(PathBuf);
+
+    impl Scratch {
+        fn new(name: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("chronik-agent-{name}-{}", std::process::id()));
+            fs::remove_dir_all(&path).ok();
+            Self(path)
+        }
+    }
+
+    impl Drop for Scratch {
+        fn drop(&mut self) {
+            fs::remove_dir_all(&self.0).ok();
+        }
+    }
+
+    fn record() -> NodeRecord {
+        NodeRecord {
+            epoch: Epoch(7),
+            founding: BootstrapRecord::blank(NodeKey::new(&Zeroizing::new([1; KEY_LEN]))),
+        }
+    }
+
+    #[test]
+    fn record_round_trips() {
+        let scratch = Scratch::new("read");
+        let dir = StateDir::open(&scratch.0).unwrap();
+        assert_eq!(dir.node().unwrap(), None, "a first start");
+        dir.keep_node(&record()).unwrap();
+        assert_eq!(dir.node().unwrap(), Some(record()));
+    }
+
+    #[test]
+    fn lock_error_names_holding_process() {
+        let scratch = Scratch::new("lock");
+        let first = StateDir::open(&scratch.0).unwrap();
+        let error = StateDir::open(&scratch.0).unwrap_err().to_string();
+        let holder = format!("in use by another agent (process {})", std::process::id());
+        assert!(error.contains(&holder), "{error}");
+        drop(first);
+        StateDir::open(&scratch.0).unwrap();
+    }
+
+    #[test]
+    fn corrupt_record_is_an_error_not_a_first_start() {
+        let scratch = Scratch::new("damaged");
+        let dir = StateDir::open(&scratch.0).unwrap();
+        dir.keep_node(&record()).unwrap();
+        let whole = fs::read(scratch.0.join("node.json")).unwrap();
+        for length in 0..whole.len() {
+            fs::write(scratch.0.join("node.json"), &whole[..length]).unwrap();
+            assert!(matches!(dir.node(), Err(StateError::Damaged { .. })), "cut to {length} bytes");
+        }
+        for position in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[position] ^= 1;
+            fs::write(scratch.0.join("node.json"), flipped).unwrap();
+            assert!(matches!(dir.node(), Err(StateError::Damaged { .. })), "flipped at {position}");
+        }
+    }
+
+    #[test]
+    fn create_error_names_path_and_fix() {
+        let error = StateDir::open(Path::new("/proc/nowhere")).unwrap_err().to_string();
+        assert!(error.starts_with("--state-dir /proc/nowhere: cannot make the directory: "), "{error}");
+        assert!(error.ends_with("give the agent's user a directory it may write to"), "{error}");
+    }
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn restricts_permissions_of_world_readable_directory() {
+        let scratch = Scratch::new("wide");
+        fs::create_dir(&scratch.0).unwrap();
+        fs::write(scratch.0.join("node.json"), "").unwrap();
+        fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o777)).unwrap();
+        fs::set_permissions(scratch.0.join("node.json"), fs::Permissions::from_mode(0o666)).unwrap();
+        let _dir = StateDir::open(&scratch.0).unwrap();
+        let modes = [".", "node.json", "lock"].map(|name| mode(&scratch.0.join(name)));
+        assert_eq!(modes, [0o700, 0o600, 0o600]);
+    }
+
+    #[test]
+    fn rejects_open_directory_with_unrelated_files_without_changing_it() {
+        let scratch = Scratch::new("other");
+        fs::create_dir(&scratch.0).unwrap();
+        fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(scratch.0.join("passwd"), "").unwrap();
+        let error = StateDir::open(&scratch.0).unwrap_err().to_string();
+        let expected = "is open to others (mode 0755) and holds \"passwd\", which is not the agent's: give the agent \
+                        a directory of its own, or chmod 700 this one";
+        assert!(error.ends_with(expected), "{error}");
+        assert_eq!((mode(&scratch.0), scratch.0.join("lock").exists()), (0o755, false));
+        fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o700)).unwrap();
+        StateDir::open(&scratch.0).unwrap();
+    }
+}

@@ -1,0 +1,54 @@
+//! Replaces a `record 1` with a record in the current format, after making a backup.
+
+use std::fs;
+
+use super::{
+    StateDir, StateError,
+    file_format::{DecodedRecordFile, RECORD_1, decode_record},
+    permissions::FILE_MODE,
+};
+use crate::{
+    bootstrap::{NodeRecord, legacy::LegacyRecord},
+    os::atomic_file,
+};
+
+/// File name of the backup. Renaming it to `node.json` undoes the migration.
+const BACKUP: &str = "node.record-1.json";
+
+impl StateDir {
+    /// Converts the node's record if it is a `record 1`.
+    ///
+    /// The backup is durable before the record is replaced, and the replacement is atomic. After a crash the directory therefore has
+    /// either the original record, which is migrated again, or the new one. No other node has seen the new key by then.
+    ///
+    /// # Errors
+    /// The backup or the new record cannot be written.
+    pub(crate) fn migrate(&self, convert: impl FnOnce(LegacyRecord) -> NodeRecord) -> Result<(), StateError> {
+        let Some((record, bytes)) = self.legacy_record() else { return Ok(()) };
+        let backup = self.path.join(BACKUP);
+        if let Err(error) = atomic_file::replace(&backup, &bytes, FILE_MODE) {
+            return Err(StateError::Io {
+                path: backup,
+                action: "back up the record before migrating it",
+                error,
+            });
+        }
+        let former_id = record.node_id();
+        let record = convert(record);
+        self.keep_node(&record)?;
+        tracing::info!(
+            %former_id, id = %record.founding.node_id(), backup = %backup.display(),
+            "migrated the state directory; the node has a new id, and its former id remains valid"
+        );
+        Ok(())
+    }
+
+    /// Returns the node's record and the file's content, if it is a valid `record 1`. [`Self::node`] reports anything
+    /// else.
+    pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
+        let bytes =
+            fs::read(self.file("node")).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;
+        let Ok(DecodedRecordFile::Legacy(json)) = decode_record::<NodeRecord>(&bytes) else { return None };
+        Some((serde_json::from_slice(&json).ok()?, bytes))
+    }
+}

@@ -1,0 +1,19 @@
+//! Tests real agent processes on loopback.
+
+mod addresses;
+mod embedded;
+mod encryption;
+#[cfg(feature = "file")]
+mod file_provider;
+mod forget;
+mod host_conditions;
+mod malformed_input;
+mod membership;
+mod protocol_version;
+mod reload;
+#[cfg(feature = "aws")]
+mod secret_masking;
+pub(crate) mod server_driver;
+mod state_dir;
+mod systemd;
+mod watchdog;

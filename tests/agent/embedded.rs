@@ -1,0 +1,127 @@
+//! Tests the agent embedded as a library: the decision as a Rust value, and the example that bootstraps a real Raft
+//! group.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroU16,
+    time::Duration,
+};
+
+use chronik_agent::{
+    agent::{Agent, AgentExit},
+    bootstrap::Decision,
+    config::{Config, ConfigBuilder, Host, HttpAddr},
+    handle::{HandleError, Stopped},
+    snapshot::Snapshot,
+};
+use tokio::{sync::oneshot, task::JoinSet, time::timeout};
+
+use crate::support::{cluster::addrs, process::TestDir};
+
+#[path = "../../examples/embedded/main.rs"]
+#[expect(dead_code, reason = "the test does not call `main`")]
+mod example;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// An agent that has joined its peers waits at least 15 s before polling its provider again.
+const JOINED_POLL_DELAY: Duration = Duration::from_secs(14);
+
+fn on_free_ports(dir: &TestDir) -> ConfigBuilder {
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let state_dir = Some(dir.0.clone());
+    ConfigBuilder {
+        bind: any_port,
+        http: vec![HttpAddr::Tcp(any_port)],
+        state_dir,
+        ..ConfigBuilder::default()
+    }
+}
+
+#[tokio::test]
+async fn embedded_server_awaits_decision_as_rust_value() {
+    let dir = TestDir::new();
+    let draft = ConfigBuilder {
+        node_name: Some("only".parse().unwrap()),
+        bootstrap_expect: NonZeroU16::new(1),
+        ..on_free_ports(&dir)
+    };
+    let agent = Agent::bind(Config::new(draft, &Host::here()).unwrap()).await.unwrap();
+    let handle = agent.handle();
+    assert!(matches!(handle.snapshot().founding.decision, Decision::Wait { .. }));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(agent.run(std::future::pending()));
+    let decision = timeout(TIMEOUT, handle.decision()).await.unwrap();
+    let Ok(Decision::Bootstrap(group)) = decision else { panic!("{decision:?}") };
+    let founders: Vec<_> = group.founders.iter().map(|founder| founder.name.as_str()).collect();
+    assert_eq!((founders.as_slice(), group.me.ordinal), (&["only"][..], Some(1)));
+}
+
+#[tokio::test]
+async fn stopped_agent_returns_no_decision() {
+    let dir = TestDir::new();
+    let config = Config::new(on_free_ports(&dir), &Host::here()).unwrap();
+    let agent = Agent::bind(config).await.unwrap();
+    let handle = agent.handle();
+    drop(agent);
+    assert_eq!(timeout(TIMEOUT, handle.decision()).await.unwrap(), Err(HandleError::Stopped(Stopped)));
+}
+
+/// An agent's other tasks exit when its event loop ends. If one of them finishes first on another thread, the shutdown
+/// must not be reported as a bug in that task.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_agents_shut_down_cleanly() {
+    let (addrs, seeds) = addrs(16);
+    let mut agents = Vec::new();
+    for addr in addrs {
+        let dir = TestDir::new();
+        let bind = format!("{addr}:7946").parse().unwrap();
+        let draft = ConfigBuilder { bind, retry_join: vec![seeds.parse().unwrap()], ..on_free_ports(&dir) };
+        let agent = Agent::bind(Config::new(draft, &Host::here()).unwrap()).await.unwrap();
+        let (handle, (stop, stopped)) = (agent.handle(), oneshot::channel::<()>());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(agent.run(async move { drop(stopped.await) }));
+        agents.push((handle, stop, tasks, dir));
+    }
+    for (handle, ..) in &agents {
+        let is_joined = |snapshot: &Snapshot| snapshot.membership.active().count() == 16;
+        timeout(TIMEOUT, handle.wait_for(is_joined)).await.unwrap().unwrap();
+        // Wait until the provider task is idle, waiting for the agent to become isolated or stop. An isolated agent
+        // polls sooner.
+        let is_content = handle.wait_for(|snapshot| {
+            let provider = &snapshot.discovery.providers[0];
+            provider
+                .answered
+                .zip(provider.next)
+                .is_some_and(|(answered, next)| next - answered > JOINED_POLL_DELAY)
+        });
+        timeout(TIMEOUT, is_content).await.unwrap().unwrap();
+    }
+    for (handle, stop, mut tasks, dir) in agents {
+        // Add several waiters, like API clients. The last one woken runs on the event loop's thread, the others on any
+        // free thread.
+        let mut waiting = JoinSet::new();
+        for _ in 0..8 {
+            let handle = handle.clone();
+            waiting.spawn(async move { drop(handle.wait_for(|_| false).await) });
+        }
+        drop(stop);
+        let ended = timeout(TIMEOUT, tasks.join_next()).await.unwrap().unwrap().unwrap();
+        assert!(matches!(ended, Ok(AgentExit::Left)), "{}: {ended:?}", dir.0.display());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn example_bootstraps_raft_group_and_survives_leader_loss() {
+    let mut told = Vec::new();
+    // The example has its own timeout.
+    let ended = example::run_example(&mut told).await;
+    let told = String::from_utf8(told).unwrap();
+    println!("{told}");
+    ended.unwrap();
+    let count = |what: &str| told.lines().filter(|line| line.contains(what)).count();
+    let founded = count(": `bootstrap` cluster ") + count(": `resume` cluster ");
+    assert_eq!((founded, count("decision is now `resume`; 3 of 3 voters are alive")), (3, 3));
+    assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 2));
+    assert_eq!(count("2 of 3 voters are alive, 2 required: quorum; missing: n"), 2);
+    assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 2));
+}

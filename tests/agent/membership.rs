@@ -1,0 +1,201 @@
+//! Tests real agent processes on loopback: start, crash, rejoin, leave and pause. The time limits are what users can
+//! expect; `--no-capture` shows the measured times.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::support::{
+    cluster::{addrs, all_list_members, ever_logged_status, loopback, start, start_trio, statuses},
+    wait::{now, poll_until},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+
+#[test]
+fn three_agents_converge_within_one_second_in_any_start_order() {
+    for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
+        let (addrs, seeds) = addrs(3);
+        let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
+        let names = ["a", "b", "c"];
+        let mut agents = Vec::new();
+        for n in &order[..2] {
+            agents.push(start(names[*n], &addrs[*n], &flags));
+        }
+        // The first two have met before the last one starts.
+        poll_until(5 * SECOND, || match statuses(&agents[0]).len() {
+            2 => Ok(()),
+            count => Err(format!("{count} members")),
+        });
+        let quorum = agents[0].get("/v1/quorum").json();
+        assert_eq!((&quorum["expect_met"], &quorum["voters_alive"]), (&json!(false), &json!(2)));
+        let begin = now();
+        agents.push(start(names[order[2]], &addrs[order[2]], &flags));
+        poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members(&agents, &ALL_ALIVE));
+        println!("{order:?}: all list three {:?} after the last start", begin.elapsed());
+        let quorum = agents[0].get("/v1/quorum").json();
+        assert_eq!((&quorum["expect_met"], &quorum["status"]), (&json!(true), &json!("forming")));
+    }
+}
+
+#[test]
+fn crash_and_rejoin_with_same_id_are_detected_promptly() {
+    let [a, mut b, c] = start_trio(&[]);
+    let id = |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
+    let before = id(&b);
+    b.kill();
+    let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
+    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
+    println!("all know of the crash after {took:?}");
+    let begin = now();
+    b.restart();
+    poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    println!("all list it again {:?} after its start", begin.elapsed());
+    assert_eq!(id(&b), before);
+}
+
+#[test]
+fn sigterm_leaves_within_three_seconds_without_failure() {
+    let [a, mut b, c] = start_trio(&[]);
+    b.signal("TERM");
+    let begin = now();
+    assert_eq!(b.wait_for_exit(), 0);
+    let took = begin.elapsed();
+    assert!(took < 3 * SECOND, "it took {took:?}");
+    let (_, more) =
+        poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    println!("ended {took:?} after the signal, all call it left {more:?} later");
+    for agent in [&a, &c] {
+        assert!(!ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect"));
+    }
+    b.restart();
+    poll_until(2 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+}
+
+#[test]
+fn api_leave_is_graceful() {
+    let [a, mut b, c] = start_trio(&[]);
+    let response = b.post("/v1/leave", "");
+    assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
+    assert_eq!(b.wait_for_exit(), 0);
+    poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    assert!(!ever_logged_status(&a, "b", "failed") && !ever_logged_status(&c, "b", "failed"));
+}
+
+#[test]
+fn second_signal_aborts_graceful_leave() {
+    let [_a, mut b, _c] = start_trio(&[]);
+    b.signal("TERM");
+    // The first signal must have been caught, or the second would count as the first.
+    poll_until(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
+    let begin = now();
+    // Signals that immediately follow the first one count as the same stop request.
+    poll_until(SECOND, || {
+        b.signal("INT");
+        b.log().contains("stopped by a second signal").then_some(()).ok_or_else(|| b.log())
+    });
+    assert_eq!(b.wait_for_exit(), 1);
+    assert!(begin.elapsed() < SECOND);
+    assert!(b.log().contains("stopped by a second signal before the leave was announced"), "{}", b.log());
+}
+
+#[test]
+fn stalled_agent_does_not_declare_peers_failed() {
+    let [a, b, c] = start_trio(&[]);
+    b.signal("STOP");
+    let begin = now();
+    let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
+    poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
+    poll_until(6 * SECOND, || match begin.elapsed() {
+        passed if passed >= 5 * SECOND => Ok(()),
+        passed => Err(format!("only {passed:?} have passed")),
+    });
+    b.signal("CONT");
+    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    println!("all list three {took:?} after it went on");
+    for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
+        assert!(!ever_logged_status(observer, healthy, "failed"), "{}", observer.log());
+    }
+}
+
+#[test]
+fn two_of_three_expected_servers_are_not_enough() {
+    let (addrs, seeds) = addrs(3);
+    let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
+    let agents = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
+    let observer = start("o", &addrs[2], &["--join", &seeds, "--role", "observer"]);
+    let there = [("a", "alive"), ("b", "alive"), ("o", "alive")];
+    poll_until(3 * SECOND, || all_list_members([&agents[0], &agents[1], &observer], &there));
+    for agent in &agents {
+        let quorum = agent.get("/v1/quorum").json();
+        let fields =
+            ["status", "voters", "voters_alive", "expect_met", "has_quorum"].map(|key| quorum[key].clone());
+        assert_eq!(json!(fields), json!(["forming", 3, 2, false, false]));
+        assert_eq!(quorum["reasons"][0], "waiting for servers: 2 of 3 expected are alive");
+    }
+    let servers = observer.get("/v1/members?role=server").json();
+    assert_eq!(servers["members"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn endpoints_and_tags_propagate_to_peers() {
+    let (addrs, seeds) = addrs(2);
+    let flags = ["--join", &seeds, "--endpoint", "raft=:5001,kafka=db1:9092", "--tag", "zone=a"];
+    let a = start("a", &addrs[0], &flags);
+    let b = start("b", &addrs[1], &["--join", &seeds]);
+    let raft = format!("{}:5001", addrs[0]);
+    poll_until(2 * SECOND, || {
+        let members = b.get("/v1/members?tag=zone=a").json();
+        let endpoints = &members["members"][0]["endpoints"];
+        let wanted = json!({"kafka": "db1:9092", "raft": raft});
+        (*endpoints == wanted).then_some(()).ok_or_else(|| members.to_string())
+    });
+    drop(a);
+}
+
+#[test]
+fn long_poll_wakes_when_member_fails() {
+    let [a, mut b, c] = start_trio(&[]);
+    // The first change is the suspicion, the last the failure.
+    let mut index = a.get("/v1/members").header("x-chronik-index").to_owned();
+    b.kill();
+    let killed = now();
+    let statuses = loop {
+        let response = a.get(&format!("/v1/members?index={index}&wait=10s"));
+        response.header("x-chronik-index").clone_into(&mut index);
+        let members = response.json()["members"].clone();
+        let status = |name: &str| {
+            let member = members.as_array().unwrap().iter().find(|member| member["name"] == name).cloned();
+            member.map_or(String::new(), |member| member["status"].as_str().unwrap().to_owned())
+        };
+        println!("woken {:?} after the crash: it is {}", killed.elapsed(), status("b"));
+        if status("b") == "failed" {
+            break ["a", "b", "c"].map(status);
+        }
+        assert!(killed.elapsed() < 3 * SECOND);
+    };
+    assert_eq!(statuses, ["alive", "failed", "alive"]);
+    drop(c);
+}
+
+#[test]
+fn agent_without_seeds_can_be_joined_manually() {
+    let a = start("a", &loopback().to_string(), &[]);
+    let addr = loopback().to_string();
+    let b = start("b", &addr, &[]);
+    let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}")).json();
+    assert_eq!(answer["joined"], 1, "{answer}");
+    poll_until(SECOND, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    let refused = answer["results"].as_array().unwrap().iter().find(|result| result["error"].is_string());
+    assert_eq!(refused.unwrap()["error"], "connection refused: nothing listens there");
+}
+
+#[test]
+fn joining_api_port_is_diagnosed() {
+    let a = start("a", &loopback().to_string(), &[]);
+    let b = start("b", &loopback().to_string(), &[]);
+    let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http)).json();
+    let why = "the response is not gossip: use the peer's --bind port, not its --http port";
+    assert_eq!((&answer["joined"], &answer["results"][0]["error"]), (&json!(0), &json!(why)));
+}

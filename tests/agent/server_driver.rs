@@ -1,0 +1,295 @@
+//! Tests the server driver against a misbehaving server: it must change nothing, and report how to fix the problem.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, thread, time::Duration};
+
+use chronik_agent::bootstrap::ClusterId;
+use serde_json::{Value, json};
+
+use crate::{
+    api::bootstrap::{AgentSlot, PEEK_DECISION_PATH, agent_slots, seeds, wait_until},
+    support::{
+        etcd_stub::{ETCD_CLUSTER_ID, EtcdStub, ok},
+        process::{AgentProcess, run},
+        wait::poll_until,
+    },
+};
+
+/// Returns the cluster id under which agents adopt the stub's cluster.
+pub(crate) fn adopted_cluster_id() -> String {
+    ClusterId::adopted_group(&"chronik".parse().unwrap(), "etcd", ETCD_CLUSTER_ID).to_string()
+}
+
+/// Returns the peer address of the local server at `place`.
+pub(crate) fn peer(place: &AgentSlot) -> String {
+    place.gossip.replace("7946", "2380")
+}
+
+#[track_caller]
+pub(crate) fn adopt(agent: &AgentProcess, index: u32, members: &[String]) {
+    let voters: Vec<Value> = members.iter().map(|member| json!({"endpoint": {"peer": member}})).collect();
+    let report =
+        json!({"cluster_id": adopted_cluster_id(), "config_index": index, "voters": voters, "adopt": true});
+    assert_eq!(agent.put("/v1/bootstrap/established", &report.to_string()).status(), 200);
+}
+
+#[test]
+fn invalid_server_responses_change_nothing_and_suggest_fix() {
+    let place = &agent_slots(1)[0];
+    let stub = EtcdStub::start();
+    let own = peer(place);
+    stub.set_members(7, &[&own]);
+    let agent = place.start(&["--server", &stub.flag()]);
+    let troubles = |wanted: &str| {
+        wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"].to_string().contains(wanted))
+    };
+    // The cluster has not been adopted yet.
+    wait_until(&agent, "/v1/self", |answer| answer["driver"]["answers"] == true);
+    assert_eq!(
+        agent.get(PEEK_DECISION_PATH).json()["cluster_id"],
+        Value::Null,
+        "nothing is adopted by itself"
+    );
+    adopt(&agent, 1, std::slice::from_ref(&own));
+    let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["config_index"] == 7);
+    assert_eq!((&before["decision"], &before["established"]), (&json!("resume"), &json!(true)));
+    let up = wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "up");
+    assert_eq!(up["members"][0]["endpoints"], json!({"client": own.replace("2380", "2379"), "peer": own}));
+
+    let huge = "x".repeat(300_000);
+    for (response, wanted) in [
+        (
+            "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n",
+            "answered with status 500: look at",
+        ),
+        (
+            "HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n",
+            "redirects to \\\"http://127.0.0.1:1/\\\": set --server",
+        ),
+        (&ok("nonsense"), "gave no usable reply"),
+        (&ok(&huge), "answered with more than 262144 bytes"),
+        ("what", "invalid HTTP version"),
+        ("", "connection closed before message completed"),
+        (
+            &ok(r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#),
+            "answered for two servers, 1 of cluster 2b and 1 of cluster 2a: set --server",
+        ),
+    ] {
+        stub.set_status_response(response);
+        let said = troubles(wanted);
+        assert!(
+            said["driver"]["troubles"][0].as_str().unwrap().starts_with(&format!("etcd at {}", stub.url))
+        );
+        assert_eq!(said["driver"]["answers"], false);
+    }
+    stub.stop_responding();
+    troubles("within 1 s");
+    wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "silent");
+    let after = agent.get(PEEK_DECISION_PATH).json();
+    for field in ["decision", "cluster_id", "established", "config_index", "voters"] {
+        assert_eq!(before[field], after[field], "{field}");
+    }
+    let said = agent.log().lines().filter(|line| line.contains("WARN") && line.contains("etcd at")).count();
+    assert_eq!(said, 1, "no two in a minute:\n{}", agent.log());
+
+    stub.set_members(9, &[&own]);
+    wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"] == json!([]));
+    wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "up");
+}
+
+#[test]
+fn server_at_unadvertised_address_is_not_treated_as_local() {
+    let place = &agent_slots(1)[0];
+    let stub = EtcdStub::start();
+    stub.set_members(7, &["10.9.9.9:2380"]);
+    let agent = place.start(&["--server", &stub.flag()]);
+    let said = wait_until(&agent, "/v1/self", |answer| {
+        answer["driver"]["troubles"].as_array().is_some_and(|all| !all.is_empty())
+    });
+    let expected = format!(
+        "etcd at {} has the peer address 10.9.9.9:2380, which this agent does not announce: announce it with \
+         --endpoint, or point --server at this agent's local server",
+        stub.url
+    );
+    assert_eq!(said["driver"]["troubles"], json!([expected]));
+    assert_eq!(said["server"], Value::Null, "it attests nothing");
+}
+
+#[test]
+fn existing_cluster_is_adopted_under_servers_cluster_id() {
+    let places = agent_slots(2);
+    let all = seeds(&places);
+    let stub = EtcdStub::start();
+    let peers = [peer(&places[0]), peer(&places[1])];
+    stub.set_members(7, &[&peers[0], &peers[1]]);
+    let servers = [stub.flag(), "etcd=http://127.0.0.1:1".to_owned()];
+    let start = |(place, server): (&AgentSlot, &String)| {
+        place.start(&["--join", &all, "--bootstrap-expect", "2", "--server", server])
+    };
+    let agents: Vec<AgentProcess> = places.iter().zip(&servers).map(start).collect();
+    let reason = |answer: &Value| answer["reasons"].to_string().contains("server_holds_data");
+    wait_until(&agents[0], PEEK_DECISION_PATH, reason);
+    wait_until(&agents[0], "/v1/members", |answer| {
+        answer["members"].as_array().is_some_and(|all| all.len() == 2)
+    });
+    assert_eq!(run(["bootstrap", "adopt", &agents[0].http_flag(), "--yes"]).code, 0);
+    // The driver keeps reporting: the member list has its own index.
+    let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["config_index"] == 7);
+    assert_eq!(answer["cluster_id"], json!(adopted_cluster_id()));
+    assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
+}
+
+/// Starts an agent whose `members` hook runs `script`. Also returns the server's peer address.
+fn start_with_hook(script: &str) -> (AgentProcess, String) {
+    let place = &agent_slots(1)[0];
+    let own = peer(place);
+    let hooks = place.dir.0.join("hooks");
+    fs::create_dir(&hooks).unwrap();
+    write_hook(&hooks, "members", script);
+    let flag = format!("hooks={}", hooks.display());
+    let agent = place.start(&["--bootstrap-expect", "1", "--endpoint", "raft=:2380", "--server", &flag]);
+    (agent, own)
+}
+
+fn write_hook(hooks: &Path, name: &str, script: &str) {
+    let (new, program) = (hooks.join("new"), hooks.join(name));
+    fs::write(&new, format!("#!/bin/sh\n{script}\n")).unwrap();
+    fs::set_permissions(&new, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::rename(new, program).unwrap();
+}
+
+#[test]
+fn hooks_can_report_any_server() {
+    let list =
+        r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
+    // The hook answers only if its input contains the agent's advertised endpoint.
+    let (agent, own) = start_with_hook("exit 1");
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &own);
+    write_hook(&agent.dir.0.join("hooks"), "members", &script);
+    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
+    assert_eq!((&answer["decision"], &answer["config_index"]), (&json!("resume"), &json!(9)));
+    assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": own}));
+    // The driver's status is published after its report.
+    wait_until(&agent, "/v1/self", |answer| {
+        let driver = &answer["driver"];
+        (&driver["leader"]["name"], &driver["troubles"]) == (&json!("node-1"), &json!([]))
+    });
+}
+
+#[test]
+fn follower_with_stale_member_list_is_reported() {
+    let places = agent_slots(3);
+    let all = seeds(&places[..2]);
+    let lists = |at: usize, members: &[&str]| {
+        let member =
+            |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
+        let members: Vec<Value> = (1..).zip(members).map(member).collect();
+        // A member list without an index cannot be ordered against another list.
+        let list = json!({"member": format!("m{}", at + 1), "leader": "m1", "members": members});
+        write_hook(&places[at].dir.0, "members", &format!("echo '{list}'"));
+    };
+    let [one, two, third] = [0, 1, 2].map(|at| peer(&places[at]));
+    // Servers that do not run yet.
+    places.iter().for_each(|place| write_hook(&place.dir.0, "members", "exit 1"));
+    let agents = places[..2].iter().map(|place| {
+        let server = format!("hooks={}", place.dir.0.display());
+        let flags =
+            ["--bootstrap-expect", "2", "--endpoint", "raft=:2380", "--server", &server, "--join", &all];
+        place.start(&flags)
+    });
+    let agents: Vec<AgentProcess> = agents.collect();
+    agents.iter().for_each(|agent| {
+        drop(wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap"))
+    });
+    [0, 1].into_iter().for_each(|at| lists(at, &[&one, &two]));
+    let is_well = |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
+    agents.iter().for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_well)));
+    let _third = places[2].start(&["--join-only", "--endpoint", "raft=:2380", "--join", &all]);
+    wait_until(&agents[0], "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(3));
+    lists(0, &[&one, &two, &third]);
+    let lags =
+        wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "members_differ");
+    assert!(lags["reasons"][0]["message"].to_string().contains("restart the server"), "{lags}");
+    poll_until(Duration::from_secs(20), || {
+        let log = agents[1].log();
+        let is_told = log.lines().any(|line| line.contains(" WARN ") && line.contains("members_differ"));
+        if is_told { Ok(()) } else { Err(log) }
+    });
+    lists(1, &[&one, &two, &third]);
+    wait_until(&agents[1], PEEK_DECISION_PATH, is_well);
+}
+
+/// Three hooks that imitate a server with numbered members, whose member list is a file.
+const ORDINAL_HOOKS: [(&str, &str); 3] = [
+    (
+        "members",
+        r#"grep -q '"raft":"OWN"' && test -e $(dirname $0)/list || exit 1
+echo "{\"member\": \"1\", \"leader\": \"1\", \"members\": [$(paste -sd, $(dirname $0)/list)]}""#,
+    ),
+    (
+        "admit",
+        r#"sed 's/.*"address":\("[^"]*"\).*"number":\([0-9]*\).*/{"member": "\2", "address": \1, "number": \2}/' >>$(dirname $0)/list"#,
+    ),
+    ("remove", "exit 1"),
+];
+
+#[test]
+fn joining_server_gets_ordinal_on_admission() {
+    let places = agent_slots(2);
+    let hooks = places[0].dir.0.join("hooks");
+    fs::create_dir(&hooks).unwrap();
+    let own = peer(&places[0]);
+    let first = format!("{{\"member\": \"1\", \"address\": \"{own}\", \"number\": 1}}\n");
+    ORDINAL_HOOKS.iter().for_each(|(name, script)| write_hook(&hooks, name, &script.replace("OWN", &own)));
+    let server = format!("hooks={}", hooks.display());
+    let flags = ["--endpoint", "raft=:2380", "--server", &server];
+    let agent = places[0].start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    fs::write(hooks.join("list"), first).unwrap();
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
+    let other = places[1].start(&[&flags[..], &["--join-only", "--join", &places[0].gossip]].concat());
+    let data = places[1].dir.0.join("data").display().to_string();
+    let at = other.http_flag();
+    let server =
+        thread::spawn(move || run(["exec", &at, "--attest", &data, "--", "echo", "{{ me.ordinal }}"]));
+    // A single voter needs an explicit `voters add`, which in turn needs a waiting server. The server started here
+    // never becomes a voter, so the command times out.
+    poll_until(Duration::from_secs(20), || {
+        let ended = run(["voters", "add", "node-2", "--yes", "--timeout", "1s", &agent.http_flag()]);
+        if ended.code == 3 { Ok(()) } else { Err(format!("{ended:?}")) }
+    });
+    let started = server.join().unwrap();
+    assert_eq!((started.code, started.stdout.as_str()), (0, "2\n"), "{started:?}");
+    let answer =
+        wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["voters"].as_array().map(Vec::len) == Some(2));
+    assert_eq!([&answer["voters"][0]["ordinal"], &answer["voters"][1]["ordinal"]], [1, 2]);
+}
+
+#[test]
+fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
+    let (agent, _) = start_with_hook("echo no such server >&2; exit 3");
+    let troubles = |wanted: &str| {
+        wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"].to_string().contains(wanted));
+    };
+    let hooks = agent.dir.0.join("hooks");
+    troubles("/members failed (exit status: 3: no such server): run it by hand");
+    write_hook(&hooks, "members", "yes");
+    troubles("answered with more than 262144 bytes");
+    write_hook(&hooks, "members", "seq 50000 >&2; exit 4");
+    troubles("/members failed (exit status: 4: 50000)");
+    write_hook(&hooks, "members", "echo '{}'");
+    troubles("gave no usable reply (missing field `member`");
+    // The hook hangs, as does its child, whose pid it writes to a file.
+    write_hook(&hooks, "members", "sleep 1000 & echo $! >$(dirname $0)/child; wait");
+    troubles("gave no answer within 3 s");
+    let child = fs::read_to_string(hooks.join("child")).unwrap();
+    let state = format!("/proc/{}/stat", child.trim());
+    poll_until(Duration::from_secs(10), || match fs::read_to_string(&state) {
+        // A zombie is dead, but not yet reaped by its new parent.
+        Ok(stat) if !stat.contains(") Z ") => Err(stat),
+        _ => Ok(()),
+    });
+    assert_eq!(agent.get(PEEK_DECISION_PATH).json()["established"], false);
+    fs::remove_file(hooks.join("members")).unwrap();
+    troubles("/members gave no usable reply (No such file or directory");
+}

@@ -1,0 +1,177 @@
+//! Tests the limits on HTTP clients that request too much, send too slowly or never read. Neither the agent nor its
+//! other clients may be affected. Prints memory use and latency.
+
+use std::{
+    io::{ErrorKind, Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::support::{
+    memory::resident_kb,
+    process::AgentProcess,
+    wait::{now, poll_until},
+};
+
+/// Request timeout: the agent allows 10 s each for head, body and response, and the machine may be busy.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Allowed memory growth: 1,024 request heads of 16 KiB, plus twice that for allocator overhead.
+const MAX_GROWTH_KB: u64 = 48 * 1024;
+
+fn agent() -> AgentProcess {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).unwrap();
+    AgentProcess::start(&[])
+}
+
+/// Returns the 99th percentile latency of `requests` requests, each on a new connection.
+pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
+    let mut took: Vec<Duration> = (0..requests)
+        .map(|_| {
+            let begin = now();
+            assert_eq!(agent.get("/v1/members").status(), 200);
+            begin.elapsed()
+        })
+        .collect();
+    took.sort();
+    took[requests * 99 / 100 - 1]
+}
+
+fn connect(agent: &AgentProcess) -> TcpStream {
+    let stream = TcpStream::connect(agent.http).unwrap();
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
+    stream
+}
+
+/// Reads until the agent closes the connection.
+fn read_rest(stream: &mut TcpStream) -> String {
+    let mut text = Vec::new();
+    match stream.read_to_end(&mut text) {
+        // If the agent closes the connection with unread data, the client sees a reset.
+        Err(error) if error.kind() != ErrorKind::ConnectionReset => panic!("{error}"),
+        _ => String::from_utf8_lossy(&text).into_owned(),
+    }
+}
+
+/// Maximum latency while slow clients are connected: far above the measured values, far below the timeouts for slow
+/// clients.
+const MAX_LATENCY: Duration = Duration::from_secs(1);
+
+#[test]
+fn request_head_size_and_header_count_are_limited() {
+    let agent = agent();
+    let ask = |more: String| {
+        let mut stream = connect(&agent);
+        write!(stream, "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{more}\r\n").ok();
+        read_rest(&mut stream).split(' ').nth(1).unwrap_or("closed").to_owned()
+    };
+    let headers = |count: usize| (0..count).map(|number| format!("x{number}: y\r\n")).collect::<String>();
+    assert_eq!(ask(headers(60)), "200");
+    assert_eq!(ask(headers(70)), "431");
+    assert_eq!(ask(format!("x: {}\r\n", "y".repeat(12_000))), "200");
+    assert_eq!(ask(format!("x: {}\r\n", "y".repeat(20_000))), "431");
+    assert_eq!(agent.get(&format!("/livez?{}", "x".repeat(9_000))).status(), 200);
+}
+
+#[test]
+fn thousand_long_polls_are_cheap_and_wake_promptly() {
+    let agent = agent();
+    let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
+    let index = agent.get("/v1/bootstrap").header("x-chronik-index").to_owned();
+    let head = format!(
+        "GET /v1/bootstrap?index={index}&wait=10m HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    );
+    let ask = |_| {
+        let mut poll = connect(&agent);
+        poll.write_all(head.as_bytes()).unwrap();
+        poll
+    };
+    let mut polls: Vec<_> = (0..1000).map(ask).collect();
+    let busy = p99(&agent, 200);
+    let during = resident_kb(agent.pid());
+    let begin = now();
+    let put = agent.put("/v1/server", r#"{"server_id":"s1","has_state":false,"cluster_id":null}"#);
+    assert_eq!(put.status(), 200, "{}", put.body);
+    let answers: Vec<String> = polls.iter_mut().map(read_rest).collect();
+    let woken = begin.elapsed();
+    let count = |status: &str| {
+        answers.iter().filter(|answer| answer.starts_with(&format!("HTTP/1.1 {status} "))).count()
+    };
+    assert_eq!((count("200"), count("503")), (512, 488));
+    eprintln!(
+        "1,000 long polls: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}, 512 woken and read in {woken:?}"
+    );
+    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
+}
+
+#[test]
+fn slow_clients_time_out_without_delaying_others() {
+    let agent = agent();
+    let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
+    // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
+    let ask = |head: &str| {
+        let mut stream = connect(&agent);
+        stream.write_all(head.as_bytes()).unwrap();
+        stream
+    };
+    let head = format!("GET / HTTP/1.1\r\nx: {}", "y".repeat(15_000));
+    let mut heads: Vec<_> = (0..900).map(|_| ask(&head)).collect();
+    let head = "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 60000\r\n\r\n{";
+    let mut bodies: Vec<_> = (0..40).map(|_| ask(head)).collect();
+    let mut deaf: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
+    deaf.iter_mut().for_each(fill_socket_buffers);
+    let busy = p99(&agent, 200);
+    let during = resident_kb(agent.pid());
+    eprintln!("960 slow clients: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}");
+    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
+    for body in &mut bodies {
+        let answer = read_rest(body);
+        assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+    }
+    heads.iter_mut().for_each(|head| assert!(!read_rest(head).starts_with("HTTP/1.1 2")));
+    for stream in &mut deaf {
+        poll_until(REQUEST_TIMEOUT, || match stream.write(b"x") {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => Ok(()),
+            _ => Err("a client that does not read still has its place".to_owned()),
+        });
+    }
+}
+
+/// Sends requests without reading responses until the socket's buffers are full.
+fn fill_socket_buffers(stream: &mut TcpStream) {
+    stream.set_nonblocking(true).unwrap();
+    let request = "GET /ui HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(100);
+    let mut full = None;
+    poll_until(REQUEST_TIMEOUT, || {
+        loop {
+            match stream.write(request.as_bytes()) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => panic!("{error}"),
+                Ok(_) => full = None,
+            }
+        }
+        // If the buffer stays full across polls, the agent has stopped reading because its responses are not read.
+        let looked = full.get_or_insert_with(now);
+        (looked.elapsed() > Duration::from_millis(30)).then_some(()).ok_or_else(|| "room".to_owned())
+    });
+}
+
+#[test]
+fn connections_over_limit_wait_and_are_eventually_served() {
+    let agent = agent();
+    let before = resident_kb(agent.pid());
+    let idle: Vec<_> = (0..1100).map(|_| connect(&agent)).collect();
+    let during = resident_kb(agent.pid());
+    let begin = now();
+    // This request is queued behind the idle connections until they time out.
+    assert_eq!(agent.get("/livez").status(), 200);
+    eprintln!(
+        "1,100 idle connections: RSS {before} -> {during} kB, the next was served after {:?}",
+        begin.elapsed()
+    );
+    assert!(during < before + MAX_GROWTH_KB);
+    drop(idle);
+}

@@ -1,0 +1,430 @@
+//! Tests the HTTP problem documents and command-line errors that name a `chronik-agent` command. Each test causes the
+//! problem for real, runs the command from the message, and checks that the problem is resolved. A message without a
+//! row in the table fails the check.
+
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+
+use serde_json::{Value, json};
+
+use crate::{
+    api::bootstrap::{PEEK_DECISION_PATH, agent_slots, wait_until},
+    support::{
+        cluster::{addrs, all_list_members, start},
+        process::{AgentProcess, CliOutput, TestDir, agent_command, run},
+        wait::poll_until,
+    },
+};
+
+/// The way a message is tested.
+enum MessageCoverage {
+    /// The name of the test that covers the message.
+    Test(&'static str),
+    /// No test: the message rejects nothing, and only says where to find more information.
+    Informational,
+}
+
+/// Returns a fragment of each message, as written in the source, with the way it is tested.
+#[expect(clippy::too_many_lines, reason = "one table")]
+fn rows() -> Vec<(&'static str, MessageCoverage)> {
+    use MessageCoverage::{Informational, Test};
+    let members = || Test("suggested_command_lists_valid_ids_and_names");
+    let keys = || Test("suggested_commands_generate_and_list_keys");
+    let added = || Test("no_automatic_admission_without_gossip_key");
+    let recovered = || Test("one_command_recovers_lost_quorum_and_cluster_regrows");
+    let replaced = || Test("suggested_command_replaces_down_voter_with_waiting_server");
+    let judged = || Test("refusal_states_cause_and_fix");
+    let words = || Test("suggested_command_lists_known_clusters_and_agents");
+    vec![
+        ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
+        ("--require-encryption needs --encrypt-key-file", keys()),
+        ("{error}; `chronik-agent members` lists the ids", members()),
+        ("a UUID as `chronik-agent members` prints it", members()),
+        ("with the ids that `chronik-agent members` lists", members()),
+        ("no member is called {node:?}", members()),
+        ("no node {0} is known here", members()),
+        ("unknown agent {unknown}", members()),
+        ("no server {0} is known", members()),
+        ("with a key as `chronik-agent keygen` prints it", keys()),
+        ("with an id as `chronik-agent keys list` shows it", keys()),
+        ("invalid key id: write eight", keys()),
+        ("line {0} is not a valid key: write", keys()),
+        ("there is no key in it", keys()),
+        ("no node runs at {}", Test("first_founder_lost_before_start_is_excluded")),
+        ("report it with `chronik-agent bootstrap complete`", Test("operator_can_override_and_reset")),
+        ("no cluster is known here: bootstrap one first", words()),
+        ("a UUID as `chronik-agent bootstrap` prints it", words()),
+        ("unknown command `{0}`", Test("unknown_command_error_points_to_command_list")),
+        ("so it cannot report the voters", Test("operator_voter_list_supersedes_all_earlier_reports")),
+        (
+            "if that peer is gone or unrelated",
+            Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
+        ),
+        ("so keeping it would leave none", words()),
+        ("{0} is not a server or seed that counts", words()),
+        ("so it is still counted until you declare", Test("suggested_commands_forget_member")),
+        ("{0} is alive: stop its agent first", Test("suggested_commands_forget_member")),
+        ("{0} is this agent, which is running", Test("suggested_commands_forget_member")),
+        (
+            "override with `chronik-agent bootstrap reset --cluster {id}`",
+            Test("refused_override_has_no_effect_and_can_be_cancelled"),
+        ),
+        (", and then repeat the bootstrap with", Test("command_suggested_by_exec_adds_missing_endpoint")),
+        ("an older copy would undo bootstrap votes", Test("fault_ends_by_a_reset")),
+        ("invalid JSON ({0})", Test("certificate_verifies_offline_and_detects_tampering")),
+        ("the file has no `certificate`", Test("certificate_verifies_offline_and_detects_tampering")),
+        ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
+        ("the key of this agent was copied", Test("key_was_copied_ends_by_a_reset")),
+        ("too many overrides are known", Test("overrides_beyond_limit_are_refused_until_reset")),
+        ("no cluster is established here: see", recovered()),
+        ("is the leader, so quorum is not lost", recovered()),
+        ("keep the most up-to-date server", recovered()),
+        ("now, and stop it first if it is running", recovered()),
+        ("start the others; if they are permanently lost", recovered()),
+        ("start {voter}, or replace it with", replaced()),
+        ("replace that member with `chronik-agent voters replace {member}`", replaced()),
+        ("several agents are called {node:?}", added()),
+        ("no agent or member is called {node:?}", added()),
+        ("admit this one with `chronik-agent voters add NODE`", added()),
+        ("then run `chronik-agent voters add NODE`", added()),
+        ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
+        ("no gossip key is set, so run `chronik-agent voters add {name}`", added()),
+        ("the name is too long for a node name", added()),
+        ("start it through `chronik-agent exec`, or report its state", added()),
+        ("or remove it with `chronik-agent voters remove {member}`", judged()),
+        ("no agent {0} is known here", judged()),
+        ("is not in the cluster's member list: see", judged()),
+        ("so it cannot be replaced: remove it with", judged()),
+        ("any change already started continues", Informational),
+        (
+            "\"run `chronik-agent bootstrap` and follow its advice\"",
+            Test("voters_differ_ends_with_the_next_report"),
+        ),
+        ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
+        ("the local server is not a voter: see", Informational),
+        ("the local server is not a voter yet: see", Informational),
+        ("the local server has not reported any members yet", Informational),
+        ("is in this agent's cluster: see", Informational),
+        ("number {number} of `chronik-agent discovery`", Informational),
+        ("both claim this name: `chronik-agent bootstrap` says more", Informational),
+        ("compare `chronik-agent info` on both", Informational),
+        ("and give every agent --encrypt-key-file", Informational),
+        ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Informational),
+        ("`chronik-agent bootstrap` shows what to do", Informational),
+        ("the server does not respond: see", Informational),
+        (
+            "remove it; if the majority is lost",
+            Test("test_etcd_forms_one_cluster_from_files_variables_and_wrappers"),
+        ),
+        (
+            "or take over an existing cluster with",
+            Test("test_adopted_etcd_resumes_and_recovers_with_its_original_file"),
+        ),
+        ("and fix what `chronik-agent voters` reports there", Informational),
+        ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
+        ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
+        (
+            "the system account must list the agent's user",
+            Test("manually_started_nats_is_fixed_by_starting_with_exec"),
+        ),
+        ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
+        ("not done within {} s: check with", Informational),
+        (
+            "run `chronik-agent voters replace {name}` on {host}",
+            Test("every_agent_shows_a_lost_disk_and_the_same_fix"),
+        ),
+        ("`chronik-agent voters recover --keep {name} --i-will-lose-data`", recovered()),
+        ("start a new one and run `chronik-agent voters replace {name}`", replaced()),
+        ("start it through `chronik-agent exec` on {name}", Test("tutorial_output_matches_page")),
+        (
+            "`chronik-agent bootstrap resolve --keep {id}`",
+            Test("status_names_both_clusters_of_a_split_brain"),
+        ),
+        ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
+        ("`chronik-agent join {seed}` shows why", Informational),
+        ("so run `chronik-agent status` and follow its advice", Informational),
+        ("it is too old for this command", Informational),
+    ]
+}
+
+/// Appends the path and contents of every file with this extension under `folder` to `found`.
+fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            sources(&path, extension, found);
+        } else if path.extension().is_some_and(|kind| kind == extension) {
+            found.push((path.display().to_string(), fs::read_to_string(&path).unwrap()));
+        }
+    }
+}
+
+/// Returns the names of all Rust and conformance tests.
+pub(crate) fn all_test_names() -> BTreeSet<String> {
+    let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
+    ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), "rs", &mut files));
+    let mut python = Vec::new();
+    sources(&root.join("tests/conformance"), "py", &mut python);
+    let python = python.iter().flat_map(|(_, text)| text.lines());
+    let python = python.filter_map(|line| line.strip_prefix("def ")?.split_once('('));
+    let names = files.iter().flat_map(|(_, text)| text.split("fn ").skip(1));
+    names.filter_map(|after| after.split_once("()")).chain(python).map(|(name, _)| name.to_owned()).collect()
+}
+
+/// Returns the lines of a source file without comments and unit tests, joining each continued string literal into one
+/// line.
+fn lines(text: &str) -> Vec<String> {
+    let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
+    let joined = text.split("\\\n").map(str::trim_start).collect::<Vec<_>>().concat();
+    let lines = joined.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+    lines.map(str::to_owned).collect()
+}
+
+/// Returns true if a source line names a `chronik-agent` command.
+pub(crate) fn names_a_command(line: &str) -> bool {
+    line.contains("`chronik-agent ")
+}
+
+/// Returns every source line that may hold a user-facing message, with its file's path. Skips `reason.rs`, whose
+/// messages have their own table.
+fn message_lines() -> Vec<(String, String)> {
+    let mut files = Vec::new();
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "rs", &mut files);
+    let is_told = |path: &String| !["/reason.rs", "/tests.rs"].iter().any(|end| path.ends_with(end));
+    files.retain(|(path, _)| is_told(path));
+    let each = files.iter().flat_map(|(path, text)| lines(text).into_iter().map(|line| (path.clone(), line)));
+    each.collect()
+}
+
+/// Checks that every source line selected by `is_meant` contains the fragment of some row, that every row matches such
+/// a line, and that every test named by a row exists.
+#[track_caller]
+pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) -> bool) {
+    let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
+    for (path, line) in message_lines().iter().filter(|(_, line)| is_meant(line)) {
+        let found: Vec<usize> = (0..rows.len()).filter(|at| line.contains(rows[*at].0)).collect();
+        found.iter().for_each(|at| used[*at] = true);
+        if found.is_empty() {
+            missing.push(format!("{path}: {line}"));
+        }
+    }
+    assert!(missing.is_empty(), "no row for:\n{}", missing.join("\n"));
+    let tests = all_test_names();
+    for ((piece, test), used) in rows.iter().zip(used) {
+        assert!(used, "nothing says any more: {piece}");
+        assert!(test.is_none_or(|name| tests.contains(name)), "{piece}: no test {test:?}");
+    }
+}
+
+#[test]
+fn every_message_naming_a_command_has_table_row_and_test() {
+    let test = |(piece, row)| match row {
+        MessageCoverage::Test(name) => (piece, Some(name)),
+        MessageCoverage::Informational => (piece, None),
+    };
+    check_rows(&rows().into_iter().map(test).collect::<Vec<_>>(), names_a_command);
+}
+
+/// Returns the arguments of the first command that a message names, without the program name.
+#[track_caller]
+fn command(message: &str) -> Vec<String> {
+    let (_, command) =
+        message.split_once("`chronik-agent ").unwrap_or_else(|| panic!("no command in {message}"));
+    let words = command.split('`').next().unwrap().split(' ');
+    words.map(str::to_owned).collect()
+}
+
+/// Runs the command that a message names against an agent, and asserts that it succeeds.
+#[track_caller]
+fn run_suggested_command(agent: &AgentProcess, message: &str, more: &[&str]) -> CliOutput {
+    let words = command(message);
+    let at = agent.http_flag();
+    let ended = run(words.iter().map(String::as_str).chain([at.as_str()]).chain(more.iter().copied()));
+    assert_eq!(ended.code, 0, "{words:?}: {ended:?}");
+    ended
+}
+
+fn delete(agent: &AgentProcess, path: &str) -> (u16, String) {
+    agent.send(&format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"), "").problem()
+}
+
+#[test]
+fn unknown_command_error_points_to_command_list() {
+    let ended = run(["man", "forgets"]);
+    assert_eq!(ended.code, 64);
+    let listed = run(command(&ended.stderr)).stdout;
+    assert!(listed.lines().any(|line| line.trim().starts_with("forget ")), "{listed}");
+    assert_eq!(run(["man", "forget"]).code, 0);
+}
+
+const UNKNOWN_NODE_ID: &str = "00000000-0000-0000-0000-000000000009";
+
+#[test]
+fn suggested_command_lists_valid_ids_and_names() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+    let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let lists = |message: &str| {
+        let listed = run_suggested_command(&agent, message, &["--format", "json"]).stdout;
+        assert!(listed.contains(&me), "{listed}");
+    };
+    let (status, detail) = delete(&agent, "/v1/members/box");
+    assert_eq!(status, 400);
+    lists(&detail);
+    let (status, detail) = delete(&agent, &format!("/v1/members/{UNKNOWN_NODE_ID}"));
+    assert_eq!(status, 404);
+    lists(&detail);
+    let (status, detail) = agent.post("/v1/bootstrap/override", "{}").problem();
+    assert_eq!(status, 400);
+    lists(&detail);
+    let ended = run(["forget", "nobody", "--yes", &agent.http_flag()]);
+    assert_eq!(ended.code, 1);
+    lists(&ended.stderr);
+    let ended = run(["bootstrap", "adopt", "--voter", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
+    assert_eq!(ended.code, 1);
+    lists(&ended.stderr);
+    let ended = run(["bootstrap", "override", "--founders", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
+    assert_eq!(ended.code, 1);
+    lists(&ended.stderr);
+    assert_eq!(run(["bootstrap", "override", "--founders", &me, "--yes", &agent.http_flag()]).code, 0);
+}
+
+#[test]
+fn suggested_commands_generate_and_list_keys() {
+    let dir = TestDir::new();
+    let check = |flags: &[&str]| {
+        let apart =
+            ["--check", "--state-dir", "/nonexistent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+        run([&apart, flags].concat())
+    };
+    let needs = check(&["--require-encryption"]);
+    assert_eq!(needs.code, 64, "{needs:?}");
+    let made = run(command(&needs.stderr));
+    assert_eq!(made.code, 0);
+    for (text, problem) in [("", "there is no key in it"), ("x\n", "line 1 is not a valid key")] {
+        let ended = check(&["--encrypt-key-file", &dir.private_file("wrong", text)]);
+        assert!(ended.code == 64 && ended.stderr.contains(problem), "{ended:?}");
+        let again = dir.private_file("right", &run(command(&ended.stderr)).stdout);
+        assert_eq!(check(&["--encrypt-key-file", &again, "--require-encryption"]).code, 0);
+    }
+    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("key", &made.stdout)]);
+    let (status, detail) = agent.post("/v1/keys/install", "{}").problem();
+    assert_eq!(status, 400);
+    let key = run(command(&detail)).stdout;
+    assert_eq!(agent.post("/v1/keys/install", &json!({"key": key.trim()}).to_string()).status(), 200);
+    for body in ["{}", r#"{"id":"x"}"#] {
+        let (status, detail) = agent.post("/v1/keys/use", body).problem();
+        assert_eq!(status, 400);
+        let listed = run_suggested_command(&agent, &detail, &[]).stdout;
+        let is_id = |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let words = listed.split(|byte: char| !byte.is_ascii_alphanumeric());
+        let id = words.map(str::trim).find(is_id).unwrap_or_else(|| panic!("no id in {listed}"));
+        assert_eq!(agent.post("/v1/keys/use", &json!({"id": id}).to_string()).status(), 200);
+    }
+}
+
+#[test]
+fn suggested_command_lists_known_clusters_and_agents() {
+    let agent = AgentProcess::start(&["--join-only"]);
+    let ended = run(["bootstrap", "complete", &agent.http_flag()]);
+    assert_eq!(ended.code, 1);
+    assert!(
+        run_suggested_command(&agent, &ended.stderr, &[]).stdout.contains("join_only"),
+        "it says why there is none"
+    );
+    let ended = run(["bootstrap", "resolve", "--keep", "x", "--yes", &agent.http_flag()]);
+    assert_ne!(ended.code, 0);
+    run_suggested_command(&agent, &ended.stderr, &[]);
+    for words in [["resolve", "--keep", UNKNOWN_NODE_ID], ["vouch", "--gone", UNKNOWN_NODE_ID]] {
+        let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
+        assert_eq!(ended.code, 1);
+        run_suggested_command(&agent, &ended.stderr, &[]);
+    }
+}
+
+#[test]
+fn suggested_commands_forget_member() {
+    let (addrs, seeds) = addrs(2);
+    let flags = ["--join", &seeds, "--profile", "local", "--bootstrap-expect", "3"];
+    let [a, mut b] = std::array::from_fn(|n| start(["a", "b"][n], &addrs[n], &flags));
+    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    let own = run(["forget", "b", "--yes", &b.http_flag()]);
+    assert!(own.code == 1 && own.stderr.contains("is this agent"), "{own:?}");
+    let refused = run(["forget", "b", "--yes", &a.http_flag()]);
+    assert_eq!(refused.code, 1);
+    assert_eq!(command(&own.stderr), command(&refused.stderr));
+    run_suggested_command(&b, &refused.stderr, &[]);
+    assert_eq!(b.wait_for_exit(), 0);
+    poll_until(Duration::from_secs(10), || all_list_members([&a], &[("a", "alive"), ("b", "left")]));
+    assert_eq!(run(["forget", "b", "--yes", &a.http_flag()]).code, 0);
+    b.restart();
+    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    b.kill();
+    poll_until(Duration::from_secs(30), || all_list_members([&a], &[("a", "alive"), ("b", "failed")]));
+    let forgotten = run(["forget", "b", "--yes", &a.http_flag()]);
+    assert!(forgotten.code == 0 && forgotten.stderr.contains("It may have voted"), "{forgotten:?}");
+    run_suggested_command(&a, forgotten.stderr.split("It may").last().unwrap(), &["--yes"]);
+}
+
+/// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
+/// bootstrap, so adding one needs an override.
+#[test]
+fn command_suggested_by_exec_adds_missing_endpoint() {
+    let dir = std::rc::Rc::new(TestDir::new());
+    let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--bootstrap-expect", "1"];
+    let agent = AgentProcess::launch(dir.clone(), &flags);
+    let met = |answer: &Value| answer["decision"] == "bootstrap";
+    wait_until(&agent, PEEK_DECISION_PATH, met);
+    let data = dir.0.join("data").display().to_string();
+    let exec = |agent: &AgentProcess| {
+        let at = agent.http_flag();
+        let args = ["exec", &at, "--template", "etcd", "--timeout", "30s", "--attest", &data, "--", "echo"];
+        CliOutput::from(agent_command().args(args).output().unwrap())
+    };
+    let failed = exec(&agent);
+    assert_eq!(failed.code, 1);
+    drop(agent);
+    let agent = AgentProcess::launch(dir.clone(), &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat());
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| !answer["cluster_id"].is_null());
+    run_suggested_command(
+        &agent,
+        failed.stderr.rsplit("repeat the bootstrap with").next().unwrap(),
+        &["--yes"],
+    );
+    let filled = exec(&agent);
+    assert!(
+        filled.code == 0 && filled.stdout.contains("--initial-cluster=box=http://127.0.0.1:2380"),
+        "{filled:?}"
+    );
+}
+
+#[test]
+fn voter_without_ordinal_is_reported_until_it_has_one() {
+    let places = agent_slots(2);
+    let first = places[0].start(&["--bootstrap-expect", "1"]);
+    wait_until(&first, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    let second = places[1].start(&["--join-only", "--join", &places[0].gossip]);
+    wait_until(&first, "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(2));
+    let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let report = |index: &str, voter: &str| {
+        run([
+            "bootstrap",
+            "complete",
+            "--config-index",
+            index,
+            "--voter",
+            "1",
+            "--voter",
+            voter,
+            &first.http_flag(),
+        ])
+    };
+    let apart = "raft=10.0.0.9:5001";
+    let told = report("1", &id);
+    assert!(told.code == 0 && told.stderr.starts_with("voter node-2 has no number: "), "{told:?}");
+    assert!(told.stderr.contains("set it with --voter N=ID, and list all other voters too"), "{told:?}");
+    let told = report("2", &format!("2={id}"));
+    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
+    let told = report("3", apart);
+    assert!(told.code == 0 && told.stderr.starts_with(&format!("voter {apart} has no number: ")), "{told:?}");
+    let told = report("4", &format!("3={apart}"));
+    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
+}

@@ -1,0 +1,5 @@
+//! Checks the manual and the files in `deploy/` against the agent.
+
+mod deploy_files;
+mod generated_pages;
+mod performance_page;

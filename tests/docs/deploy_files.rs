@@ -1,0 +1,139 @@
+//! Checks the files in `deploy/` and the flags in docs/reference/flags.md against the binary.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+};
+
+use chronik_agent::config::{FLAGS, Flag};
+use serde_json::{Value, json};
+
+use crate::support::process::{AgentProcess, CliOutput, agent_command, run};
+
+fn deploy_path(file: &str) -> String {
+    format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))
+}
+
+#[test]
+fn example_config_is_accepted() {
+    let file = deploy_path("chronik-agent.toml");
+    let state = std::env::temp_dir().join("chronik-agent-none").display().to_string();
+    let CliOutput { code, stdout: plan, stderr: error } = run([
+        "--check",
+        "--config",
+        &file,
+        "--node-name",
+        "box",
+        "--state-dir",
+        &state,
+        "--bind",
+        "127.0.0.1:0",
+    ]);
+    let expected = format!(
+        "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
+         advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
+         http token  none: any user on this host can make changes\n\
+         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   once 3 servers are present\n\
+         endpoints   raft=:5001, kafka=:9092, wal=:9291\ntags        zone=a\n\
+         server      chronik, queried at http://127.0.0.1:6092\n\
+         seeds       provider=static addrs=node-1.example.com,node-2.example.com,node-3.example.com\n"
+    );
+    assert_eq!((code, plan, error), (0, expected, String::new()));
+}
+
+/// This only checks the settings; `tests/compose` runs the file with real etcd servers.
+#[test]
+fn compose_environment_is_accepted() {
+    let compose = std::fs::read_to_string(deploy_path("compose.yaml")).unwrap();
+    let settings = compose.lines().filter_map(|line| line.trim().split_once(": "));
+    let settings = settings.filter(|(name, _)| name.starts_with("CHRONIK_AGENT_"));
+    let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
+    check_plan(
+        settings,
+        &[
+            "seeds       provider=static addrs=agent-1,agent-2,agent-3",
+            "server      etcd, queried at http://etcd-3:2379",
+            "endpoints   peer=etcd-3:2380, client=etcd-3:2379",
+        ],
+    );
+}
+
+/// Asserts that `--check` prints all of `lines` when run with these environment variables.
+#[track_caller]
+fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
+    let mut agent = agent_command();
+    let words = ["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node-name", "etcd-1"];
+    let output = agent.args(words).envs(settings).output().unwrap();
+    let plan = String::from_utf8(output.stdout).unwrap();
+    for line in lines {
+        assert!(plan.lines().any(|found| found == *line), "{line} is not in\n{plan}{:?}", output.stderr);
+    }
+}
+
+#[cfg(feature = "dns")]
+#[test]
+fn kubernetes_environment_is_accepted() {
+    let manifest = std::fs::read_to_string(deploy_path("kubernetes/etcd.yaml")).unwrap();
+    let entries = manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: CHRONIK_AGENT_"));
+    let dir = crate::support::process::TestDir::new();
+    let key = dir.gossip_key_file();
+    let settings = entries.filter_map(|entry| entry.strip_suffix('}')?.split_once(", value: "));
+    let settings = settings.map(|(name, value)| {
+        let value = value.trim_matches('"').replace("$(CHRONIK_AGENT_NODE_NAME)", "etcd-1");
+        (format!("CHRONIK_AGENT_{name}"), value.replace("/etc/chronik-agent/key", &key))
+    });
+    check_plan(
+        settings,
+        &[
+            "seeds       provider=dns name=_gossip._udp.etcd search=yes",
+            "endpoints   peer=etcd-1.etcd:2380, client=etcd-1.etcd:2379",
+        ],
+    );
+}
+
+/// By default systemd gives up after five failed starts, although the cause may be temporary.
+#[test]
+fn systemd_unit_restarts_indefinitely() {
+    let unit = std::fs::read_to_string(deploy_path("systemd/chronik-agent.service")).unwrap();
+    let (head, service) = unit.split_once("[Service]").unwrap();
+    assert!(head.lines().any(|line| line == "StartLimitIntervalSec=0"), "{head}");
+    assert!(service.lines().any(|line| line == "Restart=on-failure"), "{service}");
+}
+
+#[test]
+fn aws_policy_allows_one_action() {
+    let policy: Value =
+        serde_json::from_slice(&std::fs::read(deploy_path("aws/policy.json")).unwrap()).unwrap();
+    let allowed: Vec<_> =
+        policy["Statement"].as_array().unwrap().iter().map(|one| (&one["Effect"], &one["Action"])).collect();
+    assert_eq!(allowed, [(&json!("Allow"), &json!("ec2:DescribeInstances"))]);
+}
+
+#[test]
+fn flags_page_lists_all_flags_with_defaults() {
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/flags.md")).unwrap();
+    let rows = page.lines().filter(|line| line.starts_with("| `--"));
+    let listed: BTreeMap<_, _> = rows.map(name_and_default).collect();
+    let default = |flag: &Flag| flag.default().unwrap_or_else(|| "none".to_owned());
+    let flags = FLAGS.iter().map(|flag| (flag.name.to_owned(), default(flag)));
+    let on_the_command_line_only = ["config", "check"].map(|name| (name.to_owned(), "none".to_owned()));
+    assert_eq!(listed, flags.chain(on_the_command_line_only).collect());
+}
+
+/// Returns the flag name and the default from the first two cells of a table row, without backticks.
+fn name_and_default(row: &str) -> (String, String) {
+    let cells: Vec<_> = row.split(" | ").collect();
+    let name = cells[0].trim_start_matches("| `--").split([' ', '`']).next().unwrap();
+    (name.to_owned(), cells[1].replace('`', ""))
+}
+
+#[test]
+fn info_shows_every_flag() {
+    let agent = AgentProcess::start(&[]);
+    let info = agent.get("/v1/info").json();
+    let shown: BTreeSet<_> = info["config"].as_object().unwrap().keys().cloned().collect();
+    // The addresses of `join` are shown as one more entry of `retry_join`.
+    let flags = FLAGS.iter().map(|flag| flag.name).filter(|name| *name != "join");
+    assert_eq!(shown, flags.map(|name| name.replace('-', "_")).collect());
+}

@@ -1,0 +1,37 @@
+//! Checks the performance page against the raw results that it is generated from.
+
+#[path = "../../benches/report/page.rs"]
+mod page;
+
+use std::{fs, path::Path};
+
+use crate::support::process::TestDir;
+
+#[test]
+fn page_matches_raw_results() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    crate::docs::generated_pages::check(page::PATH, &page::render(root).unwrap());
+}
+
+#[test]
+fn invalid_raw_result_is_reported_with_file_and_line() {
+    let dir = TestDir::new();
+    let raw = dir.0.join("docs/performance");
+    fs::create_dir_all(&raw).unwrap();
+    fs::write(raw.join("provenance.txt"), "").unwrap();
+    let valid = r#"{"suite":"sim","scenario":"join","n":1000,"seed":1,"seconds":1.25}"#;
+    let render = |lines: &str| {
+        fs::write(raw.join("a.jsonl"), lines).unwrap();
+        page::render(&dir.0)
+    };
+    assert!(render(valid).unwrap().contains("| 1000 | 1 | 1.25 | - | - | - |"));
+    let invalid = [
+        ("{", "line 2: invalid JSON `{`"),
+        (r#"{"suite":"sim","n":3}"#, "line 2: missing `scenario`; correct or remove the line"),
+        (r#"{"suite":"sim","scenario":"join"}"#, "line 2: missing member count `n`"),
+    ];
+    for (line, expected) in invalid {
+        let error = render(&format!("{valid}\n{line}\n")).unwrap_err();
+        assert!(error.contains("a.jsonl, ") && error.contains(expected), "{error}");
+    }
+}

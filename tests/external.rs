@@ -1,0 +1,54 @@
+//! Tests with external dependencies: etcd, NATS, ZooKeeper, name servers, an EC2 mock, a tracer, a clock-shifting
+//! library, and root privileges. `cargo nextest run` skips them so that it passes anywhere; `tests/run` installs the
+//! dependencies and runs them. A missing dependency fails the test with instructions for installing it.
+
+mod demo;
+#[cfg(feature = "aws")]
+mod discovery_aws;
+#[cfg(feature = "dns")]
+mod discovery_dns;
+mod disk_faults;
+mod documented_cluster;
+mod etcd;
+mod etcd_driver;
+mod etcd_membership;
+mod etcd_repair;
+mod hooks;
+mod hosts_file;
+mod known_issues;
+mod monitoring;
+mod nats;
+mod openapi;
+mod proxies;
+mod rabbitmq;
+mod redis;
+mod supervisor;
+mod tutorial;
+mod wall_clock;
+mod web_ui;
+mod zookeeper;
+
+/// Asserts that each of these commands is installed; each is named with the Debian package that has it.
+#[track_caller]
+fn require_commands(commands: &[(&str, &str)]) {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_there = |command: &str| std::env::split_paths(&path).any(|place| place.join(command).exists());
+    let missing = commands.iter().filter(|(command, _)| !is_there(command));
+    let missing: Vec<_> =
+        missing.map(|(command, package)| format!("{command} ({package} on Debian)")).collect();
+    assert!(
+        missing.is_empty(),
+        "missing here: {}; install that, or run tests/run as root once, which does",
+        missing.join(", ")
+    );
+}
+
+/// Asserts that root runs the test: only root may mount, and trace other processes.
+#[track_caller]
+fn require_root() {
+    let is_root = rustix::process::geteuid().is_root();
+    assert!(
+        is_root,
+        "only root may mount and trace: run this test as root; tests/run leaves it out otherwise"
+    );
+}

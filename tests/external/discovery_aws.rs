@@ -1,0 +1,150 @@
+//! Tests `provider=aws` end to end, from an instance in a mock EC2 to an entry in the member list. The instances have
+//! the loopback addresses that the agents listen on.
+
+use std::{
+    io,
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use crate::{
+    moto::Moto,
+    support::{
+        cluster::{addrs, all_list_members, start},
+        process::{AgentProcess, CliOutput, run},
+        wait::{now, poll_until},
+    },
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+
+/// A TCP proxy that can be told to block all traffic.
+struct BlockableProxy {
+    addr: SocketAddr,
+    blocked: Arc<AtomicBool>,
+}
+
+impl BlockableProxy {
+    fn in_front_of(server: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let gate = Self { addr: listener.local_addr().unwrap(), blocked: Arc::default() };
+        let barred = gate.blocked.clone();
+        // The thread ends with the test's process.
+        thread::spawn(move || {
+            for stream in listener.incoming().map_while(Result::ok) {
+                if !barred.load(Ordering::Relaxed) {
+                    let onward = TcpStream::connect(server).unwrap();
+                    forward(stream.try_clone().unwrap(), onward.try_clone().unwrap(), &barred);
+                    forward(onward, stream, &barred);
+                }
+            }
+        });
+        gate
+    }
+}
+
+/// Forwards bytes until the proxy is blocked.
+fn forward(mut from: TcpStream, mut to: TcpStream, barred: &Arc<AtomicBool>) {
+    let barred = barred.clone();
+    thread::spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = io::Read::read(&mut from, &mut buffer) {
+            if barred.load(Ordering::Relaxed) || io::Write::write_all(&mut to, &buffer[..length]).is_err() {
+                break;
+            }
+        }
+        from.shutdown(Shutdown::Both).ok();
+        to.shutdown(Shutdown::Both).ok();
+    });
+}
+
+fn provider(agent: &AgentProcess) -> Value {
+    agent.get("/v1/discovery").json()["providers"][0].clone()
+}
+
+#[test]
+fn instances_discover_each_other_despite_ec2_outage() {
+    let moto = Moto::start();
+    let gate = BlockableProxy::in_front_of(
+        moto.url.trim_start_matches("http://").trim_end_matches('/').parse().unwrap(),
+    );
+    let (addrs, _) = addrs(4);
+    let instances: Vec<_> = addrs.iter().map(String::as_str).collect();
+    moto.fill("servers", &instances[..3]);
+    let spec = format!(
+        "provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{} access_key_id=any \
+         secret_access_key=hunter2",
+        gate.addr
+    );
+    // With five servers expected and only three present, the agents poll at the maximum rate.
+    let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
+    let begin = now();
+    let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
+    poll_until(5 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    println!("all list three {:?} after the first start", begin.elapsed());
+    // Each agent learns its zone from EC2 and publishes it as a tag.
+    poll_until(5 * SECOND, || {
+        let members = a.get("/v1/members").json();
+        let zones =
+            members["members"].as_array().unwrap().iter().map(|member| member["tags"]["zone"].clone());
+        let zones: Vec<_> = zones.collect();
+        let is_told =
+            zones.iter().all(|zone| zone.as_str().is_some_and(|zone| zone.starts_with("us-east-1")));
+        is_told.then_some(()).ok_or_else(|| format!("{zones:?}"))
+    });
+    let instance = provider(&a)["instances"][format!("{}:7946", addrs[1])].clone();
+    assert!(instance["id"].as_str().is_some_and(|id| id.starts_with("i-")), "{instance}");
+    assert_eq!(instance["state"], "running");
+
+    // `d` has no seeds: only the others can find it.
+    let d = start("d", &addrs[3], &[]);
+    moto.fill("servers", &instances[3..]);
+    let all = [&ALL_ALIVE[..], &[("d", "alive")]].concat();
+    let (_, took) = poll_until(40 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
+    println!("found {took:?} after its instance ran");
+
+    let (before, _) = poll_until(70 * SECOND, || {
+        let found = provider(&a);
+        (found["addrs"].as_array().unwrap().len() == 4)
+            .then_some(found.clone())
+            .ok_or_else(|| found.to_string())
+    });
+    gate.blocked.store(true, Ordering::Relaxed);
+    let (failing, _) = poll_until(90 * SECOND, || {
+        let found = provider(&a);
+        found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
+    });
+    println!("meanwhile: {}", failing["error"]);
+    assert_eq!(failing["addrs"], before["addrs"], "the last good answer holds");
+    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
+    gate.blocked.store(false, Ordering::Relaxed);
+    let (_, took) = poll_until(90 * SECOND, || {
+        let found = provider(&a);
+        (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
+    });
+    println!("asked with success {took:?} after its return");
+    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
+    for agent in [&a, &b, &c, &d] {
+        assert!(!agent.log().contains("status=failed"), "{}", agent.log());
+        assert!(!agent.log().contains("hunter2"), "a secret in the log");
+        assert!(
+            !agent.get("/v1/info").body.contains("hunter2")
+                && !agent.get("/v1/discovery").body.contains("hunter2")
+        );
+    }
+}
+
+#[test]
+fn mistyped_provider_key_gets_suggestion_before_startup() {
+    let spec = "provider=aws tag_kye=chronik tag_value=server";
+    let expected = "chronik-agent: --retry-join number 1: unknown key `tag_kye` for provider=aws; did you mean `tag_key`?\n";
+    assert_eq!(run(["--retry-join", spec]), CliOutput::failed(64, expected));
+}

@@ -1,0 +1,87 @@
+//! Tests `provider=dns` end to end, from a record in a real name server to an entry in the member list.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::{
+    knot::Knot,
+    support::{
+        cluster::{addrs, all_list_members, start},
+        process::AgentProcess,
+        wait::{now, poll_until},
+    },
+};
+
+const NAME: &str = "_chronik._udp.svc.test";
+const SECOND: Duration = Duration::from_secs(1);
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+
+/// Adds the records of an agent, with a time to live of a second.
+fn add_records(knot: &Knot, name: &str, addr: &str) {
+    knot.update(&format!("add {name}.svc.test. 1 A {addr}"));
+    knot.update(&format!("add {NAME}. 1 SRV 0 0 7946 {name}.svc.test."));
+}
+
+/// Starts three agents whose only source of seeds is the name server.
+fn start_dns_trio(knot: &Knot, expect: &str) -> ([AgentProcess; 3], Duration) {
+    let (addrs, _) = addrs(3);
+    let names = ["a", "b", "c"];
+    for (name, addr) in names.iter().zip(&addrs) {
+        add_records(knot, name, addr);
+    }
+    let spec = knot.spec(NAME);
+    let flags = ["--retry-join", &spec, "--bootstrap-expect", expect];
+    let begin = now();
+    let agents = std::array::from_fn(|n| start(names[n], &addrs[n], &flags));
+    poll_until(2 * SECOND, || all_list_members(&agents, &ALL_ALIVE));
+    (agents, begin.elapsed())
+}
+
+fn provider(agent: &AgentProcess) -> Value {
+    agent.get("/v1/discovery").json()["providers"][0].clone()
+}
+
+#[test]
+fn running_agents_discover_agent_added_to_dns() {
+    let knot = Knot::start();
+    let ([a, b, c], took) = start_dns_trio(&knot, "4");
+    println!("all list three {took:?} after the first start");
+    let (addr, _) = addrs(1);
+    // `d` has no seeds: only the others can find it.
+    let d = start("d", &addr[0], &[]);
+    add_records(&knot, "d", &addr[0]);
+    let all = [&ALL_ALIVE[..], &[("d", "alive")]].concat();
+    let (_, took) = poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
+    println!("found {took:?} after it was listed");
+    assert_eq!(a.get("/v1/quorum").json()["expect_met"], true);
+}
+
+#[test]
+fn name_server_outage_does_not_affect_cluster() {
+    let mut knot = Knot::start();
+    let ([a, b, c], _) = start_dns_trio(&knot, "3");
+    let before = provider(&a);
+    assert_eq!((&before["error"], before["addrs"].as_array().unwrap().len()), (&Value::Null, 3));
+    knot.stop();
+    let (failing, _) = poll_until(20 * SECOND, || {
+        let found = provider(&a);
+        found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
+    });
+    assert_eq!(failing["addrs"], before["addrs"], "the last good answer holds");
+    let error = failing["error"].as_str().unwrap();
+    println!("meanwhile: {error}");
+    assert!(error.contains(NAME), "{error}");
+    assert!(failing["failures"].as_u64() >= Some(1) && failing["next"].is_string(), "{failing}");
+    assert_eq!(all_list_members([&a, &b, &c], &ALL_ALIVE), Ok(()));
+    knot.resume();
+    let (_, took) = poll_until(40 * SECOND, || {
+        let found = provider(&a);
+        (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
+    });
+    println!("asked with success {took:?} after its return");
+    assert_eq!(all_list_members([&a, &b, &c], &ALL_ALIVE), Ok(()));
+    for agent in [&a, &b, &c] {
+        assert!(!agent.log().contains("status=failed"), "{}", agent.log());
+    }
+}

@@ -1,0 +1,305 @@
+//! Tests real agents on full, read-only, slow and broken disks. They must keep running, report the problem and its fix,
+//! acknowledge nothing that is not on disk, and recover automatically once the disk works again.
+//!
+//! Each fault affects one agent only, through its own mount namespace or tracer. Both need root.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use chronik_agent::bootstrap::NodeRecord;
+
+use crate::{
+    external::{require_commands, require_root},
+    support::{
+        cluster::{addrs, all_list_members, ever_logged_status, start},
+        environment,
+        process::{AgentProcess, TestDir, request},
+        wait::{now, poll_until},
+    },
+};
+
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+/// Recovery timeout: a failed write is retried every 5 s, and then the servers must reach agreement.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A command wrapper that creates a private mount namespace.
+const MOUNT_NAMESPACE: [&str; 5] = ["unshare", "--mount", "sh", "-c", "exec \"$0\" \"$@\""];
+/// A command wrapper that creates a mount namespace with a tiny file system for the state directory.
+const SMALL_DISK: [&str; 5] = [
+    "unshare",
+    "--mount",
+    "sh",
+    "-c",
+    "mkdir -p DIR/state && mount -t tmpfs -o size=64k,mode=0700 tmpfs DIR/state && exec \"$0\" \"$@\"",
+];
+
+fn require_disk_fault_tools() {
+    require_root();
+    require_commands(&[("unshare", "util-linux"), ("nsenter", "util-linux"), ("strace", "strace")]);
+}
+
+/// The state directory in the agent's mount namespace.
+fn state(agent: &AgentProcess) -> PathBuf {
+    let dir = agent.dir.0.join("state");
+    PathBuf::from(format!("/proc/{}/root{}", agent.pid(), dir.display()))
+}
+
+/// Fills the disk with one file and returns its path; removing the file frees the space.
+fn fill(agent: &AgentProcess) -> PathBuf {
+    let path = state(agent).join("filler");
+    let mut file = fs::File::create(&path).unwrap();
+    let full = (0..10_000).find_map(|_| file.write_all(&[7; 512]).err()).unwrap();
+    assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
+    path
+}
+
+/// Runs a script in the agent's mount namespace; `$0` is the state directory.
+fn run_in_namespace(agent: &AgentProcess, script: &str) {
+    let (pid, dir) = (agent.pid().to_string(), agent.dir.0.join("state"));
+    let mut command = Command::new("nsenter");
+    command.args(["--mount", "--target", &pid, "sh", "-c", script]).arg(dir);
+    assert!(command.status().unwrap().success(), "{script}");
+}
+
+/// A tracer that makes the agent's `fsync` calls fail or stall until it is dropped.
+struct FsyncFaultInjector(Child);
+
+impl FsyncFaultInjector {
+    fn new(agent: &AgentProcess, what: &str) -> Self {
+        let mut command = Command::new("strace");
+        command.args(["-f", "-o", "/dev/null", "-e", "trace=fsync", "-e", &format!("inject=fsync:{what}")]);
+        let pid = agent.pid().to_string();
+        let mut tracer = command.args(["-p", &pid]).stderr(Stdio::piped()).spawn().unwrap();
+        let mut said = BufReader::new(tracer.stderr.take().unwrap());
+        let mut line = String::new();
+        said.read_line(&mut line).unwrap();
+        assert!(line.contains("attached"), "{line}");
+        // A tracer whose output is not read would stop.
+        std::thread::spawn(move || said.lines().for_each(drop));
+        Self(tracer)
+    }
+}
+
+impl Drop for FsyncFaultInjector {
+    fn drop(&mut self) {
+        let pid = self.0.id().to_string();
+        Command::new("kill").args(["-s", "INT", &pid]).status().ok();
+        self.0.wait().ok();
+    }
+}
+
+fn bootstrap(agent: &AgentProcess) -> serde_json::Value {
+    agent.get("/v1/bootstrap").json()
+}
+
+/// The message of the fault that the agent reports.
+fn fault(agent: &AgentProcess) -> Result<String, String> {
+    let said = bootstrap(agent);
+    let reasons = said["reasons"].as_array().unwrap();
+    let fault = reasons.iter().find(|reason| reason["code"] == "fault");
+    fault.map(|fault| fault["message"].as_str().unwrap().to_owned()).ok_or_else(|| said.to_string())
+}
+
+fn no_fault(agent: &AgentProcess) -> Result<(), String> {
+    fault(agent).map_or(Ok(()), Err)
+}
+
+/// Returns the id of the cluster that all of these agents have decided to bootstrap or resume.
+fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
+    let mut ids = Vec::new();
+    for agent in agents {
+        let said = bootstrap(agent);
+        match (said["decision"].as_str().unwrap(), said["cluster_id"].as_str()) {
+            ("bootstrap" | "resume", Some(id)) => ids.push(id.to_owned()),
+            _ => return Err(said.to_string()),
+        }
+    }
+    ids.dedup();
+    assert_eq!(ids.len(), 1, "two clusters");
+    Ok(ids.remove(0))
+}
+
+/// Reports the cluster as established; returns the HTTP status and the error detail, if any.
+fn establish(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
+    let head =
+        "PUT /v1/bootstrap/established HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
+    let body = format!(
+        r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
+    );
+    let response = request(&mut TcpStream::connect(at).unwrap(), head, &body);
+    if response.status() == 200 { (200, String::new()) } else { response.problem() }
+}
+
+fn config_index(agent: &AgentProcess) -> u64 {
+    bootstrap(agent)["config_index"].as_u64().unwrap()
+}
+
+/// Starts `c` by `wrapper`; returns the addresses and the seeds of all three agents, too.
+fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
+    let (addrs, seeds) = addrs(3);
+    let flags = ["--node-name", "c", "--bind", &addrs[2], "--join", &seeds, "--bootstrap-expect", "3"];
+    (AgentProcess::launch_wrapped(wrapper, TestDir::new(), &flags), addrs, seeds)
+}
+
+/// Starts `a` and `b`, with healthy disks.
+fn start_others(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
+    let flags = ["--join", seeds, "--bootstrap-expect", "3"];
+    [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)]
+}
+
+#[test]
+fn full_disk_is_reported_and_blocks_voting_until_freed() {
+    require_disk_fault_tools();
+    let (c, addrs, seeds) = start_c(&SMALL_DISK);
+    let filler = fill(&c);
+    let record = || fs::read(state(&c).join("node.json")).unwrap();
+    let before = record();
+    let [a, b] = start_others(&addrs, &seeds);
+    let (message, _) = poll_until(TIMEOUT, || fault(&c));
+    let path = c.dir.0.join("state/node.json");
+    let expected = format!(
+        "--state-dir {}: cannot write it: No space left on device (os error 28); free some disk space",
+        path.display()
+    );
+    assert!(message.contains(&expected), "{message}");
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    assert_eq!(c.get("/livez").status(), 200);
+    assert!(c.get("/metrics").body.contains("bootstrap_reason{code=\"fault\"} 1\n"));
+    let attested = c.put("/v1/server", r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#);
+    assert_eq!((attested.status(), attested.json()["decision"].as_str()), (200, Some("wait")));
+    assert_eq!(record(), before, "the old record stays whole");
+    for agent in [&a, &b] {
+        assert_eq!(bootstrap(agent)["decision"], "wait", "three are needed, and one cannot vote");
+    }
+    fs::remove_file(filler).unwrap();
+    let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
+    eprintln!("founded {took:.2?} after there was room");
+    poll_until(TIMEOUT, || no_fault(&c));
+    assert_ne!(record(), before);
+    let recovered = "the state file was written: this agent can vote in bootstrap again";
+    assert!(c.log().contains(recovered), "{}", c.log());
+    assert_eq!(c.log().matches("ERROR").count(), 1, "told once, not at every attempt");
+    // After bootstrap, a report that is not on disk is not acknowledged.
+    let (filler, before) = (fill(&c), record());
+    let (status, detail) = establish(c.http, &cluster, 1);
+    assert_eq!(status, 503, "{detail}");
+    assert!(detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"), "{detail}");
+    assert_eq!((record(), bootstrap(&c)["established"].as_bool()), (before, Some(false)));
+    fs::remove_file(filler).unwrap();
+    poll_until(RECOVERY_TIMEOUT, || {
+        if config_index(&c) == 1 { no_fault(&c) } else { Err("not written".to_owned()) }
+    });
+    assert_eq!(bootstrap(&c)["decision"], "resume");
+    assert_resets_only_if_written(&c);
+}
+
+/// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
+fn assert_resets_only_if_written(agent: &AgentProcess) {
+    let id = || agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
+    let (filler, before) = (fill(agent), id());
+    let (status, detail) = reset().problem();
+    assert_eq!(status, 503, "{detail}");
+    assert!(detail.starts_with("not on disk yet: the node was not reset: "), "{detail}");
+    assert!(detail.contains("free some disk space"), "{detail}");
+    fs::remove_file(filler).unwrap();
+    assert_eq!((id(), bootstrap(agent)["decision"].as_str()), (before, Some("resume")));
+    let done = reset();
+    assert_eq!(done.status(), 200);
+    let new_id = done.json()["new_id"].as_str().unwrap().to_owned();
+    let record = fs::read_to_string(state(agent).join("node.json")).unwrap();
+    let (_, json) = record.split_once('\n').unwrap();
+    let record: NodeRecord = serde_json::from_str(json).unwrap();
+    assert_eq!(record.founding.node_id().to_string(), new_id);
+}
+
+#[test]
+fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
+    require_disk_fault_tools();
+    let (mut c, addrs, seeds) = start_c(&MOUNT_NAMESPACE);
+    let [a, b] = start_others(&addrs, &seeds);
+    let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
+    let id = c.get("/v1/self").json()["id"].clone();
+    assert_eq!(establish(c.http, &cluster, 1), (200, String::new()));
+    // The disk is read-only, as the kernel makes it after an error.
+    run_in_namespace(&c, "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"");
+    assert_refused(
+        &c,
+        &cluster,
+        2,
+        "Read-only file system (os error 30); find out why it is mounted read-only",
+    );
+    assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server goes on with its data");
+    run_in_namespace(&c, "umount \"$0\"");
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
+    assert_eq!(config_index(&c), 2, "what was in doubt is done");
+    // The disk is broken, and the agent crashes before it recovers.
+    let broken = FsyncFaultInjector::new(&c, "error=EIO");
+    assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    c.kill();
+    drop(broken);
+    c.restart();
+    assert_eq!(c.get("/v1/self").json()["id"], id);
+    assert!(config_index(&c) >= 2, "an acknowledged report is lost");
+    assert_eq!(agreed_cluster_id(&[&c]), Ok(cluster.clone()));
+    let broken = FsyncFaultInjector::new(&c, "error=EIO");
+    assert_refused(&c, &cluster, 4, "Input/output error");
+    drop(broken);
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
+    assert_eq!(config_index(&c), 4);
+    // The disk is slow: the file and its directory are synced, 2 s each, and only the caller waits for that.
+    let slow = FsyncFaultInjector::new(&c, "delay_exit=2s");
+    let (at, cluster) = (c.http, cluster.as_str());
+    let asked = std::thread::scope(|scope| {
+        let begin = now();
+        let asked = scope.spawn(move || (establish(at, cluster, 5), begin.elapsed()));
+        let mut worst = Duration::ZERO;
+        while !asked.is_finished() {
+            let begin = now();
+            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+            worst = worst.max(begin.elapsed());
+        }
+        eprintln!("three answers of three agents while the disk was slow: {worst:.2?} at worst");
+        assert!(worst < Duration::from_secs(1), "{worst:?}");
+        asked.join().unwrap()
+    });
+    assert_eq!(asked.0, (200, String::new()));
+    assert!(asked.1 >= Duration::from_secs(4), "it was not slow: {asked:?}");
+    drop(slow);
+    assert_eq!(config_index(&c), 5);
+    for agent in [&a, &b, &c] {
+        assert!(no_fault(agent).is_ok() && all_list_members([agent], &ALL_ALIVE).is_ok());
+    }
+}
+
+/// Asserts that a report is not acknowledged, and that the agent reports the fault and its fix while staying live.
+fn assert_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &str) {
+    let (status, detail) = establish(agent.http, cluster, index);
+    assert_eq!(status, 503, "{detail}");
+    assert!(detail.contains(why), "{detail}");
+    assert!(fault(agent).unwrap().contains(why));
+    assert_eq!(agent.get("/livez").status(), 200);
+}
+
+#[test]
+fn cluster_bootstraps_on_slow_disk_without_failures() {
+    require_disk_fault_tools();
+    let (c, addrs, seeds) = start_c(&[]);
+    let sync_ms = environment::number("DISK_SYNC_MS", 1_000);
+    let _slow = FsyncFaultInjector::new(&c, &format!("delay_exit={sync_ms}ms"));
+    let [a, b] = start_others(&addrs, &seeds);
+    let (_, took) = poll_until(Duration::from_secs(240), || agreed_cluster_id(&[&a, &b, &c]));
+    eprintln!("founded in {took:.2?} where each sync of one disk takes {sync_ms} ms");
+    assert!(took > Duration::from_millis(4 * sync_ms), "the disk was not slow");
+    for agent in [&a, &b] {
+        assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());
+    }
+}

@@ -1,0 +1,26 @@
+//! Runs schemathesis against a live agent, sending valid and invalid requests to the operations in `/openapi.json`.
+
+use std::{path::Path, process::Command};
+
+use crate::support::process::{AgentProcess, TestDir};
+
+/// Excluded routes, which stop the agent, reset it or stream indefinitely.
+const EXCLUDED_ROUTES: [&str; 3] = ["/v1/leave", "/v1/bootstrap/reset", "/v1/events"];
+
+#[test]
+fn responses_match_openapi_and_no_request_causes_server_error() {
+    let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/.venv/bin/schemathesis");
+    assert!(tool.exists(), "tests/.venv is old or missing: run tests/venv once, which makes it with python3");
+    let (agent, dir) = (AgentProcess::start(&["--bootstrap-expect", "3"]), TestDir::new());
+    let asked = Command::new(tool)
+        .current_dir(&dir.0)
+        .args(["run", &format!("http://{}/openapi.json", agent.http), "--no-color", "--seed", "1"])
+        .args(["--max-examples", "20", "--request-timeout", "20"])
+        // A schema cannot express that a name must be known or an id valid; the agent rejects those with an error
+        // message.
+        .args(["--exclude-checks", "positive_data_acceptance"])
+        .args(EXCLUDED_ROUTES.iter().flat_map(|path| ["--exclude-path", path]))
+        .output()
+        .unwrap();
+    assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stdout));
+}

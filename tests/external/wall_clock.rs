@@ -1,0 +1,184 @@
+//! Tests wall clock jumps of a day back and a year forward under a running agent. The agent uses the monotonic clock,
+//! so no member is declared failed, no vote is lost, and timestamps in responses stay consistent with its start time.
+
+use std::{fs, process::Command, time::Duration};
+
+use jiff::Timestamp;
+
+use crate::support::{
+    cluster::{addrs, all_list_members, ever_logged_status, start},
+    process::{AgentProcess, TestDir},
+    wait::{now, poll_until},
+};
+
+const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+const OBSERVATION_TIME: Duration = Duration::from_secs(3);
+
+/// Returns the path of libfaketime, which shifts one process's wall clock by an offset read from a file and leaves the
+/// monotonic clock alone.
+fn libfaketime() -> String {
+    let places = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
+    let mut found =
+        places.map(|place| place.join("faketime/libfaketimeMT.so.1")).filter(|path| path.exists());
+    found
+        .next()
+        .expect("libfaketime is missing: install faketime, or run tests/run once as root")
+        .display()
+        .to_string()
+}
+
+fn set_clock(agent: &AgentProcess, shift: &str) {
+    // Renamed into place, because the library may read it at any moment.
+    agent.dir.file("clock.new", shift);
+    fs::rename(agent.dir.0.join("clock.new"), agent.dir.0.join("clock")).unwrap();
+}
+
+/// Hours by which the agent's wall clock is ahead, by the last line of its log.
+fn hours_in_log(agent: &AgentProcess) -> i64 {
+    let log = agent.log();
+    let last = log.lines().rev().find_map(|line| line.split(' ').next()?.parse::<Timestamp>().ok()).unwrap();
+    hours_off(last)
+}
+
+fn hours_off(time: Timestamp) -> i64 {
+    (time.as_second() - real_now().as_second()) / 3600
+}
+
+fn real_now() -> Timestamp {
+    std::time::SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map(|since| Timestamp::from_second(i64::try_from(since.as_secs()).unwrap()).unwrap())
+        .unwrap()
+}
+
+/// Asserts that every time in the answers is less than an hour off, and that no age is absurd.
+fn assert_sane_times(agent: &AgentProcess) {
+    for path in ["/v1/self", "/v1/members", "/v1/discovery", "/v1/info", "/v1/quorum"] {
+        let body = agent.get(path).body;
+        for word in body.split('"') {
+            if let Ok(time) = word.parse::<Timestamp>() {
+                assert_eq!(hours_off(time), 0, "{path}: {body}");
+            }
+        }
+    }
+    let members = agent.get("/v1/members").json();
+    for member in members["members"].as_array().unwrap() {
+        let age = member["last_heard_s"].as_f64().unwrap_or(0.0);
+        assert!((0.0..60.0).contains(&age), "{members}");
+    }
+}
+
+fn started(agent: &AgentProcess) -> i64 {
+    hours_off(agent.get("/v1/self").json()["started"].as_str().unwrap().parse().unwrap())
+}
+
+fn epoch(agent: &AgentProcess) -> u64 {
+    agent.get("/v1/self").json()["epoch"].as_u64().unwrap()
+}
+
+#[test]
+fn wall_clock_jumps_have_no_effect() {
+    let (addrs, seeds) = addrs(3);
+    let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
+    let (a, mut b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
+    let preload = format!("LD_PRELOAD={}", libfaketime());
+    let wrapper = [
+        "env",
+        &preload,
+        "FAKETIME_TIMESTAMP_FILE=DIR/clock",
+        "FAKETIME_NO_CACHE=1",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "DONT_FAKE_MONOTONIC=1",
+    ];
+    let dir = TestDir::new();
+    dir.file("clock", "+0");
+    let own = ["--node-name", "c", "--bind", &addrs[2]];
+    let mut c = AgentProcess::launch_wrapped(&wrapper, dir, &[&own, &flags[..]].concat());
+    let (cluster, _) = poll_until(Duration::from_secs(20), || decided_cluster_id(&c));
+    let id = c.get("/v1/self").json()["id"].clone();
+    let year = 24 * 365;
+    for (shift, hours) in [("-1d", -24), ("+1y", year)] {
+        set_clock(&c, shift);
+        let begin = now();
+        while begin.elapsed() < OBSERVATION_TIME {
+            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+            assert_sane_times(&c);
+        }
+        // A new line in the log shows that the agent has seen the jump.
+        b.signal("TERM");
+        assert_eq!(b.wait_for_exit(), 0);
+        poll_until(Duration::from_secs(5), || {
+            all_list_members([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
+        });
+        assert!((hours_in_log(&c) - hours).abs() <= 1, "it saw no jump: {} h", hours_in_log(&c));
+        b.restart();
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        assert_eq!(started(&c), 0, "the start does not move");
+        // A restarted agent trusts the wall clock, but its epoch still increases.
+        let earlier = epoch(&c);
+        c.kill();
+        c.restart();
+        assert!((hours_in_log(&c) - hours).abs() <= 1, "the clock was not shifted: {} h", hours_in_log(&c));
+        assert!((started(&c) - hours).abs() <= 1);
+        assert!(epoch(&c) > earlier, "the epoch went back");
+        assert_eq!(c.get("/v1/self").json()["id"], id);
+        assert_eq!(decided_cluster_id(&c), Ok(cluster.clone()), "the decision is lost");
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        set_clock(&c, "+0");
+        c.kill();
+        c.restart();
+        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        assert_sane_times(&c);
+    }
+    for agent in [&a, &b] {
+        assert_eq!(decided_cluster_id(agent), Ok(cluster.clone()));
+        let failed_c = agent.log().matches("name=c ").count();
+        assert!(
+            failed_c > 0
+                && !ever_logged_status(agent, "a", "failed")
+                && !ever_logged_status(agent, "b", "failed")
+        );
+    }
+    assert!(!ever_logged_status(&c, "a", "failed") && !ever_logged_status(&c, "b", "failed"), "{}", c.log());
+}
+
+#[test]
+fn api_and_cli_work_before_1970_and_after_9999() {
+    let preload = format!("LD_PRELOAD={}", libfaketime());
+    for (clock, shown) in
+        [("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"), ("FAKETIME=+8100y", "9999-12-30T")]
+    {
+        let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
+        let mut agent = AgentProcess::launch_wrapped(
+            &wrapper,
+            TestDir::new(),
+            &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"],
+        );
+        for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
+            assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
+        }
+        assert!(agent.get("/v1/self").json()["started"].as_str().unwrap().starts_with(shown));
+        let cli = |args: &[&str]| {
+            let mut command = Command::new("env");
+            command.args(wrapper).arg(env!("CARGO_BIN_EXE_chronik-agent")).args(args).arg(agent.http_flag());
+            command.output().unwrap()
+        };
+        let waited =
+            String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr).unwrap();
+        assert!(waited.contains("waiting") && !waited.contains("panicked"), "{waited}");
+        for command in ["members", "leave"] {
+            let output = cli(&[command]);
+            assert!(output.status.success(), "{output:?}");
+        }
+        assert_eq!(agent.wait_for_exit(), 0);
+        assert!(!agent.log().contains("panicked"), "{}", agent.log());
+    }
+}
+
+fn decided_cluster_id(agent: &AgentProcess) -> Result<String, String> {
+    let said = agent.get("/v1/bootstrap").json();
+    match (said["decision"].as_str(), said["cluster_id"].as_str()) {
+        (Some("bootstrap"), Some(id)) => Ok(id.to_owned()),
+        _ => Err(said.to_string()),
+    }
+}

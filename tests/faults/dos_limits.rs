@@ -1,0 +1,36 @@
+//! Runs a short denial-of-service test of the limits that do not depend on machine load. The long version is a
+//! benchmark.
+
+use crate::faults::dos::{AttackKeyMode, LimitMeasurement, run_attacks};
+
+/// Duration of each attack.
+const ATTACK_SECONDS: u64 = 6;
+
+fn assert_limits_hold(keys: AttackKeyMode) {
+    let rows = run_attacks(ATTACK_SECONDS, keys);
+    rows.iter().for_each(|row| eprintln!("{row}"));
+    // Latency depends on machine load, and a debug build uses more memory.
+    let holds = |row: &LimitMeasurement| match row.unit {
+        "ms" => true,
+        "MiB" => row.measured <= 1.5 * row.limit,
+        _ => row.holds(),
+    };
+    let exceeded: Vec<_> = rows.iter().filter(|row| !holds(row)).collect();
+    assert!(exceeded.is_empty(), "{exceeded:?}");
+}
+
+#[test]
+fn limits_hold_without_gossip_key() {
+    assert_limits_hold(AttackKeyMode::None);
+}
+
+#[test]
+fn limits_hold_with_gossip_key() {
+    assert_limits_hold(AttackKeyMode::Set);
+}
+
+#[test]
+#[ignore = "without optimisation a sealed frame of 7 MiB takes seconds to open, and the watchdog ends the agent"]
+fn limits_hold_with_stolen_gossip_key() {
+    assert_limits_hold(AttackKeyMode::Stolen);
+}

@@ -1,0 +1,132 @@
+//! Floods one of three agents with 100,000 random, truncated and replayed datagrams per second. No member may be
+//! declared failed, the API must respond, and memory must stay bounded. With encryption, no datagram may get a reply.
+//!
+//! `FLOOD_SECONDS=60 cargo nextest run --no-default-features --test all flood:: --no-capture` for figures.
+
+use std::{
+    net::{SocketAddr, UdpSocket},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use crate::{
+    simulation::malicious_packets::{
+        assert_none_declared_failed, datagram, gossip_addr, rss_mb, tapped_trio,
+    },
+    support::{
+        cluster::all_list_members,
+        environment,
+        process::{AgentProcess, TestDir},
+        wait::{now, poll_until},
+    },
+};
+
+/// Length of the flood in an ordinary test run.
+const SECONDS: u64 = 4;
+/// Datagrams per second, summed over all senders.
+const DATAGRAMS_PER_SECOND: u64 = 100_000;
+const SENDERS: u64 = 2;
+/// Maximum resident memory. An idle agent uses 10 to 15 MB in a debug build.
+const MAX_RSS_MB: u64 = 96;
+/// Maximum p99 API latency, allowing for the senders, agents and other tests sharing the CPUs.
+const MAX_LATENCY: Duration = Duration::from_secs(1);
+
+/// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
+fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, sent: Arc<AtomicU64>) -> u64 {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let begin = now();
+    let mut mine = 0_u64;
+    for datagram in datagrams.iter().cycle() {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        // An error means that the kernel dropped it, which is part of a flood.
+        socket.send_to(datagram, to).ok();
+        mine += 1;
+        while mine.is_multiple_of(64)
+            && begin.elapsed().as_secs_f64() * ((DATAGRAMS_PER_SECOND / SENDERS) as f64) < mine as f64
+        {
+            thread::yield_now();
+        }
+    }
+    sent.fetch_add(mine, Ordering::Relaxed);
+    socket.set_nonblocking(true).unwrap();
+    let mut answer = [0; 2048];
+    std::iter::from_fn(|| socket.recv_from(&mut answer).ok()).count() as u64
+}
+
+fn datagrams_received(agent: &AgentProcess) -> u64 {
+    agent.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap()
+}
+
+#[test]
+fn datagram_flood_causes_no_failures() {
+    flood(&[]);
+}
+
+#[test]
+fn encrypted_agent_does_not_answer_flood() {
+    let dir = TestDir::new();
+    let answered = flood(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    assert_eq!(answered, 0, "answers to senders without the key");
+}
+
+/// Floods one of three agents with these flags; returns how many datagrams the senders got back.
+fn flood(flags: &[&str]) -> u64 {
+    let seconds = environment::number("FLOOD_SECONDS", SECONDS);
+    let seed = 20_261_126;
+    eprintln!("seed {seed}");
+    let mut rng = StdRng::seed_from_u64(seed);
+    let ([a, b, c], packets) = tapped_trio(flags);
+    let to = gossip_addr(&a);
+    // Generate the datagrams in advance, since that costs more than sending them. A quarter are replays.
+    let mut many = |_| match rng.random_range(0..4) {
+        0 => packets[rng.random_range(0..packets.len())].clone(),
+        _ => datagram(&mut rng, &packets),
+    };
+    let datagrams: Vec<_> = (0..20_000).map(&mut many).collect();
+    let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let senders: Vec<_> = (0..SENDERS)
+        .map(|_| {
+            let (datagrams, stop, sent) = (datagrams.clone(), stop.clone(), sent.clone());
+            thread::spawn(move || send_flood(to, datagrams, stop, sent))
+        })
+        .collect();
+    let (before, begin) = (datagrams_received(&a), now());
+    let mut took = Vec::new();
+    while begin.elapsed() < Duration::from_secs(seconds) {
+        let asked = now();
+        assert_eq!(a.get("/v1/members").status(), 200);
+        took.push(asked.elapsed());
+    }
+    let after = datagrams_received(&a);
+    let elapsed = begin.elapsed().as_secs_f64();
+    stop.store(true, Ordering::Relaxed);
+    let answered = senders.into_iter().map(|sender| sender.join().unwrap()).sum();
+    took.sort();
+    let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize];
+    eprintln!(
+        "{:.0} datagrams sent and {:.0} taken in a second, for {seconds} s; {} answers of the API: median {:.2?}, p99 {:.2?}; \
+         {} MB resident at the peak",
+        sent.load(Ordering::Relaxed) as f64 / elapsed,
+        (after - before) as f64 / elapsed,
+        took.len(),
+        at(0.5),
+        at(0.99),
+        rss_mb(&a)
+    );
+    assert!(after - before > 10_000 * seconds, "no flood: {}", after - before);
+    assert!(at(0.99) < MAX_LATENCY, "{:?}", at(0.99));
+    assert!(rss_mb(&a) < MAX_RSS_MB, "{} MB", rss_mb(&a));
+    poll_until(Duration::from_secs(5), || {
+        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+    });
+    assert_none_declared_failed(&[&a, &b, &c]);
+    answered
+}

@@ -1,0 +1,177 @@
+//! Tests a malicious agent in a cluster without a gossip key: an ordinary agent whose state file holds false statements
+//! signed with its own key. The core's tests cover how each statement is handled; these cover their delivery over the
+//! network.
+
+use std::collections::BTreeMap;
+
+use chronik_agent::{
+    bootstrap::{
+        Acceptance, Author, Ballot, BootstrapRecord, Certificate, ClusterId, Founder, FounderExpectation,
+        GroupReport, InitialConfig, ListIndex, NodeRecord, Override, OverrideReply, ReplicatedState, Report,
+        ServerDataClaim,
+    },
+    node::{ClusterName, Epoch, NodeId},
+    signing::{KEY_LEN, NodeKey},
+    storage::state_dir::StateDir,
+};
+use data_encoding::BASE64;
+use ed25519_dalek::SigningKey;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use crate::{
+    api::bootstrap::{AgentSlot, PEEK_DECISION_PATH, agent_slots, establish_cluster, seeds, wait_until},
+    faults::dos::frames,
+    support::process::{AgentProcess, run},
+};
+
+const SECRET: [u8; KEY_LEN] = [9; KEY_LEN];
+
+fn name() -> ClusterName {
+    frames::CLUSTER.parse().unwrap()
+}
+
+fn attacker_id() -> NodeId {
+    NodeKey::new(&Zeroizing::new(SECRET)).id()
+}
+
+/// Returns a statement signed by the malicious agent.
+fn signed<T: DeserializeOwned>(kind: &str, content: &impl minicbor::Encode<()>) -> T {
+    let content = minicbor::to_vec(content).unwrap();
+    let sealed = frames::statement(&SigningKey::from_bytes(&SECRET), kind, &content);
+    serde_json::from_value(json!(BASE64.encode(&sealed))).unwrap()
+}
+
+/// Returns a bootstrap certificate for the given founders, optionally with an operator override, that only the
+/// malicious agent has accepted.
+fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId, Certificate) {
+    let ballot = Ballot { round: 0, node: attacker_id() };
+    let expectation = match &operator {
+        Some(_) => FounderExpectation::Named(
+            founders
+                .iter()
+                .map(|founder| founder.id)
+                .collect::<std::collections::BTreeSet<_>>()
+                .try_into()
+                .unwrap(),
+        ),
+        None => FounderExpectation::Count(u16::try_from(founders.len()).unwrap().try_into().unwrap()),
+    };
+    let initial_config = InitialConfig::new(&name(), ballot, founders, operator);
+    let acceptance = Acceptance { ballot, terms: expectation, digest: initial_config.digest(&name()) };
+    let acceptance: Value = signed("chronik-agent acceptance 1", &acceptance);
+    let proof = json!({"founding": initial_config, "acceptances": [acceptance]});
+    (initial_config.id(), serde_json::from_value(proof).unwrap())
+}
+
+/// Starts an agent whose state file holds the given false statements.
+fn start_attacker(
+    place: &AgentSlot,
+    seeds: &str,
+    certificates: BTreeMap<ClusterId, Certificate>,
+    report: &Report,
+) -> AgentProcess {
+    let reports = [(attacker_id(), signed("chronik-agent report 1", report))].into();
+    let blank = BootstrapRecord::blank(NodeKey::new(&Zeroizing::new(SECRET)));
+    let state = ReplicatedState { foundings: certificates, reports, ..ReplicatedState::default() };
+    let record = BootstrapRecord { cluster_name: Some(name()), knowledge: state, ..blank };
+    let dir = StateDir::open(&place.dir.0.join("state")).unwrap();
+    dir.keep_node(&NodeRecord { epoch: Epoch(1), founding: record }).unwrap();
+    drop(dir);
+    place.start(&["--join-only", "--join", seeds])
+}
+
+fn entry(agent: &AgentProcess) -> Founder {
+    let me = agent.get("/v1/self").json();
+    serde_json::from_value(json!({
+        "id": me["id"], "name": me["name"], "addr": me["addr"], "endpoints": {}
+    }))
+    .unwrap()
+}
+
+/// Three servers wait for a fourth, and each is told that it has bootstrapped a cluster alone. Believing that would
+/// create three clusters.
+#[test]
+fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
+    let places = agent_slots(4);
+    let all = seeds(&places);
+    let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &all]);
+    let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
+    let forged: BTreeMap<_, _> = agents.iter().map(|agent| certificate(vec![entry(agent)], None)).collect();
+    let ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
+    let mut stranger = start_attacker(&places[3], &all, forged, &Report { number: 1, ..Report::default() });
+    for agent in &agents {
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "conflict");
+        assert_eq!(answer["reasons"][0]["code"], "two_clusters");
+    }
+    stranger.kill();
+    for agent in &agents {
+        for id in &ids {
+            let ended = run(["bootstrap", "reset", "--cluster", id, "--yes", &agent.http_flag()]);
+            assert_eq!(ended.code, 0, "{ended:?}");
+        }
+        wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "wait");
+    }
+}
+
+/// A running cluster receives a forged override that replaces it, a voter list without its voters (supposedly from one
+/// voter's server), and a claim that this server's data is stale.
+#[test]
+fn malicious_agent_cannot_block_server_restart() {
+    let places = agent_slots(4);
+    let (mut agents, answer) = establish_cluster(&places[..3]);
+    let known: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
+    let attest = |agent: &AgentProcess, at: usize| {
+        let server =
+            json!({"server_id": format!("s{at}"), "has_state": true, "cluster_id": known, "starts": 3});
+        agent.put("/v1/server", &server.to_string()).json()
+    };
+    agents.iter().enumerate().for_each(|(at, agent)| assert_eq!(attest(agent, at)["decision"], "resume"));
+    let entries: Vec<Founder> = agents.iter().map(entry).collect();
+    let operator = || Override { overrides: [known].into(), forced: true, by: Author::default() };
+    let forged: BTreeMap<_, _> =
+        entries.iter().map(|founder| certificate(vec![founder.clone()], Some(operator()))).collect();
+    let replies = forged.keys().map(|id| (*id, OverrideReply::Accepted)).collect();
+    let holds = ServerDataClaim {
+        server_id: "s1".to_owned().try_into().unwrap(),
+        cluster_id: known,
+        starts: Some(1 << 40),
+    };
+    let group = GroupReport {
+        cluster_id: known,
+        index: ListIndex { is_given: true, value: u64::MAX },
+        voters: serde_json::from_value(json!([
+            {"id": attacker_id(), "ordinal": null, "name": null, "endpoints": {}}
+        ]))
+        .unwrap(),
+        heard: None,
+        generation: chronik_agent::bootstrap::VoterListGeneration::default(),
+        highest_number: Some(u16::MAX),
+    };
+    let report = Report { number: 1, holds: Some(holds), group: Some(group), consents: replies };
+    let _stranger = start_attacker(&places[3], &seeds(&places[..3]), forged, &report);
+    for agent in &agents {
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["overrides"].as_array().is_some_and(|all| all.len() == 3)
+        });
+    }
+    for restarted in [false, true] {
+        if restarted {
+            agents.iter_mut().for_each(AgentProcess::kill);
+            agents.iter_mut().for_each(AgentProcess::restart);
+        }
+        for (at, agent) in agents.iter().enumerate() {
+            let mut answer = attest(agent, at);
+            if restarted {
+                // The rollback guard first needs answers from the other voters' agents.
+                answer = wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] != "wait");
+            }
+            assert_eq!(
+                (&answer["decision"], answer["voters"].as_array().unwrap().len()),
+                (&json!("resume"), 3),
+                "{answer}"
+            );
+        }
+    }
+}

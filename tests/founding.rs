@@ -1,4 +1,0 @@
-//! Simulates many bootstrap state machines over a network that drops, duplicates and reorders messages.
-
-mod scenario;
-mod world;

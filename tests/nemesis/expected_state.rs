@@ -1,0 +1,120 @@
+//! Derives each host's expected final state solely from what the fault program did to its disks.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    disks::{DiskFault, DiskFaultKind},
+    fault_schedule::FaultTarget,
+    history::PolledStatus,
+};
+
+/// The initial configuration of a run: the cluster id and its founders' agent ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ObservedInitialConfig {
+    pub(crate) cluster: String,
+    pub(crate) founders: BTreeSet<String>,
+}
+
+/// The ground truth about a host: the state of its disks, and the faults applied to them.
+#[derive(Debug)]
+pub(crate) struct HostGroundTruth<'a> {
+    pub(crate) host: usize,
+    /// True if the first agent here was a founder's.
+    pub(crate) is_founder: bool,
+    pub(crate) holds_data: bool,
+    /// True if that data is from before its server's last start.
+    pub(crate) is_stale: bool,
+    /// True if the data predates a start that was counted but may not have happened.
+    pub(crate) may_be_stale: bool,
+    /// True if other agents know which agent this data first belonged to.
+    pub(crate) is_owner_known: bool,
+    pub(crate) disk_faults: &'a [DiskFault],
+    /// True if the program stopped the server or filled its disk, possibly between its start and its first write.
+    pub(crate) may_have_started: bool,
+    /// True if no server holds data any more.
+    pub(crate) all_empty: bool,
+    /// True if a majority of the voters remains: those that still have their agent, or their data with another agent.
+    pub(crate) has_quorum: bool,
+}
+
+impl HostGroundTruth<'_> {
+    fn disk_faults(&self, part: FaultTarget) -> impl Iterator<Item = &DiskFault> {
+        self.disk_faults.iter().filter(move |act| act.host == self.host && act.part == part)
+    }
+
+    /// Returns true if the server's directory was wiped while it held data, and is still empty.
+    fn has_lost_data(&self) -> bool {
+        !self.holds_data && self.disk_faults(FaultTarget::Server).any(|act| act.held_data)
+    }
+
+    /// Returns true if the agent's state was rolled back, so that it may have forgotten that its server had started.
+    fn may_have_forgotten(&self) -> bool {
+        self.disk_faults(FaultTarget::Agent).any(|act| matches!(act.kind, DiskFaultKind::RolledBack { .. }))
+    }
+
+    /// Returns true if the agent's state was never lost or replaced, so that it knows how often its server was started.
+    fn has_intact_state(&self) -> bool {
+        self.disk_faults(FaultTarget::Agent).next().is_none()
+    }
+}
+
+/// Checks an agent's response against the ground truth about its host.
+pub(crate) fn check_expected_state(
+    truth: &HostGroundTruth<'_>,
+    initial_config: &ObservedInitialConfig,
+    said: &PolledStatus,
+) -> Result<(), String> {
+    let wrong = |deserved: &str| {
+        let told: Vec<_> = said.reasons.iter().map(|(code, _)| code).collect();
+        Err(format!("host {} deserves {deserved}, and is told {} {told:?}", truth.host, said.decision))
+    };
+    let is_founder = initial_config.founders.contains(&said.id);
+    let starts = if said.established { "resume" } else { "bootstrap" };
+    let of_cluster = said.cluster.as_ref() == Some(&initial_config.cluster);
+    let lost = said.decision == "wait" && said.has_reason("server_state_lost");
+    let is_well = match (is_founder, truth.holds_data) {
+        // Data from a backup lacks the writes acknowledged since. If the agent's state is also lost or old, the other
+        // agents know of the last start only if it was gossiped in time.
+        (_, true) if truth.is_stale => {
+            let is_told = said.decision == "wait" && said.has_reason("server_state_old");
+            is_told || (!truth.has_intact_state() && said.decision == starts)
+        }
+        (_, true) if truth.may_be_stale && said.has_reason("server_state_old") => said.decision == "wait",
+        (true, true) => said.decision == starts,
+        (true, false) if truth.has_lost_data() && !truth.all_empty => {
+            // Rolled-back agent state may predate the server's first start, so the server is told to bootstrap as if it
+            // were new. The documented trust model states that restored state is not detected.
+            lost || (truth.may_have_forgotten() && !said.established && said.decision == "bootstrap")
+        }
+        // A founder normally starts at once and then holds data. One that was killed in between is indistinguishable
+        // from one that lost its data, and is held back if others have started.
+        (true, false) => {
+            (!said.established && said.decision == "bootstrap") || (truth.may_have_started && lost)
+        }
+        // A new agent with a voter's data becomes that voter if the others know whose data it is; otherwise the server
+        // joins with its data.
+        (false, true) if truth.is_founder => {
+            said.decision == starts || (!truth.is_owner_known && said.decision == "join")
+        }
+        (false, _) => said.decision == "join",
+    };
+    if !is_well || !of_cluster {
+        let deserved = match (is_founder, truth.holds_data) {
+            (_, true) if truth.is_stale => "wait, server_state_old",
+            (true, true) => starts,
+            (true, false) if truth.has_lost_data() && !truth.all_empty => "wait, server_state_lost",
+            (true, false) => "bootstrap",
+            (false, true) if truth.is_founder => starts,
+            (false, _) => "join",
+        };
+        return wrong(&format!("{deserved} of {}", initial_config.cluster));
+    }
+    let beside = ["two_clusters", "server_disagrees", "voters_differ", "duplicate_id"];
+    if let Some(code) = beside.iter().find(|code| said.has_reason(code)) {
+        return wrong(&format!("no {code}"));
+    }
+    if said.quorum.has != truth.has_quorum {
+        return wrong(&format!("has_quorum {}, not {}", truth.has_quorum, said.quorum.has));
+    }
+    Ok(())
+}

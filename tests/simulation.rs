@@ -1,0 +1,18 @@
+//! Runs the production core in the simulator of `sim`, on simulated time and with seeded faults.
+
+mod bootstrap_faults;
+mod bootstrap_protocol;
+mod convergence;
+mod coordinates;
+mod detector_experiments;
+mod encryption;
+mod failure_detection;
+mod foca_workarounds;
+mod large_seed_lists;
+mod long_running;
+pub(crate) mod malicious_packets;
+mod partition_recovery;
+mod reaping;
+mod scale;
+mod scenarios;
+mod traffic_hash;

@@ -1,0 +1,476 @@
+//! The guards of the core against the weaknesses of the SWIM engine, each with the run that fails without the guard.
+//!
+//! 1. A refuted suspicion still ends in a verdict: `guards::refuted_suspicion_causes_no_renewal`
+//! 2. Alone, the engine falls idle for ever: `guards::isolated_nodes_rejoin`
+//!    - healing::two_partitioned_nodes_reconnect
+//!    - convergence::node_started_before_its_seed_joins_later
+//! 3. A healed partition makes all renew themselves: `healing::partition_heals_within_three_seconds_without_disruption`
+//! 4. A restart with an older epoch, and two nodes with one id: `guards::restart_with_older_clock_joins_immediately`
+//!    - guards::node_with_rolled_back_disk_skips_past_later_epoch
+//!    - guards::copied_state_directory_is_reported_and_copy_stops
+//! 5. A late packet brings back a member that has left: `guards::late_packets_do_not_bring_back_member_that_left`
+//!    - convergence::leave_spreads_immediately_and_is_not_a_failure
+//! 6. A paused process judges the others: `guards::paused_node_does_not_declare_peers_failed`
+//!    - detection::pause_fails_no_peer_and_short_pause_is_tolerated
+//!    - scenarios::parting::paused_agent_marks_quorum_stale_and_recovers
+//!    - guards::suspicion_expired_during_pause_can_be_refuted
+//!    - campaigns::lifeguard::stalled_members_cause_few_false_failures
+//! 7. Lost packets are taken for failures: `detection::packet_loss_causes_no_failures`
+//!    - detection::packet_loss_causes_no_failure_or_renewal_at_any_size
+//!    - detection::tcp_probes_keep_members_alive_if_udp_is_blocked
+//! 8. A rumour misses a member, or never ends: `guards::rumour_reaches_all_members`
+//!    - guards::idle_cluster_sends_no_rumours
+//!    - scale::join_and_crash_100_members
+//!    - scale::join_and_crash_25_members_in_40_clusters
+//! 9. Metadata is too large, old or missed: `convergence::oversized_metadata_reaches_all_members`
+//!    - guards::newest_rumour_wins_over_delayed_duplicates
+//!    - guards::idle_cluster_sends_no_rumours
+//! 10. Input is hostile: `hostile::hundred_thousand_malicious_datagrams_have_no_effect`
+//!    - hostile::untrusted_connections_are_closed_cheaply
+//!    - convergence::clusters_with_shared_seeds_never_merge
+//!    - guards::node_does_not_join_itself_via_own_seed
+//!    - guards::timers_of_discarded_foca_instance_are_dropped
+
+use std::time::Duration;
+
+use chronik_agent::{
+    gossip::Event,
+    membership::MemberStatus::{Alive, Failed, Left, Suspect},
+    node::Epoch,
+};
+
+use crate::{
+    sim::{HostIndex, Simulation, history::ObservedStatusChange, network::DatagramDuplication},
+    simulation::convergence::cluster,
+    support::seed_count,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Runs a five-member cluster with 15 % packet loss for five minutes.
+fn run_lossy_cluster(seed: u64) -> (Simulation, Vec<HostIndex>) {
+    let (mut world, nodes) = cluster(seed, 5);
+    world.network.loss = 0.15;
+    world.run_for(300 * SECOND);
+    world.network.loss = 0.0;
+    (world, nodes)
+}
+
+/// Without the guard, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
+/// 20 % loss, and three-node clusters never settle.
+#[test]
+fn refuted_suspicion_causes_no_renewal() {
+    let (mut suspicions, mut renewals) = (0, 0);
+    for seed in 0..seed_count::scaled(10) {
+        let (mut world, nodes) = run_lossy_cluster(seed);
+        suspicions += world.history.changes.iter().filter(|change| change.status == Suspect).count();
+        let failures = world.history.changes.iter().filter(|change| change.status == Failed).count();
+        let renewed: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
+        // A member that was declared failed must renew its identity; no other member may.
+        if failures == 0 {
+            renewals += renewed;
+        }
+        let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+        assert!(calm.is_some(), "seed {seed}: did not come to rest");
+    }
+    assert!(suspicions > 5, "the network was too kind to show anything: {suspicions} suspicions");
+    assert_eq!(renewals, 0, "renewals without any failure, after {suspicions} suspicions");
+}
+
+/// Checks that isolated nodes rejoin. Without the core's join loop, the SWIM engine stays idle for ever once it has no
+/// peers.
+fn check_isolated_nodes_rejoin(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 5);
+    for node in &nodes {
+        let others: Vec<_> = nodes.iter().copied().filter(|other| other != node).collect();
+        world.cut(&[*node], &others);
+    }
+    world.run_for(120 * SECOND);
+    world.heal();
+    assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some());
+}
+
+#[test]
+fn isolated_nodes_rejoin() {
+    check_isolated_nodes_rejoin(1);
+}
+
+/// Checks that every member learns of a crash. With the engine's default retransmit count (5 for twenty members), one
+/// crash in eight leaves some member with a stale entry until its own probe fails, many periods later.
+fn check_crash_rumour_spreads(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 20);
+    world.crash(19);
+    let first = world.run_until(10 * SECOND, |world| {
+        nodes[..19].iter().any(|node| world.status(*node, 19) == Some(Failed))
+    });
+    assert!(first.is_some(), "seed {seed}: no member noticed");
+    let all = world.run_until(SECOND, |world| world.all_report_status(&nodes[..19], 19, Failed));
+    assert!(all.is_some(), "seed {seed}: a member keeps a ghost");
+}
+
+#[test]
+fn rumour_reaches_all_members() {
+    for seed in 0..seed_count::scaled(60) {
+        check_crash_rumour_spreads(seed);
+    }
+}
+
+/// Restarts a node with its clock set back: the epoch on disk takes precedence over the clock.
+fn older_clock(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 3);
+    world.crash(2);
+    world.run_for(5 * SECOND);
+    world.unix_ms -= 86_400_000;
+    let before = world.traffic.datagrams;
+    world.start(2);
+    assert!(world.run_until(SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(world.traffic.datagrams - before < 80, "{} datagrams: a storm", world.traffic.datagrams - before);
+}
+
+#[test]
+fn restart_with_older_clock_joins_immediately() {
+    older_clock(2);
+}
+
+/// Restores an old volume, whose epoch is an hour behind the one that the cluster knows. Unless the node advances its
+/// epoch, it renews its identity once per round trip, millions of times.
+fn older_disk(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 3);
+    let before = world.epoch_on_disk(2);
+    world.run_for(3_600 * SECOND);
+    world.crash(2);
+    world.start(2);
+    assert!(world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    world.crash(2);
+    world.set_epoch_on_disk(2, before);
+    world.unix_ms -= 86_400_000;
+    let sent = world.traffic.datagrams;
+    world.start(2);
+    assert!(world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(world.traffic.datagrams - sent < 150, "{} datagrams: a storm", world.traffic.datagrams - sent);
+    assert!(world.gossip(2).counters().renewals <= 3);
+    assert!(world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000), "the jump is on the disk");
+}
+
+#[test]
+fn node_with_rolled_back_disk_skips_past_later_epoch() {
+    older_disk(3);
+}
+
+/// Runs two processes with the same node id: both report the conflict, the later one stops, and the cluster keeps the
+/// earlier one.
+fn copied_disk(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 3);
+    let copy = world.add_host("chronik", nodes.iter().map(|node| Simulation::addr_of(*node)).collect());
+    world.clone_disk(2, copy);
+    world.run_for(SECOND);
+    world.start(copy);
+    let stopped = world.run_until(30 * SECOND, |world| world.gossip(copy).is_duplicate());
+    assert!(stopped.is_some(), "the copy goes on");
+    world.run_for(30 * SECOND);
+    assert!(world.all_agree(&nodes), "the three are as they were");
+    let told = |node| {
+        world
+            .history
+            .events
+            .iter()
+            .any(|(at, event)| *at == node && matches!(event, Event::DuplicateId { .. }))
+    };
+    assert!(told(2) && told(copy), "both say so");
+}
+
+#[test]
+fn copied_state_directory_is_reported_and_copy_stops() {
+    copied_disk(4);
+}
+
+/// Creates a five-member cluster in which one member has a tag of `length` bytes.
+fn long_metadata(seed: u64, length: usize) -> Simulation {
+    let (mut world, _) = cluster(seed, 5);
+    world.drive_gossip(0, |gossip, now| {
+        let mut metadata = gossip.own_metadata().clone();
+        metadata.tags.insert("long".parse().unwrap(), "v".repeat(length));
+        gossip.set_metadata(metadata, now).unwrap();
+    });
+    world.run_for(60 * SECOND);
+    world
+}
+
+/// A rumour that the SWIM engine accepts but can never send would stay queued for ever and cause endless traffic.
+#[test]
+fn idle_cluster_sends_no_rumours() {
+    for length in [500, 900, 1_000, 1_050, 1_100, 1_150, 2_000] {
+        let mut world = long_metadata(5, length);
+        let before = world.traffic.datagrams;
+        world.run_for(60 * SECOND);
+        // One probe and its answer each period: 5 nodes × 200 periods × 2, and nothing else.
+        let sent = world.traffic.datagrams - before;
+        assert!(sent <= 2_010, "{length} bytes of metadata: {sent} datagrams in a minute of rest");
+    }
+}
+
+/// Sets the tag `v` of the first node to `version`, and gossips it.
+fn set_version(world: &mut Simulation, version: u32) {
+    world.drive_gossip(0, |gossip, now| {
+        let mut metadata = gossip.own_metadata().clone();
+        metadata.tags.insert("v".parse().unwrap(), version.to_string());
+        gossip.set_metadata(metadata, now).unwrap();
+    });
+}
+
+/// Returns the first node's tag `v`, as last seen by `node`.
+fn version_at(world: &Simulation, node: HostIndex) -> u32 {
+    let metadata = world.gossip(node).metadata(world.id(0));
+    let tag = metadata.and_then(|metadata| metadata.tags.get(&"v".parse().unwrap()));
+    tag.map_or(0, |tag| tag.parse().unwrap())
+}
+
+/// Duplicates every third datagram up to ten seconds late, so stale rumours arrive in any order. One member is
+/// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
+fn old_rumours(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 6);
+    world.network.duplication = Some(DatagramDuplication { fraction: 0.3, max_delay: 10 * SECOND });
+    let from = world.history.changes.len();
+    let mut read = vec![0; nodes.len()];
+    let mut look = |world: &mut Simulation, time: Duration| {
+        let end = world.elapsed() + time;
+        while world.elapsed() < end {
+            world.run_for(Duration::from_millis(10));
+            for (node, last) in nodes.iter().zip(&mut read) {
+                let now = version_at(world, *node);
+                assert!(now >= *last, "seed {seed}: n{node} went back from {last} to {now}");
+                *last = now;
+            }
+        }
+    };
+    for version in 1..=40 {
+        if version == 10 {
+            world.cut(&nodes[5..], &nodes[..5]);
+        }
+        if version == 30 {
+            world.heal();
+        }
+        set_version(&mut world, version);
+        look(&mut world, SECOND / 4);
+    }
+    look(&mut world, 15 * SECOND);
+    assert!(
+        nodes.iter().all(|node| version_at(&world, *node) == 40),
+        "seed {seed}: a member missed the last"
+    );
+    let own_side = |change: &&ObservedStatusChange| {
+        change.status == Failed
+            && (change.observer == 5) == (change.subject == 5)
+            && change.observer != change.subject
+    };
+    assert_eq!(world.history.changes[from..].iter().find(own_side), None, "seed {seed}: by an old rumour");
+    world.network.duplication = None;
+    world.run_for(20 * SECOND);
+    let before = world.traffic.datagrams;
+    world.run_for(60 * SECOND);
+    // Only probes and acks, as in an idle cluster.
+    let sent = world.traffic.datagrams - before;
+    assert!(sent <= 2_412, "seed {seed}: old rumours go round for ever, {sent} datagrams in a minute");
+}
+
+#[test]
+fn newest_rumour_wins_over_delayed_duplicates() {
+    for seed in 0..5 {
+        old_rumours(seed);
+    }
+}
+
+/// The node's seeds contain its own address, since providers list all nodes, and another address that leads to it.
+fn own_seed(seed: u64) {
+    let mut world = Simulation::new(seed);
+    let alias = ([192, 0, 2, 7], 7946).into();
+    let alone = world.add_host("chronik", vec![Simulation::addr_of(0), alias]);
+    world.add_alias(alone, alias);
+    world.start(alone);
+    world.run_for(10 * SECOND);
+    assert!(world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias));
+    let exchanges = world.gossip(alone).counters().exchanges_out;
+    world.run_for(600 * SECOND);
+    assert_eq!(world.gossip(alone).counters().exchanges_out, exchanges, "it goes on dialling itself");
+    assert_eq!(world.gossip(alone).membership().members.len(), 1, "itself, once");
+    assert!(
+        !world.gossip(alone).is_duplicate() && world.history.events.is_empty(),
+        "{:?}",
+        world.history.events
+    );
+    assert_eq!(world.traffic.datagrams, 0, "it probes itself");
+    let addrs: Vec<_> = (0..3).map(Simulation::addr_of).collect();
+    let others = [world.add_host("chronik", addrs.clone()), world.add_host("chronik", addrs)];
+    world.start_all(&others);
+    assert!(world.run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2])).is_some());
+    world.run_for(60 * SECOND);
+    assert!(world.all_agree(&[0, 1, 2]), "it lasts");
+    assert!((0..3).all(|node| world.gossip(node).counters().renewals == 0));
+}
+
+#[test]
+fn node_does_not_join_itself_via_own_seed() {
+    own_seed(1);
+}
+
+/// A node that rejoins after a partition restarts its SWIM engine. The old engine's timers must not reach the new one:
+/// they would double the probe rate and advance probes that it never started.
+fn check_discarded_timers(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 5);
+    for _ in 0..3 {
+        world.cut(&nodes[..2], &nodes[2..]);
+        world.run_for(30 * SECOND);
+        world.heal();
+        assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(), "seed {seed}");
+    }
+    assert!(nodes.iter().any(|node| world.gossip(*node).counters().renewals >= 3), "nobody gave way");
+    world.run_for(30 * SECOND);
+    let refused =
+        |world: &Simulation| nodes.iter().map(|node| world.gossip(*node).counters().refused).sum::<u64>();
+    let (sent, odd) = (world.traffic.datagrams, refused(&world));
+    world.run_for(60 * SECOND);
+    let sent = world.traffic.datagrams - sent;
+    assert!(sent <= 2_010, "seed {seed}: {sent} datagrams in a minute of rest");
+    assert_eq!(refused(&world), odd, "seed {seed}: the engine refused a timer");
+}
+
+#[test]
+fn timers_of_discarded_foca_instance_are_dropped() {
+    for seed in 0..5 {
+        check_discarded_timers(seed);
+    }
+}
+
+/// Checks that a node that has left stays away. The SWIM engine would rejoin if it saw a late packet that declares it
+/// failed.
+fn check_late_failure_rumour(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 5);
+    world.pause(4);
+    // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
+    assert!(world.run_until(10 * SECOND, |world| world.all_report_status(&nodes[..4], 4, Failed)).is_some());
+    let before = world.history.changes.len();
+    world.drive_gossip(4, |gossip, now| gossip.leave(now));
+    world.resume(4);
+    world.run_for(30 * SECOND);
+    let rejoined =
+        world.history.changes[before..].iter().any(|change| change.subject == 4 && change.status == Alive);
+    assert!(!rejoined, "{:?}", &world.history.changes[before..]);
+    assert!(world.all_report_status(&nodes[..4], 4, Left));
+}
+
+#[test]
+fn late_packets_do_not_bring_back_member_that_left() {
+    check_late_failure_rumour(6);
+}
+
+/// Checks that a process that resumes after a pause does not declare members failed for being silent during the pause.
+fn pause(seed: u64, seconds: u32) {
+    let (mut world, nodes) = cluster(seed, 5);
+    // With a little packet loss, the paused member has open suspicions when it resumes.
+    world.network.loss = 0.05;
+    world.run_for(5 * SECOND);
+    let before = world.history.changes.len();
+    world.pause(4);
+    world.run_for(seconds * SECOND);
+    world.resume(4);
+    world.run_for(10 * SECOND);
+    let accused: Vec<_> = world.history.changes[before..]
+        .iter()
+        .filter(|change| change.subject != 4 && change.status == Failed)
+        .collect();
+    assert!(accused.is_empty(), "{seconds} s, seed {seed}: {accused:?}");
+    world.network.loss = 0.0;
+    assert!(
+        world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        "{seconds} s, seed {seed}"
+    );
+}
+
+#[test]
+fn paused_node_does_not_declare_peers_failed() {
+    for seconds in [1, 2, 5, 20, 60] {
+        for seed in 0..seed_count::scaled(10) {
+            pause(seed, seconds);
+        }
+    }
+}
+
+/// Checks that a suspicion timeout that expired during a pause is restarted, because a refutation could not have been
+/// received.
+fn pause_under_suspicion(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 5);
+    world.network.loss = 0.4;
+    let suspects = |world: &Simulation| nodes.iter().any(|node| world.status(4, *node) == Some(Suspect));
+    assert!(world.run_until(60 * SECOND, suspects).is_some(), "seed {seed}: no member under suspicion");
+    world.network.loss = 0.0;
+    world.pause(4);
+    for other in 0..4 {
+        world.cut_one_way(other, 4);
+    }
+    world.run_for(2 * SECOND);
+    world.heal();
+    let before = world.history.changes.len();
+    world.resume(4);
+    world.run_for(10 * SECOND);
+    let accused =
+        world.history.changes[before..].iter().find(|change| change.subject != 4 && change.status == Failed);
+    assert_eq!(accused, None, "seed {seed}");
+}
+
+#[test]
+fn suspicion_expired_during_pause_can_be_refuted() {
+    for seed in 0..seed_count::scaled(30) {
+        pause_under_suspicion(seed);
+    }
+}
+
+/// Restarts a member while it is suspect. The SWIM engine sees only an identity change, but API clients must still see
+/// the restart.
+fn quick_restart(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 3);
+    let epoch = |world: &Simulation| world.gossip(0).membership().members[&world.id(2)].epoch;
+    let before = epoch(&world);
+    world.crash(2);
+    world.run_for(Duration::from_millis(100));
+    world.start(2);
+    let shown = world.run_until(SECOND, |world| epoch(world) > before && world.all_agree(&nodes));
+    assert!(shown.is_some());
+    assert!(!world.history.changes.iter().any(|change| change.status == Failed));
+}
+
+#[test]
+fn quick_restart_appears_as_new_epoch() {
+    quick_restart(7);
+}
+
+/// Gives a dead node's address to a new node: the dead node is declared failed, and the new one is a separate member.
+fn reused_address(seed: u64) {
+    let (mut world, nodes) = cluster(seed, 3);
+    let dead = world.id(2);
+    world.crash(2);
+    world.wipe(2);
+    world.start(2);
+    assert_ne!(world.id(2), dead);
+    let settled = world.run_until(5 * SECOND, |world| {
+        world.all_agree(&nodes) && world.gossip(0).membership().members[&dead].status == Failed
+    });
+    assert!(settled.is_some(), "the new one is alive, the dead one failed");
+}
+
+#[test]
+fn new_node_at_reused_address_is_separate_member() {
+    reused_address(8);
+}
+
+#[test]
+fn additional_tests_listed_for_each_workaround_exist() {
+    let list = include_str!("foca_workarounds.rs").lines().map_while(|line| line.strip_prefix("//!"));
+    let further: Vec<_> = list.filter_map(|line| line.trim_start().strip_prefix("- ")).collect();
+    assert_eq!(further.len(), 20);
+    for name in further {
+        let (file, test) = name.rsplit_once("::").unwrap();
+        let path = format!("{}/tests/{}.rs", env!("CARGO_MANIFEST_DIR"), file.replace("::", "/"));
+        let text = std::fs::read_to_string(path).unwrap();
+        assert!(text.contains(&format!("#[test]\nfn {test}() {{")), "{name} is no test");
+    }
+}

@@ -1,0 +1,210 @@
+//! Large clusters in the simulated world: all join through one seed within 50 ms, and one crashes. Each run prints a line
+//! of raw results, and adds it to the file that `SIM_RESULTS` names; CONTRIBUTING.md has the commands.
+
+use std::{fs, process, time::Duration};
+
+use chronik_agent::{gossip::Backlog, membership::MemberStatus::Failed};
+use serde_json::json;
+
+use crate::{
+    sim::{HostIndex, Simulation, history::ObservedStatusChange, member_views::come_to_know_each_other},
+    simulation::detector_experiments,
+    support::{memory::peak_kb, seed_count},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Limit on the bytes sent per member that a node learns of. One entry in a state exchange takes about 125.
+const MAX_BYTES_PER_MEMBER: u64 = 720;
+
+/// Prints a simulated duration and the cost so far: bytes sent per member, CPU seconds and peak memory.
+fn print_result(scenario: &str, count: usize, seed: u64, took: Duration, world: &Simulation) {
+    let seconds = (took.as_secs_f64() * 1_000.0).round() / 1_000.0;
+    let SimulationCost { cpu_s, peak_mb } = cost();
+    detector_experiments::print_result(&json!({
+        "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "seconds": seconds,
+        "sent_kb": world.traffic.bytes / count as u64 / 1_000, "cpu_s": cpu_s, "peak_mb": peak_mb,
+    }));
+}
+
+#[derive(Debug)]
+struct SimulationCost {
+    /// Processor time of this thread.
+    cpu_s: u64,
+    /// Peak of this process's memory.
+    peak_mb: u64,
+}
+
+/// The cost so far, as the kernel counts it.
+fn cost() -> SimulationCost {
+    let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+    let cpu_ns: u64 = stat.split_whitespace().next().unwrap().parse().unwrap();
+    SimulationCost { cpu_s: cpu_ns / 1_000_000_000, peak_mb: peak_kb(process::id()) / 1_000 }
+}
+
+/// Starts `count` nodes within 50 ms, which know one seed; returns how long it takes until each lists all.
+fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
+    let mut world = Simulation::new(seed);
+    world.history.only_failures = true;
+    let nodes = world.add_hosts(count, "chronik");
+    let begin = world.elapsed();
+    world.start_all(&nodes);
+    while world.run_until(SECOND / 4, come_to_know_each_other(&nodes)).is_none() {
+        // Progress is shown, since ten thousand take an hour.
+        eprintln!(
+            "{:?} after the start: {:?}, {} bytes",
+            world.elapsed() - begin,
+            cost(),
+            world.traffic.bytes
+        );
+        assert!(world.elapsed() - begin < 60 * SECOND, "{count} nodes, seed {seed}: not together");
+    }
+    let took = world.elapsed() - begin;
+    print_result("join", count, seed, took, &world);
+    let each = world.traffic.bytes / (count * count) as u64;
+    eprintln!("{each} bytes sent for each member that each has learnt of");
+    // Without the signature, which adds 104 bytes to each record, 200 clusters of 100 nodes used at most 541 bytes, and
+    // larger ones fewer. Exchanging full state to fetch missing metadata took 809 for 100 nodes, and more for larger
+    // clusters.
+    assert!(count < 100 || each <= MAX_BYTES_PER_MEMBER, "{count} nodes, seed {seed}: {each} bytes");
+    (world, nodes, took)
+}
+
+/// Crashes the last node; returns how long it takes until all others know.
+fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
+    let (gone, others) = nodes.split_last().unwrap();
+    world.crash(*gone);
+    let known = world.run_until(60 * SECOND, |world| world.all_report_status(others, *gone, Failed));
+    let known = known.unwrap_or_else(|| panic!("seed {seed}: not known after a minute"));
+    print_result("crash", nodes.len(), seed, known, world);
+    known
+}
+
+/// Measures the time until no node has a rumour left to pass on, which is 10 s at most.
+fn wait_for_quiet(world: &mut Simulation, nodes: &[HostIndex], count: usize, seed: u64, after: &str) {
+    let begin = world.elapsed();
+    while !is_quiet(world, nodes) {
+        assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours that do not end");
+        world.run_for(SECOND / 4);
+    }
+    print_result(&format!("quiet after a {after}"), count, seed, world.elapsed() - begin, world);
+}
+
+fn is_quiet(world: &Simulation, nodes: &[HostIndex]) -> bool {
+    nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default())
+}
+
+/// Leaves a settled cluster idle, asserts that no rumours restart, and prints each member's final send rate (payload
+/// only). Clusters of over 2,000 nodes idle only briefly, because they are slow to simulate.
+fn measure_idle_traffic(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    count: usize,
+    seed: u64,
+    scenario: &str,
+) {
+    world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
+    let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
+    world.run_for(lasts);
+    assert!(is_quiet(world, nodes), "seed {seed}: rumours that begin again");
+    let bytes_per_s = (world.traffic.bytes - sent) / nodes.len() as u64 / lasts.as_secs();
+    detector_experiments::print_result(&json!({
+        "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "bytes_per_s": bytes_per_s,
+    }));
+}
+
+/// Joins and crashes clusters of `count` for many seeds, and waits until the rumours about both have ended.
+fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_within: Duration) {
+    for seed in 0..seed_count::scaled(seeds) {
+        let (mut world, nodes, joined) = join(count, seed);
+        assert!(joined <= joins_within, "seed {seed}: {count} joined after {joined:?}");
+        wait_for_quiet(&mut world, &nodes, count, seed, "join");
+        measure_idle_traffic(&mut world, &nodes, count, seed, "rest");
+        let known = crash(&mut world, &nodes, seed);
+        assert!(known <= knows_within, "seed {seed}: a crash among {count} known after {known:?}");
+        wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
+        measure_idle_traffic(&mut world, &nodes[..count - 1], count, seed, "rest after a crash");
+        let failed = |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
+        assert_eq!(
+            world.history.changes.iter().find(failed),
+            None,
+            "seed {seed}: a healthy member was called failed"
+        );
+    }
+}
+
+#[test]
+fn join_and_crash_100_members() {
+    join_and_crash_one(100, 2, 5 * SECOND, 5 * SECOND);
+}
+
+/// Ten of a hundred nodes fail at once. Three confirmations of each suspicion are enough, and they spread quickly.
+/// Without a limit on forwarded confirmations this takes 160,000 bytes per node, and traffic continues for two seconds
+/// after all nodes know.
+#[test]
+fn suspicion_confirmations_are_forwarded_up_to_limit() {
+    let (mut world, nodes, _) = join(100, 0);
+    world.run_for(10 * SECOND);
+    let (others, silent) = nodes.split_at(90);
+    world.cut(others, silent);
+    let (begin, sent) = (world.elapsed(), world.traffic.bytes);
+    let all_know =
+        |world: &Simulation| silent.iter().all(|node| world.all_report_status(others, *node, Failed));
+    world.run_until(60 * SECOND, all_know).expect("all ten are called failed");
+    let known = world.elapsed() - begin;
+    let is_quiet = |world: &Simulation| others.iter().all(|node| world.gossip(*node).backlog().items == 0);
+    world.run_until(60 * SECOND, is_quiet).expect("rumours that end");
+    let (quiet, each) = (world.elapsed() - begin, (world.traffic.bytes - sent) / 100);
+    eprintln!("known after {known:?}, quiet after {quiet:?}, {each} bytes a node");
+    // Over eight seeds all know after 2.8 to 4.3 s, 3.2 in the median.
+    assert!(quiet < 5 * SECOND && each < 60_000, "quiet after {quiet:?}, {each} bytes a node");
+}
+
+/// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
+#[test]
+fn metadata_received_over_tcp_is_not_gossiped_again() {
+    let (mut world, nodes, _) = join(300, 4);
+    world.run_for(5 * SECOND);
+    let waiting = nodes.iter().filter(|node| world.gossip(**node).backlog() != Backlog::default()).count();
+    assert_eq!(waiting, 0, "nodes that have rumours to pass on after all know all");
+}
+
+#[test]
+fn join_and_crash_25_members_in_40_clusters() {
+    join_and_crash_one(25, 40, 3 * SECOND, 3 * SECOND);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn join_and_crash_10_members_in_20_clusters() {
+    join_and_crash_one(10, 20, 3 * SECOND, 3 * SECOND);
+}
+
+#[test]
+#[ignore = "takes a minute: a measurement"]
+fn join_and_crash_100_members_in_200_clusters() {
+    join_and_crash_one(100, 200, 5 * SECOND, 5 * SECOND);
+}
+
+#[test]
+#[ignore = "takes minutes: a measurement"]
+fn join_and_crash_300_members() {
+    join_and_crash_one(300, 8, 5 * SECOND, 5 * SECOND);
+}
+
+#[test]
+#[ignore = "takes minutes: a measurement"]
+fn join_and_crash_1000_members() {
+    join_and_crash_one(1_000, 1, 5 * SECOND, 5 * SECOND);
+}
+
+#[test]
+#[ignore = "takes many minutes: a measurement"]
+fn join_and_crash_2000_members() {
+    join_and_crash_one(2_000, 1, 5 * SECOND, 5 * SECOND);
+}
+
+#[test]
+#[ignore = "takes an hour and 18 GB: a measurement"]
+fn join_and_crash_10000_members() {
+    join_and_crash_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
+}

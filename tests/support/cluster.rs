@@ -1,0 +1,81 @@
+//! Starts several agents, each on its own loopback address, and checks their member lists.
+
+use std::{
+    collections::BTreeMap,
+    net::Ipv4Addr,
+    sync::atomic::{AtomicU8, Ordering},
+    time::Duration,
+};
+
+use crate::support::{
+    process::{AgentProcess, TestDir},
+    wait::poll_until,
+};
+
+/// Returns a loopback address that no other test uses: two bytes come from the process id and one from a counter. Every
+/// agent can thus use the default port, and its address is known before it starts.
+pub(crate) fn loopback() -> Ipv4Addr {
+    // Some tests use these as EC2 instance addresses, which never end in 0 to 3.
+    static NEXT: AtomicU8 = AtomicU8::new(4);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    // 127.0 is taken by tests that bind to 127.0.0.1, and 127.255 holds the broadcast address.
+    Ipv4Addr::new(127, high.clamp(1, 254), low, NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Returns addresses for `count` agents, and the same addresses as a `--join` value.
+pub(crate) fn addrs(count: usize) -> (Vec<String>, String) {
+    let addrs: Vec<_> = (0..count).map(|_| loopback().to_string()).collect();
+    let seeds = addrs.join(",");
+    (addrs, seeds)
+}
+
+/// Starts an agent of this name that gossips at `bind`.
+pub(crate) fn start(name: &str, bind: &str, flags: &[&str]) -> AgentProcess {
+    AgentProcess::launch(TestDir::new(), &[&["--node-name", name, "--bind", bind], flags].concat())
+}
+
+/// Starts `a`, `b` and `c` with the same static seeds and `flags`, and waits until each lists all three as alive.
+pub(crate) fn start_trio(flags: &[&str]) -> [AgentProcess; 3] {
+    let (addrs, seeds) = addrs(3);
+    let flags = [&["--join", &seeds, "--bootstrap-expect", "3"], flags].concat();
+    let agents = ["a", "b", "c"];
+    let agents = std::array::from_fn(|n| start(agents[n], &addrs[n], &flags));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members(&agents, &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+    });
+    agents
+}
+
+/// Returns the status of each member that this agent lists, by name.
+pub(crate) fn statuses(agent: &AgentProcess) -> BTreeMap<String, String> {
+    let members = agent.get("/v1/members").json();
+    let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
+    let listed = members["members"].as_array().unwrap().iter();
+    let mut listed: Vec<_> = listed.map(|member| (text(&member["name"]), text(&member["status"]))).collect();
+    // If several members share a name, prefer the alive one: it sorts last and overwrites the others.
+    listed.sort_by_key(|(_, status)| status == "alive");
+    listed.into_iter().collect()
+}
+
+/// Checks that each of these agents lists exactly these members with these statuses.
+pub(crate) fn all_list_members<'a>(
+    agents: impl IntoIterator<Item = &'a AgentProcess>,
+    wanted: &[(&str, &str)],
+) -> Result<(), String> {
+    let wanted: BTreeMap<_, _> =
+        wanted.iter().map(|(name, status)| ((*name).to_owned(), (*status).to_owned())).collect();
+    for agent in agents {
+        let found = statuses(agent);
+        if found != wanted {
+            return Err(format!("the agent at {} says {found:?}", agent.http));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the agent has ever logged this status for the named member.
+pub(crate) fn ever_logged_status(agent: &AgentProcess, name: &str, status: &str) -> bool {
+    let message =
+        |line: &&str| line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"));
+    agent.log().lines().any(|line| message(&line))
+}
