@@ -2,9 +2,10 @@
 //! the RNG are injected.
 //!
 //! The agents agree on the initial configuration (the set of founders) before any server is told to initialise. The
-//! Paxos rules are in `acceptor`, `campaign` and `agreement`, and do not depend on time. Other modules hold the timers
-//! (`pace`), run a ballot (`proposer`), check its preconditions (`readiness`), handle the local server's reports and
-//! operator commands (`server`, `operator`), and compute the decision from the persisted state (`decision`).
+//! Paxos rules are in `paxos::{acceptor, round, instance}`, and do not depend on time. Other modules hold the timers
+//! (`timers`), run a ballot (`paxos::proposer`), check its preconditions (`paxos::preconditions`), handle the local
+//! server's reports and operator commands (`input`, `operator`), and compute the decision from the persisted state
+//! (`decision`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -121,17 +122,17 @@ impl Bootstrap {
     pub fn new(config: Config, record: BootstrapRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
         let record = record.with_cluster_name(&config.cluster_name, config.words);
-        let situation = DecisionInputs::new(config, me);
+        let inputs = DecisionInputs::new(config, me);
         let mut bootstrap = Self {
-            timers: BootstrapTimers::new(me, situation.config().timing, rng),
-            outbox: Outbox::new(situation.config().cluster_name.clone(), record.clone()),
-            outcome: DecisionOutcome::decide(&record, &situation, &[]),
+            timers: BootstrapTimers::new(me, inputs.config().timing, rng),
+            outbox: Outbox::new(inputs.config().cluster_name.clone(), record.clone()),
+            outcome: DecisionOutcome::decide(&record, &inputs, &[]),
             rollback_guard: RollbackGuard::new(&record),
             ever_unanswered_seeds: BTreeSet::new(),
             paxos: PaxosInstance::new(record),
             empty_data_check: EmptyDataCheck::default(),
             wait_reasons: Vec::new(),
-            inputs: situation,
+            inputs,
         };
         bootstrap.finish_input(now);
         bootstrap
@@ -155,7 +156,7 @@ impl Bootstrap {
             return;
         }
         self.timers.on_message(from, &message.body, now);
-        let had_campaign = self.paxos.round().is_some();
+        let had_round = self.paxos.round().is_some();
         match &message.body {
             Body::Known(_) | Body::Answer(_) if self.inputs.fault().is_some() => {}
             Body::Known(theirs) => self.handle_state_push(from, theirs),
@@ -175,7 +176,7 @@ impl Bootstrap {
                 }
             }
         }
-        if had_campaign && self.paxos.round().is_none() {
+        if had_round && self.paxos.round().is_none() {
             self.timers.on_ballot_failed(now);
         }
         self.finish_input(now);

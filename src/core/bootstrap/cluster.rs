@@ -154,7 +154,7 @@ mod tests {
         assert!(voter.is_same_voter(&moved));
         let [unknown, other] = [&voter, &moved].map(|voter| Voter { id: None, name: None, ..voter.clone() });
         assert!(unknown.is_same_voter(&unknown) && !unknown.is_same_voter(&other));
-        assert!(!unknown.is_same_voter(&voter), "one has an id");
+        assert!(!unknown.is_same_voter(&voter), "only one of them has an id");
         assert!(unknown.is(id(7), &founder(1).endpoints) && !unknown.is(id(7), &founder(2).endpoints));
         assert!(voter.is(id(1), &founder(2).endpoints) && !voter.is(id(2), &founder(1).endpoints));
         assert_eq!(voter.to_string(), "b");

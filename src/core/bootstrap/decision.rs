@@ -55,12 +55,12 @@ pub(super) struct DecisionContext<'a> {
 
 impl DecisionOutcome {
     /// Computes the outcome from the `saved` record. `waiting` holds the reasons to report if no cluster is active.
-    pub(super) fn decide(saved: &BootstrapRecord, situation: &DecisionInputs, waiting: &[Reason]) -> Self {
-        let context = DecisionContext { saved, inputs: situation, active: &saved.active_clusters() };
-        let meant = context.select_cluster();
-        let is_alive = |id| situation.is_alive(id);
-        let cluster = meant.and_then(|id| context.active.cluster(id, &is_alive));
-        let decision = match (&cluster, context.conflict(meant)) {
+    pub(super) fn decide(saved: &BootstrapRecord, inputs: &DecisionInputs, waiting: &[Reason]) -> Self {
+        let context = DecisionContext { saved, inputs, active: &saved.active_clusters() };
+        let selected = context.select_cluster();
+        let is_alive = |id| inputs.is_alive(id);
+        let cluster = selected.and_then(|id| context.active.cluster(id, &is_alive));
+        let decision = match (&cluster, context.conflict(selected)) {
             (_, Some(conflict)) if conflict.duplicate.is_some() => Decision::Conflict(conflict),
             _ if saved.pending_override().is_some() => {
                 Decision::Wait { reasons: context.pending_override_reason().into_iter().collect() }
@@ -69,14 +69,14 @@ impl DecisionOutcome {
             (None, None) => Decision::Wait { reasons: context.reasons_without_cluster(waiting) },
             (Some(cluster), None) => context.decide_for_cluster(cluster),
         };
-        let remarks = match &decision {
+        let warnings = match &decision {
             Decision::Wait { .. } | Decision::Conflict(_) => Vec::new(),
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) => {
                 context.warnings(&decision, cluster.as_ref())
             }
         };
-        let holders = meant.map(|id| context.active.holders(id, &is_alive)).unwrap_or_default();
-        Self { decision, cluster, warnings: remarks, holders }
+        let holders = selected.map(|id| context.active.holders(id, &is_alive)).unwrap_or_default();
+        Self { decision, cluster, warnings, holders }
     }
 }
 
@@ -89,10 +89,10 @@ impl Group {
 impl DecisionContext<'_> {
     /// Returns a conflict if another agent uses this node's id, or if several clusters are active and none can be
     /// selected.
-    fn conflict(&self, meant: Option<ClusterId>) -> Option<Conflict> {
+    fn conflict(&self, selected: Option<ClusterId>) -> Option<Conflict> {
         let duplicate = self.inputs.peer_view().duplicate;
         let clusters = &self.active.clusters;
-        let is_open = meant.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
+        let is_open = selected.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
         if duplicate.is_none() && !is_open {
             return None;
         }
@@ -104,8 +104,8 @@ impl DecisionContext<'_> {
                 .is_some_and(|initial_config| initial_config.founder(me).is_some())
         };
         let mut ids: Vec<ClusterId> =
-            clusters.keys().copied().filter(|_| is_open || meant.is_some()).collect();
-        ids.sort_by_key(|id| (Some(*id) != meant, !is_ours(id)));
+            clusters.keys().copied().filter(|_| is_open || selected.is_some()).collect();
+        ids.sort_by_key(|id| (Some(*id) != selected, !is_ours(id)));
         let mut reasons: Vec<Reason> =
             duplicate.map(|addr| Reason::DuplicateId { addr }).into_iter().collect();
         reasons.extend(self.saved.doubt.map(UntrustedRecord::reason));
@@ -124,9 +124,9 @@ impl DecisionContext<'_> {
 
     fn split_brain_reason(&self, ours: ClusterId, rival: ClusterId) -> Reason {
         let behind = |id: ClusterId| {
-            let claimed = &self.active.clusters[&id];
-            let founders = claimed.initial_config.as_deref().into_iter().flat_map(InitialConfig::ids);
-            let by: BTreeSet<NodeId> = founders.chain(claimed.reporters.iter().copied()).collect();
+            let evidence = &self.active.clusters[&id];
+            let founders = evidence.initial_config.as_deref().into_iter().flat_map(InitialConfig::ids);
+            let by: BTreeSet<NodeId> = founders.chain(evidence.reporters.iter().copied()).collect();
             let names: BTreeSet<String> = by.into_iter().map(|id| self.inputs.name_of(id)).collect();
             DisplayList(names.into_iter().collect())
         };
@@ -136,13 +136,15 @@ impl DecisionContext<'_> {
     /// Returns the reason to wait if this node has accepted an operator override that some of its other founders have
     /// not accepted yet.
     fn pending_override_reason(&self) -> Option<Reason> {
-        let Self { saved, inputs: situation, .. } = self;
+        let Self { saved, inputs, .. } = self;
         let initial_config = saved.pending_override()?;
         let proposal = override_proposal::list_proposals(&saved.knowledge)
             .find(|proposal| proposal.founding == *initial_config)?;
         let message = |(id, reply): (&NodeId, &Option<OverrideReply>)| {
-            let name = situation.name_of(*id);
-            reply.as_ref().map_or_else(|| format!("{name} has not answered"), |said| format!("{name} {said}"))
+            let name = inputs.name_of(*id);
+            reply
+                .as_ref()
+                .map_or_else(|| format!("{name} has not answered"), |reply| format!("{name} {reply}"))
         };
         let others = initial_config.ids().filter(|id| !proposal.missing.contains_key(id)).collect();
         Some(Reason::OverridePending {
@@ -167,32 +169,32 @@ impl DecisionContext<'_> {
     /// Returns a reason why the local server must wait even though a cluster is selected, such as foreign or outdated
     /// data.
     fn blocking_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
-        let Self { saved, inputs: situation, active: standing } = self;
-        let server = situation.server();
+        let Self { saved, inputs, active } = self;
+        let server = inputs.server();
         let held = server.filter(|server| server.has_state);
         let other = held.and_then(|server| server.cluster_id).filter(|id| *id != cluster.id);
-        let noted = saved
+        let started = saved
             .notes
             .as_ref()
             .filter(|history| history.may_have_started() && history.cluster_id != cluster.id);
         // A cluster is given up by an operator directive, or by an override that this node has accepted.
         let operator = cluster.founding.as_ref().and_then(InitialConfig::operator);
         let given_up = |id: &ClusterId| {
-            standing.directives.retired_clusters.contains(id)
+            active.directives.retired_clusters.contains(id)
                 || operator.is_some_and(|operator| operator.overrides.contains(id))
         };
         let is_empty = server.is_some_and(|server| !server.has_state);
         if let Some(id) =
-            other.or(noted.map(|history| history.cluster_id)).filter(given_up).filter(|_| !is_empty)
+            other.or(started.map(|history| history.cluster_id)).filter(given_up).filter(|_| !is_empty)
         {
             return Some(Reason::ClusterGivenUp { cluster_id: id });
         }
         if let Some(other) = other {
             return Some(Reason::ServerDisagrees { server: other, known: cluster.id });
         }
-        let claimed = &standing.clusters[&cluster.id];
-        if claimed.initial_config.is_none() && !claimed.reporters.iter().any(|id| situation.is_alive(*id)) {
-            let by = DisplayList(claimed.reporters.iter().map(|id| situation.name_of(*id)).collect());
+        let evidence = &active.clusters[&cluster.id];
+        if evidence.initial_config.is_none() && !evidence.reporters.iter().any(|id| inputs.is_alive(*id)) {
+            let by = DisplayList(evidence.reporters.iter().map(|id| inputs.name_of(*id)).collect());
             return Some(Reason::ClaimUnconfirmed { cluster_id: cluster.id, by });
         }
         if let Some(addr) = self.migrated_duplicate().filter(|_| group.me.voter) {
@@ -203,7 +205,7 @@ impl DecisionContext<'_> {
             && let Some(known) =
                 saved.highest_progress(&server.server_id, cluster.id).filter(|known| shows < *known)
         {
-            let has_driver = situation.config().entry != ServerJoinMethod::Free;
+            let has_driver = inputs.config().entry != ServerJoinMethod::Free;
             return Some(if has_driver {
                 Reason::ServerBehind { shows, known }
             } else {
@@ -213,7 +215,7 @@ impl DecisionContext<'_> {
         if let Some(server) = held
             && let Some(by) = self.other_holder(cluster, &server.server_id, group)
         {
-            let by = situation.name_of(by);
+            let by = inputs.name_of(by);
             return Some(Reason::ServerIdTaken { server_id: server.server_id.clone(), by });
         }
         None
@@ -243,18 +245,18 @@ impl DecisionContext<'_> {
         if let Some(reason) = self.blocking_reason(cluster, &group) {
             return Decision::Wait { reasons: vec![reason] };
         }
-        let Self { saved, inputs: situation, .. } = self;
+        let Self { saved, inputs, .. } = self;
         let history = saved.start_history(cluster.id);
-        let holds_data = situation.server_holds_data();
-        let blank = situation.server().filter(|server| !server.has_state).map(|server| {
-            let history = history.filter(|history| !situation.is_repeated_start_request(history));
+        let holds_data = inputs.server_holds_data();
+        let blank = inputs.server().filter(|server| !server.has_state).map(|server| {
+            let history = history.filter(|history| !inputs.is_repeated_start_request(history));
             history.map_or(EmptyServerClass::New, |history| history.classify_empty_server(server))
         });
         let lost = || Decision::Wait { reasons: vec![Reason::ServerStateLost { cluster_id: cluster.id }] };
         if !group.me.voter {
             let was_voter = group.me.founder || history.is_some_and(|history| history.named);
             let is_held_back =
-                if holds_data { was_voter } else { situation.config().entry != ServerJoinMethod::Free };
+                if holds_data { was_voter } else { inputs.config().entry != ServerJoinMethod::Free };
             return if holds_data && group.voters.is_empty() {
                 Decision::Resume(group)
             } else if holds_data && history.is_some_and(|history| history.newcomer) {
@@ -267,19 +269,19 @@ impl DecisionContext<'_> {
                 Decision::Join(group)
             };
         }
-        let is_anew = history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
-        if !group.me.founder || is_anew {
+        let is_readmitted = history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
+        if !group.me.founder || is_readmitted {
             return match blank {
                 None => Decision::Resume(group),
-                Some(EmptyServerClass::PossibleDataLoss) if is_anew => Decision::Join(group),
+                Some(EmptyServerClass::PossibleDataLoss) if is_readmitted => Decision::Join(group),
                 Some(EmptyServerClass::New) => Decision::Join(group),
                 Some(EmptyServerClass::PossibleDataLoss) => lost(),
             };
         }
         let wait = |reason: Reason| Decision::Wait { reasons: vec![reason] };
         let EmptyDataCheckStatus { has_passed, is_start_held: is_held, unconfirmed: unseen } =
-            situation.empty_data_check();
-        match (blank, situation.fault()) {
+            inputs.empty_data_check();
+        match (blank, inputs.fault()) {
             (None, _) if cluster.established => Decision::Resume(group),
             (_, None) if !self.consents_to_be_founder(cluster) => {
                 wait(Reason::NotAccepted { cluster_id: cluster.id })
@@ -287,7 +289,7 @@ impl DecisionContext<'_> {
             (Some(EmptyServerClass::PossibleDataLoss), _) if cluster.established => lost(),
             (Some(EmptyServerClass::PossibleDataLoss), _) if !has_passed => wait(Reason::StateLostUnseen {
                 cluster_id: cluster.id,
-                unseen: DisplayList(unseen.iter().map(|id| situation.name_of(*id)).collect()),
+                unseen: DisplayList(unseen.iter().map(|id| inputs.name_of(*id)).collect()),
                 founders: group.founder_ids(),
             }),
             (_, Some(fault)) => wait(fault.clone()),
@@ -301,10 +303,10 @@ impl DecisionContext<'_> {
     /// With `is_held_back` the server waits for that confirmation; otherwise it waits only if it has data and is
     /// reported as removed.
     fn admission_wait_reason(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
-        let word = self.inputs.admission_status(id);
-        let wait = word.and_then(|word| word.wait.as_ref());
+        let status = self.inputs.admission_status(id);
+        let wait = status.and_then(|status| status.wait.as_ref());
         match (self.inputs.server_holds_data(), wait) {
-            _ if word.is_some_and(|word| word.is_listed) => None,
+            _ if status.is_some_and(|status| status.is_listed) => None,
             (true, Some(AdmissionDelay::Removed)) => Some(Reason::RemovedVoter { cluster_id: id }),
             _ if !is_held_back => None,
             (true, _) => Some(Reason::RemovedVoter { cluster_id: id }),
@@ -328,28 +330,28 @@ impl DecisionContext<'_> {
 
     /// Collects the warnings that accompany a `bootstrap`, `resume` or `join` decision.
     fn warnings(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
-        let Self { inputs: situation, active: standing, .. } = self;
-        let mut remarks = Vec::new();
-        let Some(cluster) = cluster else { return remarks };
+        let Self { inputs, active, .. } = self;
+        let mut warnings = Vec::new();
+        let Some(cluster) = cluster else { return warnings };
         if let Decision::Join(group) = decision {
-            let word = situation.admission_status(cluster.id).filter(|_| !group.members.is_empty());
-            let wait = word.and_then(|word| word.wait.as_ref());
+            let status = inputs.admission_status(cluster.id).filter(|_| !group.members.is_empty());
+            let wait = status.and_then(|status| status.wait.as_ref());
             let wait = wait.filter(|wait| !matches!(wait, AdmissionDelay::Other(..)));
-            remarks.extend(wait.map(|wait| wait.reason(cluster.id)));
+            warnings.extend(wait.map(|wait| wait.reason(cluster.id)));
         }
-        let rivals = standing.clusters.keys().filter(|id| **id != cluster.id);
-        remarks.extend(rivals.map(|rival| self.split_brain_reason(cluster.id, *rival)));
-        if let Some(server) = situation.misreported().filter(|server| *server != cluster.id) {
-            remarks.push(Reason::ServerDisagrees { server, known: cluster.id });
+        let rivals = active.clusters.keys().filter(|id| **id != cluster.id);
+        warnings.extend(rivals.map(|rival| self.split_brain_reason(cluster.id, *rival)));
+        if let Some(server) = inputs.misreported().filter(|server| *server != cluster.id) {
+            warnings.push(Reason::ServerDisagrees { server, known: cluster.id });
         }
-        if let Some([one, other]) = standing.differing_lists(cluster.id, &|id| situation.is_alive(id)) {
-            remarks.push(Reason::VotersDiffer { one: DisplayList(one), other: DisplayList(other) });
+        if let Some([one, other]) = active.differing_lists(cluster.id, &|id| inputs.is_alive(id)) {
+            warnings.push(Reason::VotersDiffer { one: DisplayList(one), other: DisplayList(other) });
         }
-        remarks.extend(self.members_differ_warning(cluster));
-        if matches!(decision, Decision::Bootstrap(_)) && situation.server().is_none() {
-            remarks.push(Reason::ServerUnknown);
+        warnings.extend(self.members_differ_warning(cluster));
+        if matches!(decision, Decision::Bootstrap(_)) && inputs.server().is_none() {
+            warnings.push(Reason::ServerUnknown);
         }
-        remarks
+        warnings
     }
 
     /// Returns a warning if the local server's own voter list differs from the list that the agents use.
@@ -366,22 +368,22 @@ impl DecisionContext<'_> {
     }
 
     fn group(&self, cluster: &Cluster) -> Group {
-        let Self { saved, inputs: situation, active: standing } = self;
-        let me = situation.own_entry();
-        let seat = standing.represented_founder(cluster.id, saved.node_id(), &|id| situation.is_alive(id));
+        let Self { saved, inputs, active } = self;
+        let me = inputs.own_entry();
+        let seat = active.represented_founder(cluster.id, saved.node_id(), &|id| inputs.is_alive(id));
         let initial_config = cluster.founding.as_ref();
         let mut voters = cluster.voters.clone();
         for voter in &mut voters {
-            let now = voter.id.and_then(|id| situation.announced(id));
+            let now = voter.id.and_then(|id| inputs.announced(id));
             if let Some(now) = now {
                 voter.name = Some(VoterName(now.name.clone()));
                 voter.endpoints.clone_from(&now.endpoints);
             }
         }
-        let word = situation.admission_status(cluster.id).filter(|word| word.is_listed);
+        let status = inputs.admission_status(cluster.id).filter(|status| status.is_listed);
         let mine = voters.iter().find(|voter| voter.is(saved.node_id(), &me.endpoints));
         let listed =
-            word.and_then(|word| word.members.iter().find(|it| it.is(saved.node_id(), &me.endpoints)));
+            status.and_then(|status| status.members.iter().find(|it| it.is(saved.node_id(), &me.endpoints)));
         // A founder that was removed from the cluster is never given its old ordinal again.
         let founded = seat.filter(|_| mine.is_some() || !cluster.established);
         let founded = founded.and_then(|seat| initial_config?.ordinal(seat));
@@ -394,8 +396,8 @@ impl DecisionContext<'_> {
                 ordinal: mine.or(listed).and_then(|voter| voter.ordinal).or(founded),
             },
             founders: initial_config.map(InitialConfig::founders).unwrap_or_default().to_vec(),
-            recovers: mine.is_some() && situation.recovering_cluster() == Some(cluster.id),
-            members: word.map(|word| word.members.clone()).unwrap_or_default(),
+            recovers: mine.is_some() && inputs.recovering_cluster() == Some(cluster.id),
+            members: status.map(|status| status.members.clone()).unwrap_or_default(),
             voters,
         }
     }

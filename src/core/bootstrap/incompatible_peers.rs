@@ -1,5 +1,5 @@
-//! Agents of this cluster whose protocol this agent cannot speak. They may belong to a running cluster that this agent cannot learn
-//! about, so it neither proposes nor votes for an initial configuration while one is known.
+//! Agents of this cluster whose protocol this agent cannot speak. They may belong to a running cluster that this agent
+//! cannot learn about, so it neither proposes nor votes for an initial configuration while one is known.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

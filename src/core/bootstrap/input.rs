@@ -213,12 +213,12 @@ impl Bootstrap {
 
     /// Handles an admission status for the local server. It is accepted only from the agent of one of the cluster's
     /// founders or voters.
-    pub fn hear_admittance(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
-        let is_of = |cluster: &&Cluster| cluster.id == word.cluster_id;
+    pub fn hear_admittance(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
+        let is_of = |cluster: &&Cluster| cluster.id == status.cluster_id;
         let named = self.outcome.cluster.as_ref().filter(is_of);
         let is_named = named.is_some_and(|cluster| cluster.has_say(from));
-        if is_named && word.is_valid() {
-            self.inputs.set_admission_status(from, word, now);
+        if is_named && status.is_valid() {
+            self.inputs.set_admission_status(from, status, now);
             self.finish_input(now);
         }
     }
@@ -263,11 +263,11 @@ impl Bootstrap {
             Vec::new()
         } else {
             self.recheck_server_limit();
-            let readiness = BallotPreconditions::check(&self.inputs, &self.paxos, now);
-            let readiness =
-                id_replacement::explain_unmigrated_founders(readiness, &self.inputs, self.paxos.record());
-            let Self { inputs: situation, paxos: agreement, timers: pace, outbox, .. } = self;
-            Proposer { inputs: situation, paxos: agreement, timers: pace, outbox, now }.drive(readiness)
+            let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
+            let preconditions =
+                id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, self.paxos.record());
+            let Self { inputs, paxos, timers, outbox, .. } = self;
+            Proposer { inputs, paxos, timers, outbox, now }.drive(preconditions)
         };
         self.record_server_state(now);
         let until = self.inputs.expire_admission_status(now);
@@ -289,8 +289,8 @@ impl Bootstrap {
     fn record_server_state(&mut self, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
-        let meant = own_cluster::select_own_cluster(record, &self.inputs, &active);
-        let cluster = meant.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
+        let selected = own_cluster::select_own_cluster(record, &self.inputs, &active);
+        let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
         let to_ask = self.rollback_guard.advance(cluster.as_ref(), record, &self.inputs, now);
         let is_guarded =
             cluster.as_ref().is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
@@ -304,10 +304,11 @@ impl Bootstrap {
         }
     }
 
-    /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The next
-    /// ballot asks the acceptors again, and they refuse it if they still count too many.
+    /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The
+    /// next ballot asks the acceptors again, and they refuse it if they still count too many.
     fn recheck_server_limit(&mut self) {
-        // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any is new.
+        // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
+        // is new.
         let (silent, mut known) =
             (&self.inputs.peer_view().unanswered_seeds, self.ever_unanswered_seeds.iter());
         if !silent.keys().all(|seed| known.any(|known| known == seed)) {
@@ -328,8 +329,8 @@ impl Bootstrap {
         if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) =
             (self.empty_data_check.poll_requests(now), &self.outcome.cluster)
         {
-            let question = Body::Look(EmptyDataProbe { cluster_id: cluster.id, number, holds });
-            self.outbox.push_to_all(to, &question);
+            let request = Body::Look(EmptyDataProbe { cluster_id: cluster.id, number, holds });
+            self.outbox.push_to_all(to, &request);
         }
         self.timers.wake_at(self.empty_data_check.next_deadline(now));
         self.inputs.set_empty_data_check(EmptyDataCheckStatus {
@@ -355,9 +356,9 @@ impl Bootstrap {
         let cluster = self.outcome.cluster.as_ref().filter(|cluster| !cluster.established)?;
         let record = self.paxos.record();
         let server = self.inputs.server().filter(|_| self.inputs.is_empty_and_waiting(now))?;
-        let judged = record.start_history(cluster.id)?.classify_empty_server(server);
-        let looks = judged == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
-        looks.then(|| (cluster.id, self.other_founders().into_iter().collect()))
+        let class = record.start_history(cluster.id)?.classify_empty_server(server);
+        let is_needed = class == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
+        is_needed.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
     /// Responds to another founder's no-data check, and holds back the local server if that check may be about to
@@ -425,8 +426,8 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted, founders
-    /// and voters first; anti-entropy reaches the rest.
+    /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted,
+    /// founders and voters first; anti-entropy reaches the rest.
     pub(super) fn broadcast_state(&mut self) {
         let mut others = self.inputs.peer_ids();
         let cluster = self.outcome.cluster.as_ref();

@@ -62,7 +62,7 @@ pub enum OverrideRefused {
          and without --join-only or --cluster-id"
     )]
     Nobody,
-    /// The record cannot be trusted.
+    /// This agent's persistent state cannot be read, trusted or written.
     #[error("this agent cannot write its state to disk: run the override on another agent")]
     Fault,
 }
@@ -122,8 +122,8 @@ pub(super) fn reply_to_override(
     initial_config: &InitialConfig,
     server: LocalServerDataState,
 ) -> OverrideReply {
-    let is_said_here = initial_config.ballot().node == record.node_id();
-    if is_said_here || record.words == DirectiveScope::Everywhere {
+    let is_issued_here = initial_config.ballot().node == record.node_id();
+    if is_issued_here || record.words == DirectiveScope::Everywhere {
         evaluate_trusted_override(record, initial_config, server)
     } else {
         OverrideReply::Unsaid
@@ -157,9 +157,9 @@ fn evaluate_trusted_override(
     if let Some(id) = active.clusters.keys().find(is_established) {
         return OverrideReply::Established(*id);
     }
-    let noted = record.notes.as_ref().filter(|history| active.clusters.contains_key(&history.cluster_id));
+    let started = record.notes.as_ref().filter(|history| active.clusters.contains_key(&history.cluster_id));
     // A server that was told to initialise may be about to start, unless it shows that it is still waiting.
-    let has_begun = noted
+    let has_begun = started
         .is_some_and(|history| history.begun || history.may_have_started() && !server.is_empty_and_waiting);
     if has_begun || server.holds_data { OverrideReply::Begun } else { OverrideReply::Accepted }
 }
@@ -190,7 +190,7 @@ pub(super) fn build_override(
     let active = record.active_clusters();
     let certificates = || record.knowledge.foundings.values();
     let overrides: BTreeSet<ClusterId> =
-        active.clusters.keys().copied().chain(certificates().map(|founding| founding.id())).collect();
+        active.clusters.keys().copied().chain(certificates().map(|certificate| certificate.id())).collect();
     let entry = |id: &NodeId| {
         let entry = known.iter().find(|founder| founder.id == *id);
         entry.map(|founder| (*founder).clone()).ok_or(OverrideRefused::Unknown(*id))
@@ -198,19 +198,21 @@ pub(super) fn build_override(
     let mut entries: Vec<Founder> = founders.iter().map(entry).collect::<Result<_, _>>()?;
     entries.sort();
     let forced = loss == DataLoss::Allowed;
-    let is_said_elsewhere = |other: &&Certificate| {
+    let is_issued_elsewhere = |other: &&Certificate| {
         let is_alike =
             other.founders() == entries && other.operator().is_some_and(|operator| operator.forced == forced);
         is_alike
             && !override_proposal::has_accepted(&record.knowledge, other, record.node_id())
             && evaluate_trusted_override(record, other, server) == OverrideReply::Accepted
     };
-    let said = certificates().filter(|_| founders.contains(&record.node_id())).filter(is_said_elsewhere);
-    if let Some(said) = said.max_by_key(|founding| founding.ballot()) {
-        return Ok(said.clone());
+    let existing =
+        certificates().filter(|_| founders.contains(&record.node_id())).filter(is_issued_elsewhere);
+    if let Some(existing) = existing.max_by_key(|certificate| certificate.ballot()) {
+        return Ok(existing.clone());
     }
     let promised = record.promised.map(|promised| promised.round);
-    let recorded = promised.max(certificates().map(|founding| founding.ballot().round).max()).unwrap_or(0);
+    let recorded =
+        promised.max(certificates().map(|certificate| certificate.ballot().round).max()).unwrap_or(0);
     let ballot = Ballot { round: recorded.max(seen).saturating_add(1), node: record.node_id() };
     let operator = Override { overrides, forced, by };
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));

@@ -33,7 +33,8 @@ pub struct PeerView {
 }
 
 impl PeerView {
-    /// Adds to `electorate` the forgotten nodes that still count, and removes those that are declared gone or whose votes are settled.
+    /// Adds to `electorate` the forgotten nodes that still count, and removes those that are declared gone or are in
+    /// `settled`, meaning that their votes no longer matter.
     pub(super) fn adjust_electorate(
         &self,
         electorate: &mut Electorate,
@@ -86,7 +87,7 @@ pub struct PeerViewEntry {
     pub expect: Option<u16>,
     /// Digest of the peer's `--founders` list, if it has one: see [`FounderExpectation::named_digest`].
     ///
-    /// [`FounderExpectation::named_digest`]: super::Terms::named_digest
+    /// [`FounderExpectation::named_digest`]: super::FounderExpectation::named_digest
     pub named: Option<u64>,
     /// The cluster id that the peer advertises.
     pub cluster_id: Option<ClusterId>,

@@ -164,7 +164,7 @@ impl Host {
     }
 
     fn restarted(config: Config, disk: BootstrapRecord) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "some instant to start from; only differences matter")]
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let machine = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
         Self { machine, disk, now }
@@ -190,7 +190,7 @@ impl Host {
     fn receive(&mut self, from: usize, body: Body) -> Vec<(NodeId, Body)> {
         let message = Message { cluster_name: name(), body };
         self.machine.handle_message(id(from), &message, self.now);
-        let said = self.drain();
+        let sent = self.drain();
         // Announced state is trusted only after it is requested from the sender, so answer that request.
         let is_ask = |(to, body): &(NodeId, Body)| {
             if *to == id(from)
@@ -201,12 +201,12 @@ impl Host {
                 None
             }
         };
-        match (&message.body, said.iter().find_map(is_ask)) {
+        match (&message.body, sent.iter().find_map(is_ask)) {
             (Body::Known(state), Some(number)) => {
                 let response = ReplicatedStateResponse { number, knowledge: (**state).clone() };
                 self.receive(from, Body::Answer(Box::new(response)))
             }
-            _ => said,
+            _ => sent,
         }
     }
 
@@ -227,14 +227,14 @@ impl Host {
     /// Advances the clock, firing every timeout that falls due, and returns the messages sent.
     fn wait(&mut self, time: Duration) -> Vec<(NodeId, Body)> {
         let end = self.now + time;
-        let mut said = Vec::new();
+        let mut sent = Vec::new();
         while let Some(at) = self.machine.poll_timeout().filter(|at| *at <= end) {
             self.now = at;
             self.machine.handle_timeout(at);
-            said.extend(self.drain());
+            sent.extend(self.drain());
         }
         self.now = end;
-        said
+        sent
     }
 
     fn decision(&self) -> &'static str {
@@ -257,12 +257,12 @@ impl Host {
 }
 
 /// Returns the ballot of the first `Prepare` among the sent messages.
-fn first_prepare_ballot(said: &[(NodeId, Body)]) -> Ballot {
-    let ballot = said.iter().find_map(|(_, body)| {
+fn first_prepare_ballot(sent: &[(NodeId, Body)]) -> Ballot {
+    let ballot = sent.iter().find_map(|(_, body)| {
         let Body::Prepare(prepare) = body else { return None };
         Some(prepare.ballot)
     });
-    ballot.unwrap_or_else(|| panic!("no ballot in {said:?}"))
+    ballot.unwrap_or_else(|| panic!("no ballot in {sent:?}"))
 }
 
 fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &InitialConfig)>) -> Body {
@@ -271,12 +271,12 @@ fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &InitialConf
     Body::Promise(Box::new(Promise { ballot, accepted, founder: founder(server), zone: None }))
 }
 
-fn accepts(said: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
+fn accepts(sent: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
     let accept = |(to, body): &(NodeId, Body)| {
         let Body::Accept(accept) = body else { return None };
         Some((*to, accept.founding.clone()))
     };
-    said.iter().filter_map(accept).collect()
+    sent.iter().filter_map(accept).collect()
 }
 
 /// Returns a message that announces the host's entire replicated state.

@@ -239,8 +239,8 @@ impl BootstrapTimers {
     /// Returns the random number for a state request to the peer `id`. It is reused until the peer responds, so a
     /// response to any retry is valid.
     pub(super) fn state_request_nonce(&mut self, id: NodeId) -> u64 {
-        let Self { state_request_nonces: questions, rng, .. } = self;
-        *questions.entry(id).or_insert_with(|| rng.random())
+        let Self { state_request_nonces: nonces, rng, .. } = self;
+        *nonces.entry(id).or_insert_with(|| rng.random())
     }
 
     /// Returns an unpredictable random number.
@@ -278,15 +278,15 @@ impl BootstrapTimers {
         let pause = 2 * self.timing.retry;
         let mut waiting: Vec<_> = ids.map(|id| (self.last_synced.get(&id).copied(), id)).collect();
         waiting.sort_unstable();
-        let is_due = |told: &Option<Instant>| told.is_none_or(|told| told + pause <= now);
-        let due = waiting.iter().filter(|(told, _)| is_due(told)).count();
+        let is_due = |synced: &Option<Instant>| synced.is_none_or(|synced| synced + pause <= now);
+        let due = waiting.iter().filter(|(synced, _)| is_due(synced)).count();
         let (ends, so_far) = self.sync_round.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
         let max =
             waiting.len().div_ceil(ROUNDS_TO_SYNC_ALL_PEERS).clamp(MIN_SYNC_FANOUT, MAX_PEERS_PER_BATCH);
         let count = due.min(max.saturating_sub(so_far));
         let next = match waiting.get(due) {
             _ if count < due => Some(ends),
-            Some((told, _)) => told.map(|told| told + pause),
+            Some((synced, _)) => synced.map(|synced| synced + pause),
             None => (due > 0).then_some(now + pause),
         };
         self.wake_at(next);
@@ -296,12 +296,12 @@ impl BootstrapTimers {
         if count < due {
             // Break ties randomly, or all nodes would choose the same peers.
             waiting.shuffle(&mut self.rng);
-            waiting.sort_by_key(|(told, _)| *told);
+            waiting.sort_by_key(|(synced, _)| *synced);
         }
         self.sync_round = Some((ends, so_far + count));
-        let told: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
-        self.record_synced(&told, now);
-        told
+        let synced: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
+        self.record_synced(&synced, now);
+        synced
     }
 }
 
@@ -322,7 +322,7 @@ mod tests {
 
     /// Returns the timers of server `me`, one of three eligible founders.
     fn timers_of(me: usize) -> (BootstrapTimers, Instant) {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let mut timers = BootstrapTimers::new(id(me), TIMING, StdRng::seed_from_u64(1));
         assert_eq!(timers.settles_at(&(0..3).map(id).collect(), now), now + TIMING.settle);
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(first.next_attempt(now), now);
         first.on_ballot_failed(now);
         first.on_ballot_started(1, now);
-        assert!(first.next_attempt(now) >= now + TIMING.wait_min, "it was overtaken");
+        assert!(first.next_attempt(now) >= now + TIMING.wait_min, "a retry backs off");
         let (mut second, now) = timers_of(1);
         let attempt = second.next_attempt(now);
         assert!(attempt >= now + TIMING.wait_min);
@@ -379,7 +379,7 @@ mod tests {
             Body::Nack(Nack { ballot, promised: None, refusal, counted: None })
         };
         timers.on_message(id(1), &refuses(Refusal::Fault), now);
-        assert_eq!(timers.response_deadline(id(1)), silent, "it takes no part");
+        assert_eq!(timers.response_deadline(id(1)), silent, "a refusal to take part is not a response");
         timers.on_ballot_failed(now);
         timers.on_ballot_started(1, now + TIMING.patience);
         assert_eq!(timers.response_deadline(id(1)), silent);
@@ -400,10 +400,10 @@ mod tests {
             timers.record_synced(&[id(1)], now);
             true
         };
-        for told in [tell, hear] {
+        for synced in [tell, hear] {
             timers.last_synced.clear();
             timers.clear_deadline();
-            assert!(told(&mut timers, now) && !tell(&mut timers, again - ONE_MS));
+            assert!(synced(&mut timers, now) && !tell(&mut timers, again - ONE_MS));
             assert_eq!(timers.next_deadline(), Some(again));
             assert!(tell(&mut timers, again));
         }
@@ -416,18 +416,18 @@ mod tests {
         for (many, few) in [(60, 4), (150, 10)] {
             let (mut timers, mut now) = timers_of(0);
             let all = || (0..many).map(id);
-            let mut told = Vec::new();
+            let mut synced = Vec::new();
             for _ in 0..many / few {
                 timers.clear_deadline();
                 let next = timers.select_sync_peers(all(), now);
                 assert_eq!((next.len(), timers.next_deadline()), (few, Some(now + round)));
                 now += round;
                 assert_eq!(timers.select_sync_peers(all(), now - ONE_MS), []);
-                told.extend(next);
+                synced.extend(next);
             }
-            assert!(!told.is_sorted(), "all nodes would begin with the same");
-            told.sort_unstable();
-            assert!(told.into_iter().eq(all()));
+            assert!(!synced.is_sorted(), "without shuffling, all nodes would pick the same peers");
+            synced.sort_unstable();
+            assert!(synced.into_iter().eq(all()));
         }
         let (mut timers, now) = timers_of(0);
         for (asked, wake) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {

@@ -1,4 +1,4 @@
-//! Defines a server's bootstrap settings (its terms): the expected number of founders, or their ids.
+//! Defines a server's bootstrap settings: the expected number of founders, or their ids.
 
 use std::{collections::BTreeSet, num::NonZeroU16};
 
@@ -128,7 +128,9 @@ impl<'b, C> Decode<'b, C> for FounderExpectation {
         match d.u8()? {
             0 => Ok(Self::Count(d.decode_with(context)?)),
             1 => {
-                let length = d.array()?.ok_or_else(|| decode::Error::message("a list without a length"))?;
+                let length = d
+                    .array()?
+                    .ok_or_else(|| decode::Error::message("indefinite-length lists are not supported"))?;
                 let ids: BTreeSet<NodeId> =
                     (0..length).map(|_| cbor::node_id::decode(d, context)).collect::<Result<_, _>>()?;
                 Ok(Self::Named(ids.try_into().map_err(decode::Error::custom)?))

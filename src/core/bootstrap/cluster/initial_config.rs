@@ -184,7 +184,8 @@ impl InitialConfig {
         self.ballot.node.is_legacy()
     }
 
-    /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its digest.
+    /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its
+    /// digest.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
         self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
         self
@@ -301,8 +302,8 @@ mod tests {
         let whole = of(&[2, 0, 1]);
         assert!(whole.is_genuine(&name()));
         assert!(!whole.is_genuine(&"other".parse().unwrap()));
-        assert!(!of(&[]).is_genuine(&name()), "nobody founds");
-        assert!(!of(&[0, 0, 1]).is_genuine(&name()), "one of them twice");
+        assert!(!of(&[]).is_genuine(&name()), "no founders");
+        assert!(!of(&[0, 0, 1]).is_genuine(&name()), "duplicate founder");
         assert!(!InitialConfig { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
     }
 

@@ -94,8 +94,8 @@ pub(crate) struct AdmissionStatusCache(Option<(AdmissionStatus, Instant)>, Optio
 
 impl AdmissionStatusCache {
     /// Stores an admission status, replacing the previous one.
-    pub(crate) fn store(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
-        *self = Self(Some((word, now)), Some(from));
+    pub(crate) fn store(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
+        *self = Self(Some((status, now)), Some(from));
     }
 
     /// Returns the sender of the status, unless the status has expired.
@@ -111,7 +111,7 @@ impl AdmissionStatusCache {
 
     /// Returns the stored status if it is about this cluster.
     pub(crate) fn for_cluster(&self, cluster_id: ClusterId) -> Option<&AdmissionStatus> {
-        self.0.as_ref().map(|(word, _)| word).filter(|word| word.cluster_id == cluster_id)
+        self.0.as_ref().map(|(status, _)| status).filter(|status| status.cluster_id == cluster_id)
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn status_expires_and_rejects_text_unsafe_on_command_line() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let id: ClusterId = [1; 16].into();
         let member = |address: &str| Voter {
@@ -130,26 +130,27 @@ mod tests {
             name: None,
             endpoints: [("peer".parse().unwrap(), address.to_owned())].into(),
         };
-        let word = |wait, address: &str| AdmissionStatus {
+        let status = |wait, address: &str| AdmissionStatus {
             cluster_id: id,
             is_listed: true,
             wait,
             members: vec![member(address)],
         };
-        assert!(word(None, "[::1]:2380").is_valid());
+        assert!(status(None, "[::1]:2380").is_valid());
         assert!(
-            !word(None, "a:1,b=http://c:1").is_valid() && !word(None, "a:1\n--force-new-cluster").is_valid()
+            !status(None, "a:1,b=http://c:1").is_valid()
+                && !status(None, "a:1\n--force-new-cluster").is_valid()
         );
-        assert!(!word(Some(AdmissionDelay::VoterDown("a\u{1b}".to_owned())), "a:1").is_valid());
-        assert!(!word(Some(AdmissionDelay::Other("x".repeat(513), String::new())), "a:1").is_valid());
-        let mut heard = AdmissionStatusCache::default();
+        assert!(!status(Some(AdmissionDelay::VoterDown("a\u{1b}".to_owned())), "a:1").is_valid());
+        assert!(!status(Some(AdmissionDelay::Other("x".repeat(513), String::new())), "a:1").is_valid());
+        let mut cache = AdmissionStatusCache::default();
         let from = [7; 16].try_into().unwrap();
-        heard.store(from, word(None, "a:1"), now);
-        assert_eq!(heard.sender(), Some(from));
-        assert_eq!(heard.for_cluster([2; 16].into()), None);
-        assert_eq!(heard.expire(now), Some(now + STATUS_TTL));
-        assert!(heard.for_cluster(id).is_some());
-        assert_eq!(heard.expire(now + STATUS_TTL), None);
-        assert_eq!(heard.for_cluster(id), None);
+        cache.store(from, status(None, "a:1"), now);
+        assert_eq!(cache.sender(), Some(from));
+        assert_eq!(cache.for_cluster([2; 16].into()), None);
+        assert_eq!(cache.expire(now), Some(now + STATUS_TTL));
+        assert!(cache.for_cluster(id).is_some());
+        assert_eq!(cache.expire(now + STATUS_TTL), None);
+        assert_eq!(cache.for_cluster(id), None);
     }
 }

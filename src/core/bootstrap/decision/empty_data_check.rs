@@ -8,7 +8,7 @@ use std::{
 
 use crate::{bootstrap::cluster::initial_config::ClusterId, node::NodeId};
 
-/// Time for which a server counts as waiting after it last said so. A waiting server repeats that every second.
+/// Time for which a server counts as waiting after its last request or report. A waiting server sends one every second.
 pub(crate) const SERVER_WAITING_TTL: Duration = Duration::from_secs(3);
 /// Interval between requests to the other founders.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(300);
@@ -165,7 +165,7 @@ mod tests {
     use crate::bootstrap::fixture::id;
 
     fn started_check() -> (EmptyDataCheck, Instant) {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let mut check = EmptyDataCheck::default();
         check.start([1; 16].into(), [id(1), id(2)].into(), || 7);
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(
             (again.to, check.unconfirmed().len()),
             (vec![id(1), id(2)], 2),
-            "an answer to an earlier question is none"
+            "a response to an earlier round is ignored"
         );
         assert!(again.holds, "others are not started while this node is about to pass");
         check.record_response(id(1), again.number, true);
@@ -205,11 +205,11 @@ mod tests {
         assert_eq!(
             check.unconfirmed(),
             [id(1), id(2)],
-            "an answer to a question before that says nothing of now"
+            "a response to a request from before the restart is ignored"
         );
         let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
         check.record_response(id(9), number, true);
-        assert_eq!(check.unconfirmed().len(), 2, "a stranger's answer is none");
+        assert_eq!(check.unconfirmed().len(), 2, "a non-founder's response is ignored");
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
     fn late_responses_are_ignored_after_negative_response() {
         let (mut check, now) = started_check();
         let first = check.poll_requests(now).unwrap().number;
-        assert!(first >= 1 << 31, "far from those of an earlier wait");
+        assert!(first >= 1 << 31, "request numbers are far from those of an earlier check");
         let answer = |check: &mut EmptyDataCheck, number| {
             check.record_response(id(1), number, true);
             check.record_response(id(2), number, true);

@@ -160,10 +160,10 @@ impl DecisionInputs {
         }
         let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else { return false };
         let addr = node.founder.addr;
-        let is_heir = |(other, heir): (&NodeId, &PeerViewEntry)| {
-            *other > id && heir.is_alive() && heir.founder.addr == addr
+        let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
+            *other > id && successor.is_alive() && successor.founder.addr == addr
         };
-        addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_heir)
+        addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_successor)
     }
 
     /// Returns true if a node declared gone is alive, or if a live node uses an address declared gone.
@@ -224,8 +224,8 @@ impl DecisionInputs {
     }
 
     /// Stores an admission status received from the leader's agent.
-    pub(crate) fn set_admission_status(&mut self, from: NodeId, word: AdmissionStatus, now: Instant) {
-        self.admission_status.store(from, word, now);
+    pub(crate) fn set_admission_status(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
+        self.admission_status.store(from, status, now);
     }
 
     /// Discards the stored admission status.
@@ -261,8 +261,8 @@ impl DecisionInputs {
         self.server = Some(report);
     }
 
-    pub(crate) fn set_starting(&mut self, begins: bool) {
-        self.is_starting = begins;
+    pub(crate) fn set_starting(&mut self, is_starting: bool) {
+        self.is_starting = is_starting;
     }
 
     /// Returns true if the server is repeating the start request that is already recorded. The first response was then
@@ -302,8 +302,8 @@ impl DecisionInputs {
     }
 
     /// Stores the progress of the check that no founder's server has data.
-    pub(crate) fn set_empty_data_check(&mut self, looking: EmptyDataCheckStatus) {
-        self.empty_data_check = looking;
+    pub(crate) fn set_empty_data_check(&mut self, status: EmptyDataCheckStatus) {
+        self.empty_data_check = status;
     }
 
     pub(crate) fn fault(&self) -> Option<&Reason> {

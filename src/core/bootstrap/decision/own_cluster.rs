@@ -20,10 +20,10 @@ use crate::{
 /// Returns the cluster that this node selects as its own, or `None` if there is none or the choice is ambiguous.
 pub(crate) fn select_own_cluster(
     saved: &BootstrapRecord,
-    situation: &DecisionInputs,
-    standing: &ActiveClusters<'_>,
+    inputs: &DecisionInputs,
+    active: &ActiveClusters<'_>,
 ) -> Option<ClusterId> {
-    DecisionContext { saved, inputs: situation, active: standing }.select_cluster()
+    DecisionContext { saved, inputs, active }.select_cluster()
 }
 
 /// Returns true if an override issued at this join-only agent names only join-only servers, although another server is
@@ -58,12 +58,12 @@ impl DecisionContext<'_> {
     /// Returns the cluster of which this node is a founder, if its only rivals are overrides by live join-only members
     /// whose servers have not started. Older agents accept such overrides.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
-        let Self { saved, inputs: situation, active: standing } = self;
-        let only_joins = |id| situation.is_in_view(id) && !situation.electorate().ids.contains_key(&id);
+        let Self { saved, inputs, active } = self;
+        let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
         let is_bypass = |initial_config: &InitialConfig| {
             initial_config.operator().is_some() && initial_config.ids().all(only_joins)
         };
-        let mut rest = standing
+        let mut rest = active
             .clusters
             .values()
             .filter(|it| !(it.reporters.is_empty() && it.initial_config.as_deref().is_some_and(is_bypass)));
@@ -75,15 +75,15 @@ impl DecisionContext<'_> {
     /// Returns true if the local server has data and nothing links that data to this cluster. Joining could discard the
     /// data or merge two clusters.
     pub(crate) fn holds_unidentified_data(&self, cluster: &Cluster) -> bool {
-        let Self { saved, inputs: situation, active: standing } = self;
-        let Some(server) = situation.server().filter(|it| it.has_state && it.cluster_id.is_none()) else {
+        let Self { saved, inputs, active } = self;
+        let Some(server) = inputs.server().filter(|it| it.has_state && it.cluster_id.is_none()) else {
             return false;
         };
         let has_joined = saved.start_history(cluster.id).is_some_and(StartHistory::may_have_started)
-            || situation.admission_status(cluster.id).is_some_and(|word| word.is_listed);
+            || inputs.admission_status(cluster.id).is_some_and(|status| status.is_listed);
         // An agent that has lost its own state recognises a member by its server id or its endpoints.
-        let is_local = |voter| rollback_guard::agent_of(voter, cluster, situation) == Some(saved.node_id());
-        let holders = standing.holders(cluster.id, &|id| situation.is_alive(id));
+        let is_local = |voter| rollback_guard::agent_of(voter, cluster, inputs) == Some(saved.node_id());
+        let holders = active.holders(cluster.id, &|id| inputs.is_alive(id));
         !(has_joined || holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local))
     }
 
@@ -97,41 +97,41 @@ impl DecisionContext<'_> {
     ///
     /// Otherwise the result is the cluster that the local server has reported.
     fn local_server_cluster(&self) -> Option<ClusterId> {
-        let Self { saved, inputs: situation, active: standing } = self;
-        let held = situation.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);
-        let noted = saved
+        let Self { saved, inputs, active } = self;
+        let held = inputs.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);
+        let started = saved
             .notes
             .as_ref()
             .filter(|history| history.may_have_started())
             .map(|history| history.cluster_id);
         let reported =
             saved.own_report().and_then(|report| report.group.as_ref()).map(|group| group.cluster_id);
-        let is_alive = |id| situation.is_alive(id);
-        let founded = standing.clusters.iter().find_map(|(id, claimed)| {
-            let is_founder = claimed.initial_config.as_ref()?.founder(saved.node_id()).is_some();
-            (is_founder && standing.cluster(*id, &is_alive)?.established).then_some(*id)
+        let is_alive = |id| inputs.is_alive(id);
+        let founded = active.clusters.iter().find_map(|(id, evidence)| {
+            let is_founder = evidence.initial_config.as_ref()?.founder(saved.node_id()).is_some();
+            (is_founder && active.cluster(*id, &is_alive)?.established).then_some(*id)
         });
         let is_proven = |id: &ClusterId| {
-            standing.clusters.get(id).is_some_and(|claimed| claimed.initial_config.is_some())
+            active.clusters.get(id).is_some_and(|evidence| evidence.initial_config.is_some())
         };
         let accepted =
-            override_proposal::accepted_overrides(&saved.knowledge, saved.node_id(), &standing.directives);
+            override_proposal::accepted_overrides(&saved.knowledge, saved.node_id(), &active.directives);
         let accepted = accepted.into_iter().map(InitialConfig::id).find(is_proven);
-        let proven = [accepted, held, noted, reported, founded].into_iter().flatten().find(is_proven);
-        proven.or(reported.filter(|id| standing.clusters.contains_key(id)))
+        let proven = [accepted, held, started, reported, founded].into_iter().flatten().find(is_proven);
+        proven.or(reported.filter(|id| active.clusters.contains_key(id)))
     }
 
     /// Returns true if this node consents to being a founder of the cluster: it accepted the initial configuration, its
     /// server was already told to start, or the configuration matches its own bootstrap settings. Other nodes'
     /// signatures are not enough, because any node can sign a configuration that names others.
     pub(crate) fn consents_to_be_founder(&self, cluster: &Cluster) -> bool {
-        let Self { saved, inputs: situation, .. } = self;
+        let Self { saved, inputs, .. } = self;
         let is_operators =
             cluster.founding.as_ref().is_some_and(|initial_config| initial_config.operator().is_some());
-        let proof = saved.knowledge.foundings.get(&cluster.id);
-        let expectation = proof.map(|proof| proof.terms().1);
-        let own_terms = situation.config().terms.as_ref();
-        let is_acceptable = match cluster.founding.as_ref().filter(|_| proof.is_none()) {
+        let certificate = saved.knowledge.foundings.get(&cluster.id);
+        let expectation = certificate.map(|certificate| certificate.terms().1);
+        let own_terms = inputs.config().terms.as_ref();
+        let is_acceptable = match cluster.founding.as_ref().filter(|_| certificate.is_none()) {
             None => is_operators || expectation == own_terms,
             // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
             // override.
@@ -150,10 +150,10 @@ impl DecisionContext<'_> {
     /// Returns the address of a live agent that was migrated from a copy of this node's record. Without a gossip key
     /// any host can claim that, so it does not hold back a server that has data.
     pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
-        let Self { saved, inputs: situation, .. } = self;
-        let applies = saved.words == DirectiveScope::Everywhere || !situation.server_holds_data();
+        let Self { saved, inputs, .. } = self;
+        let applies = saved.words == DirectiveScope::Everywhere || !inputs.server_holds_data();
         let mut claimants = saved.authority().former_ids().claimants(saved.former_id().filter(|_| applies)?);
-        let other = claimants.find(|id| *id != saved.node_id() && situation.is_alive(*id))?;
-        Some(situation.peer_view().nodes.get(&other)?.founder.addr)
+        let other = claimants.find(|id| *id != saved.node_id() && inputs.is_alive(*id))?;
+        Some(inputs.peer_view().nodes.get(&other)?.founder.addr)
     }
 }

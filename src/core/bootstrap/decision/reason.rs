@@ -343,8 +343,8 @@ reasons! {
         "the cluster already has {voters} voters, and the target is {most}",
         "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
 
-    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard holds it, or a
-    /// peer speaks an incompatible protocol.
+    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard
+    /// holds it, or a peer speaks an incompatible protocol.
     NotAdmitted {
         /// The reason.
         why: String,
@@ -496,7 +496,7 @@ mod tests {
             }
         }
         let texts: BTreeSet<_> = Reason::TABLE.iter().map(|entry| (entry.sentence, entry.remedy)).collect();
-        assert_eq!(texts.len(), Reason::TABLE.len(), "no two reasons read alike");
+        assert_eq!(texts.len(), Reason::TABLE.len(), "no two reasons have the same texts");
     }
 
     #[test]

@@ -18,8 +18,8 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Replaces the former ids in `--founders` whose nodes are known. A new ballot needs every named founder, so none starts before all
-/// are known, and by then their reports have revealed any cluster that they created earlier.
+/// Replaces the former ids in `--founders` whose nodes are known. A new ballot needs every named founder, so none
+/// starts before all are known, and by then their reports have revealed any cluster that they created earlier.
 pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
     let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
     let ids = record.authority().former_ids();
@@ -33,17 +33,17 @@ pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record:
 /// Adds a reason that names the founders that have not migrated. Until they have, nodes' founder lists differ even if
 /// they are configured correctly.
 pub(in crate::bootstrap) fn explain_unmigrated_founders(
-    mut readiness: BallotPreconditions,
+    mut preconditions: BallotPreconditions,
     inputs: &DecisionInputs,
     record: &BootstrapRecord,
 ) -> BallotPreconditions {
-    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return readiness };
+    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return preconditions };
     let missing: Vec<NodeId> = named.ids().iter().copied().filter(|id| id.is_legacy()).collect();
     if !missing.is_empty() && record.former_id().is_some() {
-        readiness
+        preconditions
             .reasons
             .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
-        readiness.reasons.push(Reason::NotAdmitted {
+        preconditions.reasons.push(Reason::NotAdmitted {
             why: format!(
                 "--founders lists former ids for which no single upgraded agent is known ({})",
                 DisplayList(missing)
@@ -51,7 +51,7 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
             remedy: "upgrade and start those agents, each with its own state directory".into(),
         });
     }
-    readiness
+    preconditions
 }
 
 /// Returns a server's report with former ids replaced by new ones.
@@ -68,7 +68,8 @@ pub(in crate::bootstrap) fn rename_voters(
     report
 }
 
-/// Keeps a migrated node's previous voter list if its server reports an empty one. There may be no other copy of that list.
+/// Keeps a migrated node's previous voter list if its server reports an empty one. There may be no other copy of that
+/// list.
 pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRecord) -> GroupReport {
     let before = record.own_report().and_then(|own| own.group.as_ref());
     match before.filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some()) {
@@ -81,8 +82,8 @@ pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRe
 
 /// Updates this node's report, and returns true if it has changed.
 ///
-/// A list is published again with new ids, for agents that cannot translate. A list that is not replicated cannot be refuted, so it is
-/// dropped once another node has reported one.
+/// A list is published again with new ids, for agents that cannot translate. A list that is not replicated cannot be
+/// refuted, so it is dropped once another node has reported one.
 pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &DecisionInputs) -> bool {
     let record = paxos.record();
     let ids = record.authority().former_ids();

@@ -84,8 +84,8 @@ impl LegacyRecord {
         self.founding.node_id
     }
 
-    /// Converts the record for a node with a new, random `key`. The other arguments are the node's configuration, which the format
-    /// did not store.
+    /// Converts the record for a node with a new, random `key`. The other arguments are the node's configuration, which
+    /// the format did not store.
     pub fn migrate(self, key: NodeKey, name: &ClusterName, role: Role, endpoints: &Endpoints) -> NodeRecord {
         let State { node_id: former_id, promised, accepted, cluster, rival, claim } = self.founding;
         let cluster = cluster.map(Cluster::from);
@@ -130,7 +130,8 @@ impl From<StoredCluster> for Cluster {
 
 /// Converts the stored voter list into a report of the local server.
 fn to_group_report(cluster: &Cluster) -> GroupReport {
-    // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over that.
+    // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over
+    // that.
     let founders = cluster.founding.clone().map(Cluster::founded).map(|it| it.voters).unwrap_or_default();
     let is_given = cluster.config_index > 0 || cluster.voters != founders;
     let mut voters = cluster.voters.clone();

@@ -1,7 +1,7 @@
 //! The fields that a migrated node adds to its signed report.
 //!
-//! Agents that do not know these fields skip them, but store and relay the signed bytes unchanged. Neither the state format nor
-//! the wire format needs a new version for them.
+//! Agents that do not know these fields skip them, but store and relay the signed bytes unchanged. Neither the state
+//! format nor the wire format needs a new version for them.
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
@@ -15,7 +15,8 @@ use crate::{
     signing::{NodeKey, Signed},
 };
 
-/// Key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one costs nothing to check.
+/// Key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one costs
+/// nothing to check.
 const ORIGIN_KEY: u8 = 16;
 /// Key of the initial configuration, which is the second entry.
 const INITIAL_CONFIG_KEY: u8 = 17;

@@ -59,7 +59,7 @@ enum RawStateBody<'b> {
     Answer(#[b(0)] RawStateResponse<'b>),
 }
 
-/// An [`ReplicatedStateResponse`] whose replicated state has not been decoded yet.
+/// A [`ReplicatedStateResponse`] whose replicated state has not been decoded yet.
 #[derive(Decode)]
 #[cbor(map)]
 struct RawStateResponse<'b> {
@@ -113,27 +113,27 @@ impl Message {
 
 /// Verifies and returns up to `max` entries of a peer's replicated state that are new to this node.
 fn verify_new_entries(
-    told: &RawCborItem<'_>,
+    state: &RawCborItem<'_>,
     record: &BootstrapRecord,
     max: usize,
 ) -> Result<ReplicatedState, Error> {
     let known = &record.knowledge;
-    let (mut news, mut left) = (ReplicatedState::default(), max);
+    let (mut unseen, mut left) = (ReplicatedState::default(), max);
     let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
-    let mut lists = Decoder::new(told.0);
+    let mut lists = Decoder::new(state.0);
     for part in lists.map_iter()? {
         let (kind, RawCborItem(list)): (u32, _) = part?;
         match kind {
             0 => {
-                for proof in Decoder::new(list).array_iter()? {
-                    let RawCborItem(bytes) = proof?;
+                for certificate in Decoder::new(list).array_iter()? {
+                    let RawCborItem(bytes) = certificate?;
                     let RawCertificate { founding: initial_config, acceptances } = minicbor::decode(bytes)?;
                     let count = Decoder::new(acceptances.0).array()?;
                     let is_sound = count.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
                     if record.wants_initial_config(initial_config.id()) && is_sound && left > 0 {
                         left -= 1;
-                        let proof: Certificate = minicbor::decode(bytes)?;
-                        news.foundings.insert(proof.id(), proof);
+                        let certificate: Certificate = minicbor::decode(bytes)?;
+                        unseen.foundings.insert(certificate.id(), certificate);
                     }
                 }
             }
@@ -147,23 +147,23 @@ fn verify_new_entries(
                     // The rollback guard relies on a response including this node's own report.
                     reports.extend(verify_statements(list, &mut reserved, is_lost)?);
                 }
-                news.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
+                unseen.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
             }
             2 => {
                 let wanted = |from, _: &Retirement| known.wants_retirement(from);
                 let retired = verify_statements(list, &mut left, wanted)?;
-                news.retired = retired.into_iter().map(|retired| (retired.signer(), retired)).collect();
+                unseen.retired = retired.into_iter().map(|retired| (retired.signer(), retired)).collect();
             }
             3 if record.words == DirectiveScope::Everywhere => {
                 let directives = verify_statements(list, &mut left, |_, directive: &Directive| {
                     known.wants_directive(directive.id())
                 })?;
-                news.words = directives.into_iter().map(|directive| (directive.id(), directive)).collect();
+                unseen.words = directives.into_iter().map(|directive| (directive.id(), directive)).collect();
             }
             _ => {}
         }
     }
-    Ok(news)
+    Ok(unseen)
 }
 
 /// Verifies and returns the signed statements in `list` whose unverified content passes `wanted`. Each one uses up one
@@ -248,11 +248,15 @@ mod tests {
         assert_eq!(
             decode_state(state_response(6, sample_state()), &record, true),
             ReplicatedState::default(),
-            "nobody has asked that"
+            "an unsolicited response is skipped"
         );
-        let said = Body::state_push(&sample_state());
-        assert_ne!(decode_state(said.clone(), &record, true), ReplicatedState::default());
-        assert_eq!(decode_state(said, &record, false), ReplicatedState::default(), "it cannot be asked");
+        let push = Body::state_push(&sample_state());
+        assert_ne!(decode_state(push.clone(), &record, true), ReplicatedState::default());
+        assert_eq!(
+            decode_state(push, &record, false),
+            ReplicatedState::default(),
+            "the sender is unreachable"
+        );
         record.knowledge = sample_state();
         assert_eq!(
             decode_state(state_response(5, sample_state()), &record, true),
@@ -297,24 +301,24 @@ mod tests {
         let expectation = FounderExpectation::Count(NonZeroU16::MIN);
         let accepted = (0..=2 * MOST_FOUNDERS)
             .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
-        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
-        let certificates = [(initial_config.id(), proof)].into();
-        let told = decode_state(
+        let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), certificate)].into();
+        let state = decode_state(
             state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
             &record,
             true,
         );
-        assert_eq!(told, ReplicatedState::default(), "no proof needs so many");
+        assert_eq!(state, ReplicatedState::default(), "the certificate has too many acceptances");
         let accepted = (0..2 * MOST_FOUNDERS)
             .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
-        let proof = Certificate::new(initial_config.clone(), accepted).unwrap();
-        let certificates = [(initial_config.id(), proof)].into();
-        let told = decode_state(
+        let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
+        let certificates = [(initial_config.id(), certificate)].into();
+        let state = decode_state(
             state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
             &record,
             true,
         );
-        assert_eq!(told.foundings.len(), 1);
+        assert_eq!(state.foundings.len(), 1);
         let certificates = (1..=9)
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
@@ -336,7 +340,7 @@ mod tests {
         e.u8(1).unwrap().encode(sample_state()).unwrap().u8(0).unwrap().u8(6).unwrap();
         let Message { body, .. } =
             Message::decode_and_verify(&bytes, &record(), true, |number| number == 5).unwrap();
-        assert_eq!(body, Body::Known(Box::default()), "nobody has asked that");
+        assert_eq!(body, Body::Known(Box::default()), "an unsolicited response is skipped");
     }
 
     #[test]
@@ -349,11 +353,11 @@ mod tests {
         let (ballot, expectation) = (founding(1).ballot(), FounderExpectation::Count(NonZeroU16::MIN));
         assert_eq!(decode_state(state_response(5, sample_state()), &record, true).foundings.len(), 0);
         record.accepted = Some(AcceptedProposal { ballot, terms: expectation, founding: founding(1) });
-        let told = decode_state(state_response(5, sample_state()), &record, true);
+        let state = decode_state(state_response(5, sample_state()), &record, true);
         assert_eq!(
-            record.missing_certificate(&told, &name()).map(|proof| proof.id()),
+            record.missing_certificate(&state, &name()).map(|certificate| certificate.id()),
             Some(founding(1).id())
         );
-        assert!(record.missing_certificate(&told, &"other".parse().unwrap()).is_none());
+        assert!(record.missing_certificate(&state, &"other".parse().unwrap()).is_none());
     }
 }

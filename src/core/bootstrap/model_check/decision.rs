@@ -1,12 +1,12 @@
 //! Model check of the decision table for founders: runs the production state machine through every interleaving of
 //! three founders of one cluster.
 //!
-//! A founder's model state ([`founder::Founder`]) is small: its start history, whether it knows that the cluster is
-//! established, the progress of its check that all founders are empty, its server process and its disk. For each step,
-//! [`agent`] expands that state into a complete [`Bootstrap`](crate::bootstrap::Bootstrap), applies the input through the same
-//! calls that the agent uses, and translates the result back. No other module translates. The search therefore covers
-//! all of the machine's behaviour except its timers: a wait or a hold may end at any moment. [`conformance`] checks the
-//! translation against a long-lived machine.
+//! A founder's model state ([`state::FounderModelState`]) is small: its start history, whether it knows that the
+//! cluster is established, the progress of its check that all founders are empty, its server process and its disk. For
+//! each step, [`adapter`] expands that state into a complete [`Bootstrap`](crate::bootstrap::Bootstrap), applies the
+//! input through the same calls that the agent uses, and translates the result back. No other module translates. The
+//! search therefore covers all of the machine's behaviour except its timers: a wait or a hold may end at any moment.
+//! [`conformance`] checks the translation against a long-lived machine.
 //!
 //! Kinds of servers:
 //!

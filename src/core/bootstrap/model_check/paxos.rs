@@ -2,8 +2,8 @@
 //! instance.
 //!
 //! The network may deliver any sent message at any time, any number of times, or never. Servers crash and restart with
-//! only their persistent state. [`PaxosInstance`] computes the result of each input in each server state once. Results are
-//! cached, so the search itself works on small integers.
+//! only their persistent state. [`PaxosInstance`] computes the result of each input in each server state once. Results
+//! are cached, so the search itself works on small integers.
 //!
 //! Three reductions shrink the state space without losing behaviour:
 //!
@@ -12,10 +12,7 @@
 //!   `tests::ballots` checks this.
 //! - Ballots are assigned to proposers only up to renaming, so AAB also covers BBA. Node ids affect only the order of
 //!   ballots, and rounds are assigned explicitly so that every order is tried.
-#![expect(
-    clippy::disallowed_types,
-    reason = "no order shows: the search visits states in the order of its queue"
-)]
+#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 mod cases;
 mod counterexamples;
@@ -130,9 +127,12 @@ impl PaxosExplorer<'_> {
         let mut queue = VecDeque::from([start]);
         while let Some(world) = queue.pop_front() {
             let here = seen[&world];
-            if let Err(broken) = self.votes.check(&world, self.instance) {
+            if let Err(violation) = self.votes.check(&world, self.instance) {
                 let trace = invariants::trace(&self.messages.values, &seen, &ways, here);
-                return PaxosCheckResult { states: seen.len(), violation: Some(format!("{trace}{broken}")) };
+                return PaxosCheckResult {
+                    states: seen.len(),
+                    violation: Some(format!("{trace}{violation}")),
+                };
             }
             for server in 0..self.instance.servers {
                 for (action, step) in self.steps(&world, server) {
@@ -249,8 +249,8 @@ impl PaxosExplorer<'_> {
             if ballot.is_none_or(|ballot| ballot.round != round) {
                 continue;
             }
-            let campaign = begun.round().cloned().unwrap();
-            let body = Body::Prepare(campaign.prepare(&self.instance.terms));
+            let paxos_round = begun.round().cloned().unwrap();
+            let body = Body::Prepare(paxos_round.prepare(&self.instance.terms));
             let sent = self.send_all(server, |_| true, &body);
             if self.instance.mutant == Some(Mutant::PrepareBeforeFsync) {
                 let mut unwritten = begun.clone();
@@ -479,12 +479,12 @@ fn is_accepting(round: &PaxosRound) -> bool {
 /// Asserts that persistent state is monotonic: no promise, acceptance or learnt configuration is ever lost.
 fn assert_record_is_monotonic(before: &BootstrapRecord, after: &BootstrapRecord) {
     assert_eq!(before.node_id(), after.node_id());
-    assert!(before.promised <= after.promised, "a promise was taken back");
+    assert!(before.promised <= after.promised, "a promise was lost");
     let ballot = |record: &BootstrapRecord| record.accepted.as_ref().map(|accepted| accepted.ballot);
-    assert!(ballot(before) <= ballot(after), "an accept was taken back");
+    assert!(ballot(before) <= ballot(after), "an acceptance was lost");
     assert!(ballot(after) <= after.promised, "accepted without a promise");
     let knows = |id| after.knowledge.foundings.contains_key(id);
-    assert!(before.knowledge.foundings.keys().all(knows), "a founding was forgotten");
+    assert!(before.knowledge.foundings.keys().all(knows), "a certificate was lost");
 }
 
 /// Returns every subset of `from` with `count` elements.

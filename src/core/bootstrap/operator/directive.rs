@@ -174,10 +174,10 @@ impl fmt::Display for GoneTarget {
 /// Returns the directives to show in the status. `forget` directives are omitted, because forgotten nodes should stay
 /// hidden and there may be many.
 pub(crate) fn summarize_directives(
-    directive_ids: &BTreeMap<DirectiveId, Signed<Directive>>,
+    directives: &BTreeMap<DirectiveId, Signed<Directive>>,
 ) -> impl Iterator<Item = DirectiveSummary> {
     let shown =
-        directive_ids.values().filter(|directive| !matches!(directive.said, DirectiveAction::Forgotten(_)));
+        directives.values().filter(|directive| !matches!(directive.said, DirectiveAction::Forgotten(_)));
     shown.map(|directive| DirectiveSummary {
         said: directive.said.clone(),
         node: directive.node,
@@ -200,18 +200,18 @@ pub(crate) struct DirectiveEffects {
 
 impl DirectiveEffects {
     /// Computes the combined effect of a set of directives.
-    pub(crate) fn compute(directive_ids: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
+    pub(crate) fn compute(directives: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
         let is_overruled = |id: &DirectiveId, directive: &Directive| {
-            directive_ids.values().any(|later| {
+            directives.values().any(|later| {
                 later.seen.contains(id)
                     && later.said.is_about_clusters() == directive.said.is_about_clusters()
             })
         };
-        let standing = directive_ids
+        let in_effect = directives
             .iter()
             .filter(|(id, directive)| !directive.said.is_about_clusters() || !is_overruled(id, directive));
         let (mut kept, mut ended, mut effects) = (BTreeSet::new(), BTreeSet::new(), Self::default());
-        for (_, directive) in standing {
+        for (_, directive) in in_effect {
             match &directive.said {
                 DirectiveAction::Keep { kept: id, given_up } => {
                     kept.insert(*id);
@@ -224,7 +224,7 @@ impl DirectiveEffects {
             }
         }
         // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
-        let all = directive_ids.values().filter_map(|directive| match &directive.said {
+        let all = directives.values().filter_map(|directive| match &directive.said {
             DirectiveAction::Over(id) => Some(*id),
             DirectiveAction::Keep { .. }
             | DirectiveAction::GoneId(_)
@@ -296,9 +296,9 @@ mod tests {
         let first = directive(DirectiveAction::GoneId(id(2)), 1, &[]);
         let second = directive(DirectiveAction::GoneId(id(3)), 2, &[&first]);
         let third = directive(DirectiveAction::Over([1; 16].into()), 3, &[&first, &second]);
-        let directive_ids =
+        let directives =
             [first, second, third].map(|directive| (directive.id(), signed(1, directive))).into();
-        let effects = DirectiveEffects::compute(&directive_ids);
+        let effects = DirectiveEffects::compute(&directives);
         assert_eq!(effects.gone_nodes, [id(2), id(3)].into());
         assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
     }
@@ -308,10 +308,10 @@ mod tests {
         let over = Directive { said: DirectiveAction::Over([1; 16].into()), ..keep(0, 0, 1, &[]) };
         for (kept, ended) in [(1, vec![[2; 16].into()]), (3, vec![[1; 16].into(), [2; 16].into()])] {
             let later = keep(kept, 2, 1, &[&over]);
-            let directive_ids =
+            let directives =
                 [over.clone(), later].map(|directive| (directive.id(), signed(1, directive))).into();
             assert_eq!(
-                DirectiveEffects::compute(&directive_ids).retired_clusters.into_iter().collect::<Vec<_>>(),
+                DirectiveEffects::compute(&directives).retired_clusters.into_iter().collect::<Vec<_>>(),
                 ended
             );
         }

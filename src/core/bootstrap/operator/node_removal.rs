@@ -24,9 +24,9 @@ pub(crate) fn build_gone_directive(
     inputs: &DecisionInputs,
 ) -> Result<DirectiveAction, VouchRefused> {
     let electorate = inputs.electorate();
-    let is_meant =
+    let is_target =
         |(id, at): &(&NodeId, &SocketAddr)| gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at);
-    let mut ids = electorate.ids.iter().filter(is_meant).map(|(id, _)| *id).peekable();
+    let mut ids = electorate.ids.iter().filter(is_target).map(|(id, _)| *id).peekable();
     let is_silent = matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
     if ids.peek().is_none() && !is_silent {
         return Err(VouchRefused::NotCounted(gone));
@@ -64,7 +64,8 @@ pub(crate) fn build_tombstone(
     Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
 }
 
-/// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a new report.
+/// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a
+/// new report.
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
     if inputs.config().words == DirectiveScope::Here {
         let forgotten = paxos.replicated_state().tombstones_by_node();

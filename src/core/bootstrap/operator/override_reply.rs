@@ -23,7 +23,8 @@ pub enum OverrideReply {
     /// Refused: the founder's server has been started or has data.
     #[n(3)]
     Begun,
-    /// Refused: the founder no longer votes because its record is untrusted. See [`UntrustedRecord`](crate::bootstrap::UntrustedRecord).
+    /// Refused: the founder no longer votes because its record is untrusted. See
+    /// [`UntrustedRecord`](crate::bootstrap::UntrustedRecord).
     #[n(4)]
     Doubted,
     /// Refused: there is no gossip key, so the founder accepts only an override issued at its own agent.

@@ -87,13 +87,13 @@ impl BootstrapRecord {
     /// This assumes that no cluster is active, so that any certified configuration belongs to a retired cluster.
     pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
         let ReplicatedState { foundings: certificates, retired, .. } = &self.knowledge;
-        let is_over = |initial_config: &InitialConfig| {
+        let is_retired = |initial_config: &InitialConfig| {
             certificates.contains_key(&initial_config.id())
                 || initial_config.ids().all(|id| retired.contains_key(&id))
         };
         self.accepted
             .as_ref()
-            .filter(|accepted| !is_over(&accepted.founding) && !self.is_superseded(accepted))
+            .filter(|accepted| !is_retired(&accepted.founding) && !self.is_superseded(accepted))
     }
 
     /// Returns true if a vote from before the migration no longer binds: its outcome is known, or the founders were

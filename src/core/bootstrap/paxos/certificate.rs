@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(
             prove(&[a.clone(), a.clone(), a.clone()]),
             Err(InvalidConfigCertificate::TooFew(1, 3)),
-            "one three times"
+            "one signer repeated three times"
         );
         assert_eq!(
             prove(&[a.clone(), b.clone(), accepted(2, 3, &initial_config)]),
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(
             few.map(|_| ()),
             Err(InvalidConfigCertificate::NotGenuine),
-            "two founders on terms of three"
+            "two founders although three are expected"
         );
         assert_eq!(prove(&[a, b, c]), Ok(()));
     }

@@ -71,7 +71,7 @@ impl<'b, C> Decode<'b, C> for Electorate {
         let bounded = |length: Option<u64>| {
             length
                 .filter(|length| *length <= MAX_ENTRIES)
-                .ok_or_else(|| minicbor::decode::Error::message("a list without a length, or too long"))
+                .ok_or_else(|| minicbor::decode::Error::message("list is too long or of indefinite length"))
         };
         if d.array()? != Some(2) {
             return Err(minicbor::decode::Error::message("not a pair of ids and addresses"));

@@ -186,10 +186,10 @@ impl PaxosInstance {
         scope: DirectiveScope,
     ) -> bool {
         let me = self.me();
-        let mut news = self.record.knowledge.merge(theirs, name, me, scope);
-        if let Some(founding) = self.record.missing_certificate(theirs, name) {
-            self.record.knowledge.foundings.insert(founding.id(), founding.clone());
-            news = true;
+        let mut has_changed = self.record.knowledge.merge(theirs, name, me, scope);
+        if let Some(certificate) = self.record.missing_certificate(theirs, name) {
+            self.record.knowledge.foundings.insert(certificate.id(), certificate.clone());
+            has_changed = true;
         }
         // The peer has a report from this node that the record lacks, so the record was rolled back.
         if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_within_limits())
@@ -204,7 +204,7 @@ impl PaxosInstance {
             }
             let report = Report { number: mine.number + 1, ..content };
             self.record.store_report(name, report, |origin| origin.is_local = false);
-            news = true;
+            has_changed = true;
         }
         // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
         if self.replicated_state().is_forgotten(me) {
@@ -213,7 +213,7 @@ impl PaxosInstance {
             self.record.store_report(name, report, |origin| origin.is_local = false);
         }
         self.drop_round_if_preempted();
-        news
+        has_changed
     }
 
     /// Removes all `forget` directives for the node.
@@ -258,30 +258,30 @@ impl PaxosInstance {
     pub(crate) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
         let offers: Vec<OverrideProposal> =
             override_proposal::list_proposals(self.replicated_state()).collect();
-        let mut news = false;
+        let mut has_changed = false;
         for OverrideProposal { founding: initial_config, missing } in offers {
-            let Some(said) = missing.get(&self.me()) else { continue };
+            let Some(previous) = missing.get(&self.me()) else { continue };
             let reply = operator::reply_to_override(&self.record, &initial_config, server);
-            if said.as_ref() != Some(&reply) {
+            if previous.as_ref() != Some(&reply) {
                 self.update_report(|own| _ = own.consents.insert(initial_config.id(), reply));
-                news = true;
+                has_changed = true;
             }
         }
-        news
+        has_changed
     }
 
     /// Signs and stores an operator directive issued at this node.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
         let Some(name) = &self.record.cluster_name else { return };
         let (key, me) = (&self.record.key, self.record.key.id());
-        let ReplicatedState { words: directive_ids, .. } = &mut self.record.knowledge;
-        let seen: BTreeSet<DirectiveId> = directive_ids.keys().copied().collect();
+        let ReplicatedState { words: directives, .. } = &mut self.record.knowledge;
+        let seen: BTreeSet<DirectiveId> = directives.keys().copied().collect();
         let own =
-            directive_ids.values().filter(|directive| directive.node == me).map(|directive| directive.number);
+            directives.values().filter(|directive| directive.node == me).map(|directive| directive.number);
         let number = own.max().unwrap_or(0) + 1;
         let directive = Directive { said: action, node: me, number, seen, by };
         directive.log();
-        directive_ids.insert(directive.id(), Signed::new(key, name, directive));
+        directives.insert(directive.id(), Signed::new(key, name, directive));
         self.drop_round_if_preempted();
     }
 
@@ -298,7 +298,7 @@ impl PaxosInstance {
     /// effect if an active cluster's initial configuration is already known.
     pub(crate) fn distrust_record(&mut self, distrust: UntrustedRecord) {
         let is_founded =
-            self.record.active_clusters().clusters.values().any(|claimed| claimed.initial_config.is_some());
+            self.record.active_clusters().clusters.values().any(|evidence| evidence.initial_config.is_some());
         if !is_founded {
             self.record.doubt = self.record.doubt.max(Some(distrust));
             self.round = None;
@@ -317,14 +317,14 @@ impl PaxosInstance {
         let promised = self.record.promised.map_or(0, |promised| promised.round);
         let round = promised.max(seen).checked_add(1)?;
         let ballot = Ballot { round, node: self.me() };
-        let mut campaign = PaxosRound::new(ballot, part.electorate.clone());
+        let mut paxos_round = PaxosRound::new(ballot, part.electorate.clone());
         self.oversized_electorate = None;
-        let answer = self.record.handle_prepare(&campaign.prepare(expectation), part);
+        let answer = self.record.handle_prepare(&paxos_round.prepare(expectation), part);
         let Body::Promise(promise) = answer else {
             return None;
         };
-        campaign.add_promise(self.me(), *promise, expectation);
-        self.round = Some(campaign);
+        paxos_round.add_promise(self.me(), *promise, expectation);
+        self.round = Some(paxos_round);
         Some(ballot)
     }
 

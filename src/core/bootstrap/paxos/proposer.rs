@@ -37,8 +37,8 @@ pub(crate) struct Proposer<'a> {
 
 impl Proposer<'_> {
     /// Starts or advances a ballot. Returns the reasons why no initial configuration has been chosen yet.
-    pub(crate) fn drive(mut self, readiness: BallotPreconditions) -> Vec<Reason> {
-        let mut reasons = readiness.reasons;
+    pub(crate) fn drive(mut self, preconditions: BallotPreconditions) -> Vec<Reason> {
+        let mut reasons = preconditions.reasons;
         self.track_absent_founders();
         let mismatch =
             |reason: &Reason| matches!(reason, Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. });
@@ -50,10 +50,10 @@ impl Proposer<'_> {
         if self.paxos.round().is_none() {
             if !reasons.is_empty() {
                 self.timers.reset_settle_timer();
-                self.timers.wake_at(readiness.next_deadline);
+                self.timers.wake_at(preconditions.next_deadline);
                 return reasons;
             }
-            let settled = self.timers.settles_at(&readiness.eligible, self.now);
+            let settled = self.timers.settles_at(&preconditions.eligible, self.now);
             if self.now < settled {
                 self.timers.wake_at(settled);
                 return vec![Reason::Settling];
@@ -152,10 +152,10 @@ impl Proposer<'_> {
             return;
         };
         if self.timers.poll_resend(self.now) {
-            let question = round.current_request(expectation);
+            let request = round.current_request(expectation);
             for id in self.pending_acceptors(round) {
                 self.timers.start_response_timeout(id, self.now);
-                self.outbox.push(id, question.clone());
+                self.outbox.push(id, request.clone());
             }
         }
     }

@@ -228,9 +228,9 @@ impl PaxosRound {
         let all = initial_config.ids().all(|id| accepted.contains_key(&id));
         let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
         let is_chosen = all || quorum;
-        let proof =
+        let certificate =
             is_chosen.then(|| Certificate::new(initial_config.clone(), accepted.values().cloned()))?;
-        proof
+        certificate
             .inspect_err(|error| {
                 tracing::error!(%error, "the chosen initial configuration has no valid \
             certificate")
@@ -303,23 +303,23 @@ mod tests {
             [(false, 2, false), (false, 3, true), (true, 1, false), (true, 2, true)]
         {
             let accepted = (0..servers).map(accepted).collect();
-            let campaign = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
-            assert_eq!(campaign.chosen(&named()).is_some(), is_chosen, "relaxed: {is_relaxed}, {servers}");
+            let round = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
+            assert_eq!(round.chosen(&named()).is_some(), is_chosen, "relaxed: {is_relaxed}, {servers}");
         }
     }
 
     #[test]
     fn named_founder_is_reported_missing_only_after_quorum_promises() {
         let ballot = Ballot { round: 1, node: id(0) };
-        let mut campaign = PaxosRound::new(ballot, electorate_of(3));
+        let mut round = PaxosRound::new(ballot, electorate_of(3));
         for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
             let promise = Promise { ballot, accepted: None, founder: founder(server), zone: None };
-            campaign.add_promise(id(server), promise, &named());
-            assert_eq!(campaign.missing_founders(&named()), missing);
-            assert_eq!(campaign.can_propose(&named()), server == 1);
+            round.add_promise(id(server), promise, &named());
+            assert_eq!(round.missing_founders(&named()), missing);
+            assert_eq!(round.can_propose(&named()), server == 1);
         }
-        assert!(!campaign.is_relaxed());
-        campaign.relax();
-        assert!(campaign.is_relaxed());
+        assert!(!round.is_relaxed());
+        round.relax();
+        assert!(round.is_relaxed());
     }
 }

@@ -51,8 +51,8 @@ pub(crate) struct ClusterEvidence<'a> {
 impl ReplicatedState {
     /// Returns true if an operator has forgotten the node and it has published no report since.
     pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
-        let said = self.last_report_number(id);
-        self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == said)
+        let number = self.last_report_number(id);
+        self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == number)
     }
 
     /// Returns true if the node is retired or forgotten, so that its reports are ignored.
@@ -69,18 +69,18 @@ impl ReplicatedState {
     pub(crate) fn mentions(&self, id: NodeId) -> bool {
         let groups = self.reports.values().filter_map(|report| report.group.as_ref());
         let mut voters = groups.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
-        let founds = self.foundings.values().any(|founding| founding.founder(id).is_some());
-        self.reports.contains_key(&id) || founds || voters.any(|voter| voter == id)
+        let is_founder = self.foundings.values().any(|certificate| certificate.founder(id).is_some());
+        self.reports.contains_key(&id) || is_founder || voters.any(|voter| voter == id)
     }
 
     /// Returns the nodes that operators have forgotten, each with the latest generation that a `forget` directive
     /// named.
     pub(crate) fn tombstones_by_node(&self) -> BTreeMap<NodeId, NodeTombstone> {
         let mut forgotten: BTreeMap<NodeId, NodeTombstone> = BTreeMap::new();
-        for said in self.tombstones() {
-            let known = forgotten.entry(said.id).or_insert(*said);
-            known.counts |= said.counts;
-            known.last = known.last.max(said.last);
+        for tombstone in self.tombstones() {
+            let known = forgotten.entry(tombstone.id).or_insert(*tombstone);
+            known.counts |= tombstone.counts;
+            known.last = known.last.max(tombstone.last);
         }
         forgotten
     }
@@ -104,16 +104,16 @@ impl ReplicatedState {
 impl<'a> ActiveClusters<'a> {
     /// Computes the active clusters. `held` is the local server's own cluster, which an override cannot replace unless
     /// this node has accepted it.
-    pub(crate) fn compute(reading: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
-        let state = reading.knowledge;
+    pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
+        let state = authority.knowledge;
         let effects = DirectiveEffects::compute(&state.words);
         let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
-        let complete = |founding: &&Certificate| override_proposal::is_complete(state, founding);
-        for founding in state.foundings.values().filter(complete) {
-            clusters.entry(founding.id()).or_default().initial_config =
-                Some(reading.former_ids().with_current_ids(founding));
+        let complete = |certificate: &&Certificate| override_proposal::is_complete(state, certificate);
+        for certificate in state.foundings.values().filter(complete) {
+            clusters.entry(certificate.id()).or_default().initial_config =
+                Some(authority.former_ids().with_current_ids(certificate));
         }
-        for (id, initial_config) in reading.former_ids().uncertified_configs() {
+        for (id, initial_config) in authority.former_ids().uncertified_configs() {
             clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
         }
         for (reporter, report) in state.reports.iter().filter(|(reporter, _)| !state.is_gone(**reporter)) {
@@ -127,21 +127,25 @@ impl<'a> ActiveClusters<'a> {
         // A cluster stays active if the directive that gives it up is contradicted by another.
         let is_ended =
             |id: &ClusterId| effects.retired_clusters.contains(id) && !effects.disputed_clusters.contains(id);
-        clusters.retain(|id, claimed| {
-            let initial_config = claimed.initial_config.as_deref();
-            let is_over =
-                initial_config.is_some_and(|initial_config| are_all_voters_gone(reading, initial_config));
-            !is_ended(id) && !is_over && (held == Some(*id) || !is_overridden(reading, *id, initial_config))
+        clusters.retain(|id, evidence| {
+            let initial_config = evidence.initial_config.as_deref();
+            let is_retired =
+                initial_config.is_some_and(|initial_config| are_all_voters_gone(authority, initial_config));
+            !is_ended(id)
+                && !is_retired
+                && (held == Some(*id) || !is_overridden(authority, *id, initial_config))
         });
-        Self { authority: reading, clusters, directives: effects }
+        Self { authority, clusters, directives: effects }
     }
 
     /// Returns the retired or forgotten founders of clusters that are no longer active. Their votes no longer matter,
     /// whereas any other node could vote again.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
         let certificates = self.authority.knowledge.foundings.values();
-        let over = certificates.filter(|founding| !self.clusters.contains_key(&founding.id()));
-        over.flat_map(|founding| founding.ids()).filter(|id| self.authority.knowledge.is_gone(*id)).collect()
+        let over = certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
+        over.flat_map(|certificate| certificate.ids())
+            .filter(|id| self.authority.knowledge.is_gone(*id))
+            .collect()
     }
 
     /// Returns the current state of the cluster `id`, or `None` if it is not active.
@@ -206,13 +210,13 @@ impl<'a> ActiveClusters<'a> {
     /// live one, then one with authority in the cluster, then this node. Without a gossip key, a server with a
     /// remaining tie is omitted.
     pub(crate) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
-        let ReportAuthority { knowledge: state, me, scope: directives } = self.authority;
-        let initial_config = self.clusters.get(&id).and_then(|claimed| claimed.initial_config.as_deref());
+        let ReportAuthority { knowledge: state, me, scope } = self.authority;
+        let initial_config = self.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
         let named = self.authority.authoritative_nodes(id, initial_config, is_alive).unwrap_or_default();
-        let mut beside: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
+        let mut claimants: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
         for (reporter, report) in state.reports.iter().filter(|(id, _)| !state.is_gone(**id)) {
             if let Some(holding) = report.holds.as_ref().filter(|holding| holding.cluster_id == id) {
-                beside.entry(&holding.server_id).or_default().push(*reporter);
+                claimants.entry(&holding.server_id).or_default().push(*reporter);
             }
         }
         let rank = |id: &NodeId| (is_alive(*id), named.contains(id), *id == me);
@@ -220,9 +224,9 @@ impl<'a> ActiveClusters<'a> {
             let best = agents.iter().map(rank).max();
             let mut best = agents.iter().filter(|agent| Some(rank(agent)) == best);
             let first = best.next().copied();
-            first.filter(|_| directives == DirectiveScope::Everywhere || best.next().is_none())
+            first.filter(|_| scope == DirectiveScope::Everywhere || best.next().is_none())
         };
-        beside.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
+        claimants.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
     }
 
     /// Returns the founder that `node` represents: itself, or a dead founder whose server's data it has taken over.
@@ -241,9 +245,9 @@ impl<'a> ActiveClusters<'a> {
 /// nodes are still used for this check.
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
     let named = authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
-    let lists = named.iter().filter(|counting| !counting.group.voters.is_empty());
+    let lists = named.iter().filter(|report| !report.group.voters.is_empty());
     let is_gone = |id: NodeId| authority.knowledge.is_gone(authority.former_ids().successor(id));
-    match lists.max_by_key(|counting| (counting.group.generation, counting.group.index)) {
+    match lists.max_by_key(|report| (report.group.generation, report.group.index)) {
         Some(last) => last.group.voters.iter().all(|voter| voter.id.is_some_and(is_gone)),
         None => initial_config.ids().all(is_gone),
     }

@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn digests_determine_whether_to_push_or_pull() {
-        for (ours, theirs, is_to_tell, is_to_ask) in [
+        for (ours, theirs, should_push, should_pull) in [
             (None, None, false, false),
             (Some(1), Some(1), false, false),
             (Some(1), None, true, false),
@@ -63,7 +63,7 @@ mod tests {
             (Some(1), Some(2), true, true),
         ] {
             let difference = StateSyncAction::between(ours, theirs);
-            assert_eq!((difference.should_push(), difference.should_pull()), (is_to_tell, is_to_ask));
+            assert_eq!((difference.should_push(), difference.should_pull()), (should_push, should_pull));
             assert_eq!(difference == StateSyncAction::None, ours == theirs);
         }
     }

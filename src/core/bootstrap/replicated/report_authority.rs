@@ -148,9 +148,9 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> Vec<AuthoritativeReport<'a>> {
         let mut reports = self.authoritative_reports(id, initial_config, is_alive);
-        reports.retain(|counting| !self.knowledge.is_gone(counting.source.reporter));
-        let newest = reports.iter().map(|counting| counting.group.generation.number).max();
-        reports.retain(|counting| Some(counting.group.generation.number) == newest);
+        reports.retain(|report| !self.knowledge.is_gone(report.source.reporter));
+        let newest = reports.iter().map(|report| report.group.generation.number).max();
+        reports.retain(|report| Some(report.group.generation.number) == newest);
         reports
     }
 
@@ -178,10 +178,10 @@ impl<'a> ReportAuthority<'a> {
         initial_config: Option<&InitialConfig>,
         is_alive: IsAlive<'_>,
     ) -> VoterListSelection<'a> {
-        let counting = self.valid_reports(id, initial_config, is_alive);
-        let established = initial_config.is_none() || !counting.is_empty();
-        let lists = counting.iter().filter(|list| {
-            !list.group.voters.is_empty() && !list.is_refuted(&counting, self.former_ids(), is_alive)
+        let reports = self.valid_reports(id, initial_config, is_alive);
+        let established = initial_config.is_none() || !reports.is_empty();
+        let lists = reports.iter().filter(|list| {
+            !list.group.voters.is_empty() && !list.is_refuted(&reports, self.former_ids(), is_alive)
         });
         let mut lists: Vec<AuthoritativeReport<'_>> = lists.copied().collect();
         lists.sort_by_key(|list| std::cmp::Reverse((list.group.index, list.source)));
@@ -205,8 +205,8 @@ impl<'a> ReportAuthority<'a> {
         cluster_id: ClusterId,
         is_alive: IsAlive<'_>,
     ) -> NodeId {
-        let heir = self.agents_of_same_server(voter, cluster_id).find(|other| is_alive(*other));
-        heir.filter(|_| !is_alive(voter)).unwrap_or(voter)
+        let successor = self.agents_of_same_server(voter, cluster_id).find(|other| is_alive(*other));
+        successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
     /// Returns the reports from which this cluster's counters and ordinals are taken, including those of retired and
@@ -263,7 +263,7 @@ impl AuthoritativeReport<'_> {
     /// with a lower version. Such a list cannot have been committed, because a majority of its voters would know it.
     fn is_refuted(
         &self,
-        counting: &[AuthoritativeReport<'_>],
+        reports: &[AuthoritativeReport<'_>],
         ids: FormerIds<'_>,
         is_alive: IsAlive<'_>,
     ) -> bool {
@@ -276,7 +276,7 @@ impl AuthoritativeReport<'_> {
                 && !other.group.voters.is_empty()
                 && !ids.same_voters(other.group, self.group)
         };
-        let deniers = counting.iter().filter(is_denial).map(|other| other.source.reporter);
+        let deniers = reports.iter().filter(is_denial).map(|other| other.source.reporter);
         let deniers: Vec<_> = deniers.map(|id| (id, ids.former(id))).collect();
         let denies = |voter: &&Voter| {
             let is_voter = |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);

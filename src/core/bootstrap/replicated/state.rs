@@ -83,9 +83,9 @@ impl ReplicatedState {
         scope: DirectiveScope,
     ) -> bool {
         let before = self.clone();
-        for (id, founding) in &theirs.foundings {
-            if *id == founding.id() && founding.cluster() == name && self.wants_initial_config(*id) {
-                self.foundings.insert(*id, founding.clone());
+        for (id, certificate) in &theirs.foundings {
+            if *id == certificate.id() && certificate.cluster() == name && self.wants_initial_config(*id) {
+                self.foundings.insert(*id, certificate.clone());
             }
         }
         for (id, retirement) in &theirs.retired {
@@ -139,7 +139,7 @@ impl ReplicatedState {
     /// limits, so other peers cannot crowd them out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
         let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
-        let mut founders = self.foundings.values().flat_map(|founding| founding.ids());
+        let mut founders = self.foundings.values().flat_map(|certificate| certificate.ids());
         founders.any(|founder| {
             let listed = group(founder).is_some_and(|group| group.voters.iter().any(|it| it.id == Some(id)));
             founder == id || listed
@@ -180,7 +180,7 @@ impl<C> Encode<C> for ReplicatedState {
         context: &mut C,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(4)?.u8(0)?.array(self.foundings.len() as u64)?;
-        self.foundings.values().try_for_each(|founding| founding.encode(e, context))?;
+        self.foundings.values().try_for_each(|certificate| certificate.encode(e, context))?;
         e.u8(1)?.array(self.replicated_reports().count() as u64)?;
         self.replicated_reports().try_for_each(|(_, report)| report.encode(e, context))?;
         e.u8(2)?.array(self.retired.len() as u64)?;
@@ -192,30 +192,30 @@ impl<C> Encode<C> for ReplicatedState {
 
 impl<'b, C> Decode<'b, C> for ReplicatedState {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let endless = || minicbor::decode::Error::message("a list without a length");
+        let indefinite = || minicbor::decode::Error::message("indefinite-length lists are not supported");
         let mut state = Self::default();
-        for _ in 0..d.map()?.ok_or_else(endless)? {
+        for _ in 0..d.map()?.ok_or_else(indefinite)? {
             match d.u8()? {
                 0 => {
-                    for _ in 0..d.array()?.ok_or_else(endless)? {
-                        let founding: Certificate = d.decode_with(context)?;
-                        state.foundings.insert(founding.id(), founding);
+                    for _ in 0..d.array()?.ok_or_else(indefinite)? {
+                        let certificate: Certificate = d.decode_with(context)?;
+                        state.foundings.insert(certificate.id(), certificate);
                     }
                 }
                 1 => {
-                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                    for _ in 0..d.array()?.ok_or_else(indefinite)? {
                         let report: Signed<Report> = d.decode_with(context)?;
                         state.reports.insert(report.signer(), report);
                     }
                 }
                 2 => {
-                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                    for _ in 0..d.array()?.ok_or_else(indefinite)? {
                         let retirement: Signed<Retirement> = d.decode_with(context)?;
                         state.retired.insert(retirement.signer(), retirement);
                     }
                 }
                 3 => {
-                    for _ in 0..d.array()?.ok_or_else(endless)? {
+                    for _ in 0..d.array()?.ok_or_else(indefinite)? {
                         let directive: Signed<Directive> = d.decode_with(context)?;
                         state.words.insert(directive.id(), directive);
                     }
@@ -265,9 +265,9 @@ mod tests {
 
     /// Returns replicated state with one entry of each kind.
     fn sample_state() -> ReplicatedState {
-        let (founding, directive) = (sample_certificate(1), sample_directive(1));
+        let (certificate, directive) = (sample_certificate(1), sample_directive(1));
         ReplicatedState {
-            foundings: [(founding.id(), founding)].into(),
+            foundings: [(certificate.id(), certificate)].into(),
             reports: [(id(1), signed(1, Report { number: 1, ..Report::default() }))].into(),
             retired: [(id(2), signed(2, retirement(id(2))))].into(),
             words: [(directive.id(), signed(1, directive))].into(),
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(
             (digests[0], all.digest(DirectiveScope::Here)),
             (None, digests[5]),
-            "words that count here alone"
+            "local directives are not part of the digest"
         );
         let other = sample_directive(2);
         digests.push(without(|less| less.words.clear()).and_then(|_| {
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn merge_keeps_latest_report_of_each_node() {
-        let said = |number, starts| {
+        let state_with = |number, starts| {
             let holds = Some(crate::bootstrap::ServerDataClaim {
                 server_id: "a".to_owned().try_into().unwrap(),
                 cluster_id: [1; 16].into(),
@@ -333,14 +333,14 @@ mod tests {
             let reports = [(id(1), signed(1, Report { number, holds, ..Report::default() }))].into();
             ReplicatedState { reports, ..ReplicatedState::default() }
         };
-        let mut ours = said(2, 1);
+        let mut ours = state_with(2, 1);
         for (number, starts, is_news) in [(1, 2, false), (2, 2, false), (3, 2, true)] {
             assert_eq!(
-                ours.merge(&said(number, starts), &name(), id(0), DirectiveScope::Everywhere),
+                ours.merge(&state_with(number, starts), &name(), id(0), DirectiveScope::Everywhere),
                 is_news
             );
         }
-        assert_eq!(ours, said(3, 2));
+        assert_eq!(ours, state_with(3, 2));
     }
 
     /// A peer may send more entries than the size limits allow.
@@ -348,7 +348,7 @@ mod tests {
     fn merge_enforces_size_limits_except_for_founders_and_voters() {
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
         let certificates =
-            (1..=20).map(sample_certificate).map(|founding| (founding.id(), founding)).collect();
+            (1..=20).map(sample_certificate).map(|certificate| (certificate.id(), certificate)).collect();
         let report = signed(1, Report { number: 1, ..Report::default() });
         let directives = (0..2_000).map(|number| Directive { number, ..sample_directive(1) });
         let all = merged(&ReplicatedState {
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(wants(&full), [[false, true], [true; 2], [false; 2]]);
         assert!(
             full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere),
-            "a full list is still followed"
+            "known reporters are still updated at the size limit"
         );
     }
 }

@@ -36,8 +36,8 @@ struct HeldBootstrapMessage {
 
 /// A queue that releases each message once the record version that produced it is on disk.
 ///
-/// `Agreement` owns the record. The outbox tracks up to three versions of it: the saved one, the one last handed out
-/// for saving, and the next one if the record has changed since.
+/// `PaxosInstance` owns the record. The outbox tracks up to three versions of it: the saved one, the one last handed
+/// out for saving, and the next one if the record has changed since.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     cluster_name: ClusterName,
@@ -47,7 +47,7 @@ pub(crate) struct Outbox {
     /// The record as last handed out for saving, or as loaded at startup.
     submitted: Arc<BootstrapRecord>,
     submitted_version: u64,
-    /// True if the record has changed at any point since `offered` was handed out.
+    /// True if the record has changed at any point since `submitted` was handed out.
     has_changed: bool,
     saved: Arc<BootstrapRecord>,
     saved_version: u64,

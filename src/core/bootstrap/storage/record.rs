@@ -78,7 +78,7 @@ impl PerClusterNameState {
                 MigrationOrigin::of(report).is_some_and(|origin| origin.claimed_clusters().next().is_some());
             report.holds.is_none() && report.group.is_none() && report.consents.is_empty() && !knew_cluster
         });
-        let founders = state.foundings.values().flat_map(|founding| founding.ids());
+        let founders = state.foundings.values().flat_map(|certificate| certificate.ids());
         let lists = state.reports.values().filter_map(|report| report.group.as_ref());
         let voters = lists.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
         let is_named = founders.chain(voters).any(|id| id == me);
@@ -238,8 +238,8 @@ impl BootstrapRecord {
 
     /// Returns true if this node itself accepted the initial configuration `id`.
     pub(crate) fn has_accepted(&self, id: ClusterId) -> bool {
-        let is_signed = |proof: &Certificate| {
-            proof.acceptances().iter().any(|acceptance| acceptance.signer() == self.node_id())
+        let is_signed = |certificate: &Certificate| {
+            certificate.acceptances().iter().any(|acceptance| acceptance.signer() == self.node_id())
         };
         self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
     }
@@ -257,26 +257,26 @@ impl BootstrapRecord {
     /// Returns the cluster that the local server belongs to, unless it was replaced by a completed override that this
     /// node accepted.
     fn local_server_cluster(&self) -> Option<ClusterId> {
-        let noted = self
+        let recorded = self
             .notes
             .as_ref()
             .filter(|history| history.may_have_started())
             .map(|history| history.cluster_id);
         let group = self.own_report().and_then(|report| report.group.as_ref());
-        let held = noted.or(group.map(|group| group.cluster_id))?;
+        let held = recorded.or(group.map(|group| group.cluster_id))?;
         let ends = |initial_config: &InitialConfig| {
             initial_config.operator().is_some_and(|operator| operator.overrides.contains(&held))
                 && override_proposal::has_accepted(&self.knowledge, initial_config, self.node_id())
                 && override_proposal::is_complete(&self.knowledge, initial_config)
         };
-        (!self.knowledge.foundings.values().any(|founding| ends(founding))).then_some(held)
+        (!self.knowledge.foundings.values().any(|certificate| ends(certificate))).then_some(held)
     }
 
     /// Returns the highest progress counter known for a server in this cluster, from the local start history or any
     /// agent's report.
     pub(crate) fn highest_progress(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
-        let noted = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
-        noted.max(self.authority().highest_progress(server_id, cluster_id))
+        let recorded = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
+        recorded.max(self.authority().highest_progress(server_id, cluster_id))
     }
 
     /// Returns an operator override that this node has accepted but that is still waiting for other founders.
@@ -305,8 +305,9 @@ impl BootstrapRecord {
         let history = self.start_history_mut(remembered.cluster_id);
         history.begun = true;
         if let Some(starts) = remembered.starts {
-            // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in the data
-            // directory. An id noted at start 1 is not kept, because it may be that of an empty directory.
+            // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in
+            // the data directory. An id recorded at the first start is not kept, because it may be that of an empty
+            // directory.
             let local = history.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
             history.record_progress(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
         }

@@ -36,11 +36,11 @@ pub(crate) fn record_server_data(
     is_guarded: bool,
 ) -> bool {
     let record = paxos.record();
-    let meant = cluster.map(|cluster| cluster.id);
+    let selected = cluster.map(|cluster| cluster.id);
     // Data of an earlier cluster must not be attributed to the current one.
     let is_empty = inputs.server().is_some_and(|server| !server.has_state);
     let is_of_other = |history: &StartHistory| {
-        history.may_have_started() && meant.is_some_and(|meant| meant != history.cluster_id)
+        history.may_have_started() && selected.is_some_and(|selected| selected != history.cluster_id)
     };
     if !is_empty && record.notes.as_ref().is_some_and(is_of_other) {
         return false;
@@ -54,15 +54,15 @@ pub(crate) fn record_server_data(
         paxos.record_listed_as_voter(named);
         return false;
     };
-    let of = server.cluster_id.or(meant.filter(is_here)).filter(|_| server.has_state);
-    let held = of.filter(|of| match meant {
-        Some(meant) => *of == meant,
+    let of = server.cluster_id.or(selected.filter(is_here)).filter(|_| server.has_state);
+    let held = of.filter(|of| match selected {
+        Some(selected) => *of == selected,
         None => {
             let clusters = record.active_clusters().clusters;
             clusters.is_empty() || clusters.contains_key(of)
         }
     });
-    let is_open = meant.is_none() && server.has_state && of.is_none();
+    let is_open = selected.is_none() && server.has_state && of.is_none();
     paxos.record_listed_as_voter(named);
     if named.is_some() && server.has_state {
         // An admission is valid for one join only.

@@ -8,8 +8,8 @@ use crate::bootstrap::{
     server_report::ServerReport,
 };
 
-/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant of [`BootstrapRecipient`]
-/// so that earlier versions can read the record; they treat it as another server and wait.
+/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant
+/// of [`BootstrapRecipient`] so that earlier versions can read the record; they treat it as another server and wait.
 const ANONYMOUS: &str = "(anonymous request)";
 
 /// The local server's start history in one cluster.
@@ -55,7 +55,8 @@ pub enum BootstrapRecipient {
     Nobody,
     /// Only the server with this id.
     Server(ServerId),
-    /// Servers of several ids, so any server may have been told. Earlier versions also recorded an anonymous request this way.
+    /// Several servers with different ids, so any server may have been told to initialise. Earlier versions also
+    /// recorded an anonymous request this way.
     Anybody,
 }
 
@@ -116,8 +117,9 @@ impl StartHistory {
 
     /// Records that a server is told to initialise; `None` is an anonymous request.
     ///
-    /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost data. It is
-    /// still recorded, because a server that never reports itself may start on it, and an override must not displace that server.
+    /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost
+    /// data. It is still recorded, because a server that never reports itself may start on it, and an override must not
+    /// displace that server.
     pub(crate) fn record_recipient(&mut self, server: Option<&ServerId>) {
         self.told = match (&self.told, server) {
             (BootstrapRecipient::Nobody, None) => BootstrapRecipient::anonymous(),
@@ -175,7 +177,7 @@ mod tests {
         assert_eq!(
             history.classify_empty_server(&empty_server("b")),
             EmptyServerClass::PossibleDataLoss,
-            "its id went with its data"
+            "the id may have been lost with the data"
         );
         history.begun = true;
         assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::PossibleDataLoss);
@@ -185,7 +187,7 @@ mod tests {
     #[test]
     fn started_server_that_wrote_nothing_is_new() {
         let unwritten = ServerReport { unwritten: true, ..empty_server("a") };
-        for (server, judged) in
+        for (server, class) in
             [(unwritten, EmptyServerClass::New), (empty_server("a"), EmptyServerClass::PossibleDataLoss)]
         {
             let mut history = StartHistory::new([1; 16].into());
@@ -194,15 +196,15 @@ mod tests {
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,
-                "who knows what began"
+                "the started server's id is not recorded"
             );
             history.record_progress(&server.server_id, 1, false);
-            assert_eq!(history.classify_empty_server(&server), judged);
+            assert_eq!(history.classify_empty_server(&server), class);
             history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, false);
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,
-                "it has run"
+                "the server has run since"
             );
         }
     }

@@ -9,11 +9,7 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["settling"]);
     let ballot = first_prepare_ballot(&host.wait(SECOND));
-    assert_eq!(
-        host.disk.promised,
-        Some(ballot),
-        "its own promise is on disk before anybody hears of the ballot"
-    );
+    assert_eq!(host.disk.promised, Some(ballot), "its own promise is on disk before the ballot is announced");
     assert_eq!(host.reasons(), ["agreeing"]);
     host.receive(1, promise(1, ballot, None));
     let asked = accepts(&host.receive(2, promise(2, ballot, None)));
@@ -21,8 +17,8 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
     assert_eq!(asked.iter().map(|(to, _)| *to).collect::<Vec<_>>(), [id(1), id(2)]);
     assert_eq!(initial_config.founders(), [founder(0), founder(1), founder(2)]);
     host.receive(1, accepted(1, ballot, initial_config));
-    let told = host.receive(2, accepted(2, ballot, initial_config));
-    assert_eq!(told, [1, 2].map(|to| (id(to), config_push(initial_config))));
+    let pushed = host.receive(2, accepted(2, ballot, initial_config));
+    assert_eq!(pushed, [1, 2].map(|to| (id(to), config_push(initial_config))));
     let Decision::Bootstrap(group) = host.machine.decision() else { panic!() };
     assert_eq!(group.me, LocalServerRole { founder: true, voter: true, ordinal: Some(1) });
     assert_eq!((group.cluster_id, group.founders.len(), group.voters.len()), (initial_config.id(), 3, 3));
@@ -72,8 +68,8 @@ fn refuses_ballots_if_settings_changed_after_accepting_config() {
     host.set_peer_view(PeerView::default());
     assert!(host.reasons().contains(&"expect_mismatch"));
     let prepare = prepare(5, 2);
-    let said = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::OtherTerms, .. })));
+    let sent = host.receive(1, Body::Prepare(prepare));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::OtherTerms, .. })));
 }
 
 #[test]
@@ -95,10 +91,10 @@ fn accepts_config_from_earlier_ballot_despite_address_change() {
         }))
     };
     let mut host = Host::new(config(3));
-    let said = host.receive(1, accept(old));
+    let sent = host.receive(1, accept(old));
     assert!(
-        matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::NotMyEntry, .. })),
-        "it is new: {said:?}"
+        matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::NotMyEntry, .. })),
+        "a new configuration must list the current address: {sent:?}"
     );
     let later = Ballot { round: 2, node: id(1) };
     assert_eq!(host.receive(1, accept(later)), [(id(1), accepted(0, later, &initial_config))]);
@@ -118,7 +114,7 @@ fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
     assert!(asked.iter().any(|(to, _)| *to == id(2)), "any three may accept now");
     host.receive(1, accepted(1, ballot, &before));
     host.receive(2, accepted(2, ballot, &before));
-    assert_eq!(host.decision(), "join", "with its own vote these are three");
+    assert_eq!(host.decision(), "join", "its own vote completes the quorum");
 }
 
 /// The timeout for a dead founder must not restart with each ballot, or competing ballots could keep waiting for it
@@ -144,8 +140,8 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(11 * SECOND));
     host.receive(1, promise(1, ballot, Some((before.ballot(), &before))));
-    let said = host.receive(2, promise(2, ballot, Some((before.ballot(), &before))));
-    assert!(accepts(&[said, host.wait(SECOND)].concat()).iter().any(|(to, _)| *to == id(2)));
+    let sent = host.receive(2, promise(2, ballot, Some((before.ballot(), &before))));
+    assert!(accepts(&[sent, host.wait(SECOND)].concat()).iter().any(|(to, _)| *to == id(2)));
 }
 
 #[test]
@@ -153,14 +149,14 @@ fn founders_are_spread_over_zones() {
     let mut host = Host::new(Config { zone: Some("east".to_owned()), ..config(3) });
     host.set_peer_view(view_with_peers(4));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
-    let mut said = Vec::new();
+    let mut sent = Vec::new();
     for (server, zone) in [(1, "east"), (2, "east"), (3, "west"), (4, "north")] {
         let zone = Some(zone.to_owned());
         let promise = Promise { ballot, accepted: None, founder: founder(server), zone };
-        said.extend(host.receive(server, Body::Promise(Box::new(promise))));
+        sent.extend(host.receive(server, Body::Promise(Box::new(promise))));
     }
-    assert!(accepts(&said).iter().all(|(_, initial_config)| initial_config.ids().eq([id(0), id(3), id(4)])));
-    assert_eq!(accepts(&said).len(), 2, "it has accepted itself");
+    assert!(accepts(&sent).iter().all(|(_, initial_config)| initial_config.ids().eq([id(0), id(3), id(4)])));
+    assert_eq!(accepts(&sent).len(), 2, "the proposer sends no Accept to itself");
 }
 
 #[test]
@@ -184,8 +180,8 @@ fn named_founders_bootstrap_after_one_of_them_times_out() {
 #[test]
 fn refuses_implausibly_high_ballot_without_changing_state() {
     let mut host = Host::new(config(3));
-    let said = host.receive(1, Body::Prepare(prepare(u64::MAX, 3)));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::TooFar, .. })));
+    let sent = host.receive(1, Body::Prepare(prepare(u64::MAX, 3)));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::TooFar, .. })));
     let far = Some(Ballot { round: u64::MAX, node: id(2) });
     let nack =
         Nack { ballot: prepare(1, 3).ballot, promised: far, refusal: Refusal::Promised, counted: None };
@@ -221,15 +217,15 @@ fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
     host.set_peer_view(PeerView { counted: electorate_of(3), ..view_with_peers(2) });
     let ids = [(id(0), founder(0).addr), (id(4), founder(4).addr)].into();
     let others = Electorate { ids, ..Electorate::default() };
-    let said = host.receive(1, Body::Prepare(Prepare { counted: others.clone(), ..prepare(1, 2) }));
-    let [(_, Body::Nack(nack))] = &said[..] else { panic!("{said:?}") };
+    let sent = host.receive(1, Body::Prepare(Prepare { counted: others.clone(), ..prepare(1, 2) }));
+    let [(_, Body::Nack(nack))] = &sent[..] else { panic!("{sent:?}") };
     assert_eq!(
         (nack.refusal, nack.counted.as_ref().map(Electorate::len)),
         (Refusal::TooManyServers, Some(3))
     );
     let unknown = Electorate { ids: [(id(1), founder(1).addr)].into(), ..Electorate::default() };
-    let said = host.receive(1, Body::Prepare(Prepare { counted: unknown, ..prepare(1, 2) }));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::NotCounted, .. })));
+    let sent = host.receive(1, Body::Prepare(Prepare { counted: unknown, ..prepare(1, 2) }));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::NotCounted, .. })));
     assert_eq!(host.disk.promised, None);
 }
 
@@ -271,7 +267,7 @@ fn nack_ends_ballot_or_has_no_effect() {
     );
     assert_eq!(host.machine.paxos, PaxosInstance::new(before.record().clone()));
     let again = first_prepare_ballot(&host.wait(10 * SECOND));
-    assert!(again.round > higher.round, "the next ballot is above everything heard of");
+    assert!(again.round > higher.round, "the next ballot is above every round seen");
 }
 
 #[test]
@@ -312,8 +308,8 @@ fn acceptor_rejects_invalid_initial_configs() {
         let expectation = FounderExpectation::Count(3.try_into().unwrap());
         let accept =
             Accept { ballot, terms: expectation, founding: initial_config, counted: electorate_of(3) };
-        let said = Host::new(config(3)).receive(1, Body::Accept(Box::new(accept)));
-        let refused = if let Body::Nack(nack) = &said[0].1 { Some(nack.refusal) } else { None };
+        let sent = Host::new(config(3)).receive(1, Body::Accept(Box::new(accept)));
+        let refused = if let Body::Nack(nack) = &sent[0].1 { Some(nack.refusal) } else { None };
         assert_eq!(refused, refusal);
     }
 }
@@ -346,8 +342,8 @@ fn wait_reason_shows_ballot_progress() {
     let Decision::Wait { reasons } = host.machine.decision() else { panic!() };
     assert!(matches!(&reasons[..], [Reason::Unanswered { missing, .. }] if missing.0 == [id(1), id(2)]));
     host.receive(1, promise(1, ballot, None));
-    let said = host.receive(2, promise(2, ballot, None));
-    assert_eq!(accepts(&said).len(), 2);
+    let sent = host.receive(2, promise(2, ballot, None));
+    assert_eq!(accepts(&sent).len(), 2);
     let mut mismatch = view_with_peers(2);
     mismatch.nodes.get_mut(&id(1)).unwrap().expect = Some(5);
     host.set_peer_view(mismatch);
@@ -358,7 +354,7 @@ fn wait_reason_shows_ballot_progress() {
     asked.receive(1, Body::Prepare(prepare(1, 3)));
     asked.wait(SECOND / 5);
     let Decision::Wait { reasons } = asked.machine.decision() else { panic!() };
-    assert!(matches!(reasons[..], [Reason::Agreeing { .. }]), "the ballot is another's: {reasons:?}");
+    assert!(matches!(reasons[..], [Reason::Agreeing { .. }]), "another node runs the ballot: {reasons:?}");
 }
 
 #[test]
@@ -391,8 +387,8 @@ fn founder_lists_are_compared_only_with_bootstrapping_servers() {
         change(other);
         host.set_peer_view(seen);
         let Decision::Wait { reasons } = host.machine.decision() else { panic!() };
-        let is_told = reasons.iter().any(|reason| matches!(reason, Reason::FoundersDiffer { .. }));
-        assert_eq!(is_told, differ, "{reasons:?}");
+        let is_reported = reasons.iter().any(|reason| matches!(reason, Reason::FoundersDiffer { .. }));
+        assert_eq!(is_reported, differ, "{reasons:?}");
     }
 }
 
@@ -423,8 +419,8 @@ fn only_newer_of_two_nodes_at_one_address_counts_as_alive() {
 #[test]
 fn observer_refuses_ballots_and_attestation_follows_server_report() {
     let mut host = Host::new(Config { role: Role::Observer, ..config(3) });
-    let said = host.receive(1, Body::Prepare(prepare(1, 3)));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::NotTakingPart, .. })));
+    let sent = host.receive(1, Body::Prepare(prepare(1, 3)));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::NotTakingPart, .. })));
     assert_eq!(host.machine.attestation(), Attestation::Silent);
     for (report, attestation) in
         [(empty_server("a"), Attestation::Blank), (server_with_data("a"), Attestation::HoldsData)]

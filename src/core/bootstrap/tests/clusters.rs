@@ -9,23 +9,23 @@ use crate::bootstrap::replicated::report_authority::ReportAuthority;
 fn merges_state_only_from_response_with_matching_nonce() {
     let cluster = initial_config_of(0..3, 1);
     let mut host = Host::new(config(3));
-    let told = |host: &mut Host, body: Body| {
+    let deliver = |host: &mut Host, body: Body| {
         let message = Message { cluster_name: name(), body };
         host.machine.handle_message(id(1), &message, host.now);
         host.drain()
     };
-    let said = told(&mut host, config_push(&cluster));
-    let [(asked, Body::Ask(number))] = &said[..] else { panic!("{said:?}") };
+    let sent = deliver(&mut host, config_push(&cluster));
+    let [(asked, Body::Ask(number))] = &sent[..] else { panic!("{sent:?}") };
     assert_eq!((*asked, host.machine.cluster()), (id(1), None));
     let certificates = [(cluster.id(), certify(&cluster))].into();
     let state = ReplicatedState { foundings: certificates, ..ReplicatedState::default() };
     let answer =
         |number| Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state.clone() }));
-    told(&mut host, answer(number ^ 1));
-    assert_eq!(host.machine.cluster(), None, "a guess");
-    told(&mut host, answer(*number));
+    deliver(&mut host, answer(number ^ 1));
+    assert_eq!(host.machine.cluster(), None, "wrong nonce");
+    deliver(&mut host, answer(*number));
     assert_eq!(host.decision(), "bootstrap");
-    assert_eq!(told(&mut host, config_push(&cluster)), [], "no news");
+    assert_eq!(deliver(&mut host, config_push(&cluster)), [], "nothing new to request");
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn node_cannot_gain_authority_through_its_own_report() {
     host.receive(5, group_report_push(5, 1, group(cluster.id(), 9, [5])));
     assert!(!host.machine.cluster().unwrap().established);
     host.receive(1, group_report_push(1, 1, group(cluster.id(), 3, [0, 1, 5])));
-    assert_eq!(host.machine.cluster().unwrap().config_index, 9, "a list names it now");
+    assert_eq!(host.machine.cluster().unwrap().config_index, 9, "a founder's list now includes the reporter");
 }
 
 #[test]
@@ -43,9 +43,9 @@ fn server_with_foreign_data_waits_and_publishes_nothing() {
     let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
     let other = ServerReport { cluster_id: Some([9; 16].into()), ..server_with_data("old") };
     host.machine.server_attests(other, host.now);
-    let told = host.drain();
+    let sent = host.drain();
     assert_eq!(host.reasons(), ["server_disagrees"]);
-    assert!(host.disk.knowledge.reports.is_empty() && told.is_empty(), "{told:?}");
+    assert!(host.disk.knowledge.reports.is_empty() && sent.is_empty(), "{sent:?}");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn starting_empty_joiner_does_not_confirm_reported_cluster() {
     let taken_back = Report { number: 2, ..Report::default() };
     host.receive(1, report_push(1, taken_back));
     assert_eq!(host.decision(), "wait");
-    assert_eq!(host.machine.cluster(), None, "nobody claims it any more");
+    assert_eq!(host.machine.cluster(), None, "no node reports the cluster any more");
 }
 
 /// Once the voter list includes a joining server that was started, the server is assumed to have data even without a
@@ -123,10 +123,10 @@ fn server_with_data_introduces_its_cluster() {
     host.drain();
     assert_eq!(host.decision(), "resume");
     assert!(host.machine.cluster().unwrap().established);
-    let told = host.set_peer_view(view_with_peers(1));
-    let is_told =
+    let sent = host.set_peer_view(view_with_peers(1));
+    let has_own_report =
         |(_, body): &(NodeId, Body)| matches!(body, Body::Known(known) if known.reports.contains_key(&id(0)));
-    assert!(told.iter().any(is_told), "{told:?}");
+    assert!(sent.iter().any(has_own_report), "{sent:?}");
     host.machine.established(&report(cluster_id, 3, &[VoterRef::Id(id(1))]), host.now).unwrap();
     host.drain();
     assert_eq!(host.decision(), "join", "its voters are known now");
@@ -154,9 +154,9 @@ fn rival_cluster_does_not_change_decision_in_certified_cluster() {
 
 #[test]
 fn joins_only_pinned_cluster_and_wrong_pin_can_be_corrected() {
-    let (meant, other) = (initial_config_of(1..4, 1), initial_config_of(1..4, 2));
-    let pinned = Config { admission: BootstrapPolicy::Only(meant.id()), ..config(3) };
-    assert_eq!(Host::with_initial_config(pinned.clone(), &meant).decision(), "join");
+    let (intended, other) = (initial_config_of(1..4, 1), initial_config_of(1..4, 2));
+    let pinned = Config { admission: BootstrapPolicy::Only(intended.id()), ..config(3) };
+    assert_eq!(Host::with_initial_config(pinned.clone(), &intended).decision(), "join");
     let mut host = Host::new(pinned);
     assert_eq!(host.reasons(), ["join_only", "no_seeds"]);
     host.receive(1, config_push(&other));
@@ -202,7 +202,7 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
         ReportAuthority { me: id(server), ..host.disk.authority() }.may_report(cluster_id, &|_| true)
     };
     assert_eq!([0, 4, 5].map(|server| may(server, cluster.id())), [true, true, false]);
-    assert!(may(5, [9; 16].into()), "nobody founded that one");
+    assert!(may(5, [9; 16].into()), "that cluster has no founders");
 }
 
 /// Neither cluster was bootstrapped by the agents, so each exists only while some server reports it.
@@ -228,6 +228,9 @@ fn local_changes_are_pushed_to_founders_and_voters_first() {
     let mut host = Host::with_initial_config(config(3), &cluster);
     host.set_peer_view(view_with_peers(99));
     host.machine.established(&report(cluster.id(), 7, &[]), host.now).unwrap();
-    let told: BTreeSet<NodeId> = host.drain().into_iter().map(|(to, _)| to).collect();
-    assert!(told.len() < 99 && told.contains(&id(98)) && told.contains(&id(99)), "{told:?}");
+    let recipients: BTreeSet<NodeId> = host.drain().into_iter().map(|(to, _)| to).collect();
+    assert!(
+        recipients.len() < 99 && recipients.contains(&id(98)) && recipients.contains(&id(99)),
+        "{recipients:?}"
+    );
 }

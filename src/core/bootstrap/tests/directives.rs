@@ -18,15 +18,15 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
         Err(ResolveRefused::Unknown(unknown))
     );
     host.machine.resolve(one.id(), anonymous_author(), host.now).unwrap();
-    let said = host.drain();
+    let sent = host.drain();
     assert_eq!(host.decision(), "bootstrap");
     let mut joiner = Host::with_initial_config(config(3), &other);
     joiner
-        .receive(1, said.into_iter().map(|(_, body)| body).next().unwrap_or_else(|| full_state_push(&host)));
-    assert_eq!(joiner.machine.cluster().unwrap().id, one.id(), "the word counts everywhere");
+        .receive(1, sent.into_iter().map(|(_, body)| body).next().unwrap_or_else(|| full_state_push(&host)));
+    assert_eq!(joiner.machine.cluster().unwrap().id, one.id(), "the directive applies on every node");
     let mut alone = Host::with_initial_config(Config { words: DirectiveScope::Here, ..config(3) }, &other);
     alone.receive(1, full_state_push(&host));
-    assert_eq!(alone.decision(), "conflict", "without a group key a stranger could say it");
+    assert_eq!(alone.decision(), "conflict", "without a gossip key the directive could be forged");
 }
 
 #[test]
@@ -57,7 +57,10 @@ fn reset_retires_id_and_cluster_retires_once_all_founders_reset() {
         5,
         Body::Known(Box::new(ReplicatedState { retired: retired_ids([1, 2]), ..ReplicatedState::default() })),
     );
-    assert!(host.reasons().contains(&"too_few_servers"), "the cluster is over: it can found a new one");
+    assert!(
+        host.reasons().contains(&"too_few_servers"),
+        "the cluster is retired, so a new one may be bootstrapped"
+    );
 }
 
 /// Servers that keep their ids can vote again after an operator retires their cluster, so they must still count towards
@@ -72,7 +75,7 @@ fn servers_of_retired_cluster_still_count_towards_server_limit() {
     assert!(host.reasons().contains(&"too_many_servers"), "{:?}", host.reasons());
     let retired = retired_ids([1]);
     host.receive(5, Body::Known(Box::new(ReplicatedState { retired, ..ReplicatedState::default() })));
-    assert!(!host.reasons().contains(&"too_many_servers"), "a retired one votes no more");
+    assert!(!host.reasons().contains(&"too_many_servers"), "a retired node no longer counts");
 }
 
 /// Returns the last known generation and address of a server that is being forgotten.
@@ -110,12 +113,12 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     host.drain();
     assert!(!host.reasons().contains(&"claim_unconfirmed"), "{:?}", host.reasons());
     host.receive(2, claim(5));
-    assert!(!host.reasons().contains(&"claim_unconfirmed"), "others still tell of it");
+    assert!(!host.reasons().contains(&"claim_unconfirmed"), "a relayed copy of the report is ignored");
     assert_eq!(host.machine.forgotten().into_iter().collect::<Vec<_>>(), [(id(1), last_generation(1))]);
     let mut again = Host::restarted(config(3), host.disk.clone());
     again.set_peer_view(view_with_peers(2));
     again.receive(1, claim(6));
-    assert_eq!(again.decision(), "join", "it has said so anew");
+    assert_eq!(again.decision(), "join", "a new report counts again");
 }
 
 #[test]
@@ -123,7 +126,7 @@ fn node_refutes_its_tombstone_with_new_report_number() {
     let mut host = Host::new(config(3));
     host.set_peer_view(view_with_peers(2));
     let before = host.disk.own_report().map_or(0, |report| report.number);
-    let said = |report: u64| {
+    let tombstone_push = |report: u64| {
         let action = DirectiveAction::Forgotten(NodeTombstone {
             id: id(0),
             last: Some(last_generation(0)),
@@ -142,9 +145,9 @@ fn node_refutes_its_tombstone_with_new_report_number() {
             ..ReplicatedState::default()
         }))
     };
-    host.receive(1, said(u64::MAX));
-    assert_eq!(host.disk.own_report(), None, "a word about a report that it never made is about nothing");
-    host.receive(1, said(before));
+    host.receive(1, tombstone_push(u64::MAX));
+    assert_eq!(host.disk.own_report(), None, "a tombstone for an unknown report is ignored");
+    host.receive(1, tombstone_push(before));
     assert_eq!(host.disk.own_report().unwrap().number, before + 1);
     assert!(!host.disk.knowledge.is_forgotten(id(0)));
 }

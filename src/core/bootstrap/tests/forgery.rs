@@ -81,30 +81,30 @@ fn servers() -> Vec<(&'static str, Host)> {
 /// Returns the false statements that an attacker can make about the `known` cluster and about others, each with a
 /// description.
 fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
-    let stranger = ATTACKER_NODES[2];
-    let ballot = |round| Ballot { round, node: id(stranger) };
+    let attacker = ATTACKER_NODES[2];
+    let ballot = |round| Ballot { round, node: id(attacker) };
     let certified = |founders: &[usize], terms: u16, signers: &[usize]| {
         let initial_config =
             InitialConfig::new(&name(), ballot(0), founders.iter().copied().map(founder).collect(), None);
         let expectation = FounderExpectation::Count(terms.try_into().unwrap());
         let signed = signers.iter().map(|by| acceptance(*by, ballot(0), &expectation, &initial_config));
-        let proof = Certificate::new(initial_config.clone(), signed).unwrap();
-        ReplicatedState { foundings: [(initial_config.id(), proof)].into(), ..ReplicatedState::default() }
+        let cert = Certificate::new(initial_config.clone(), signed).unwrap();
+        ReplicatedState { foundings: [(initial_config.id(), cert)].into(), ..ReplicatedState::default() }
     };
     let overriding = |founders: &[usize], forced: bool| {
         let operator = Override { overrides: [known].into(), forced, by: anonymous_author() };
         let founders: Vec<Founder> = founders.iter().copied().map(founder).collect();
         let initial_config = InitialConfig::new(&name(), ballot(9), founders, Some(operator));
         let replies = [(initial_config.id(), OverrideReply::Accepted)].into();
-        let said = Report { number: 1, consents: replies, ..Report::default() };
+        let lie = Report { number: 1, consents: replies, ..Report::default() };
         ReplicatedState {
             foundings: [(initial_config.id(), certify(&initial_config))].into(),
-            reports: ATTACKER_NODES.map(|by| (id(by), signed(by, said.clone()))).into(),
+            reports: ATTACKER_NODES.map(|by| (id(by), signed(by, lie.clone()))).into(),
             ..ReplicatedState::default()
         }
     };
-    let said = |report: Report| {
-        let reports = [(id(stranger), signed(stranger, Report { number: 1, ..report }))].into();
+    let lie = |report: Report| {
+        let reports = [(id(attacker), signed(attacker, Report { number: 1, ..report }))].into();
         ReplicatedState { reports, ..ReplicatedState::default() }
     };
     let holds = |cluster_id, starts| {
@@ -116,37 +116,37 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
     };
     let mine = |cluster_id| GroupReport {
         highest_number: Some(u16::MAX),
-        ..group(cluster_id, u64::MAX, [stranger])
+        ..group(cluster_id, u64::MAX, [attacker])
     };
-    let word = VoterListGeneration { number: 9, named: Some([7; 16].into()) };
+    let generation = VoterListGeneration { number: 9, named: Some([7; 16].into()) };
     let nowhere: ClusterId = [7; 16].into();
-    let other = |founders: &[usize]| certified(founders, 1, &[stranger]);
+    let other = |founders: &[usize]| certified(founders, 1, &[attacker]);
     vec![
         ("a cluster of this server alone", other(&[0])),
-        ("a cluster of the stranger alone", other(&[stranger])),
-        ("a cluster of this server and made up ones", certified(&[0, 7, 8], 3, &ATTACKER_NODES)),
+        ("a cluster of the attacker alone", other(&[attacker])),
+        ("a cluster of this server and invented founders", certified(&[0, 7, 8], 3, &ATTACKER_NODES)),
         ("the same founders in another cluster", certified(&[0, 1, 2], 3, &ATTACKER_NODES)),
-        ("an override by this server alone", overriding(&[0], false)),
-        ("a forced one", overriding(&[0], true)),
-        ("an override by the stranger", overriding(&[stranger], true)),
-        ("an override by both", overriding(&[0, stranger], true)),
-        ("a list without anybody else", said(Report { group: Some(mine(known)), ..Report::default() })),
-        ("the data of this server", said(Report { holds: holds(known, 3), ..Report::default() })),
-        ("later data of it", said(Report { holds: holds(known, 1 << 40), ..Report::default() })),
-        ("its data in another cluster", said(Report { holds: holds(nowhere, 3), ..Report::default() })),
+        ("an override naming only this server", overriding(&[0], false)),
+        ("a forced override naming only this server", overriding(&[0], true)),
+        ("an override naming the attacker", overriding(&[attacker], true)),
+        ("an override naming both", overriding(&[0, attacker], true)),
+        ("a voter list of only the attacker", lie(Report { group: Some(mine(known)), ..Report::default() })),
+        ("the data of this server", lie(Report { holds: holds(known, 3), ..Report::default() })),
+        ("newer data of this server", lie(Report { holds: holds(known, 1 << 40), ..Report::default() })),
+        ("its data in another cluster", lie(Report { holds: holds(nowhere, 3), ..Report::default() })),
         (
-            "a list from beside its data",
-            said(Report { holds: holds(known, 3), group: Some(mine(known)), ..Report::default() }),
+            "a voter list with a claim to this server's data",
+            lie(Report { holds: holds(known, 3), group: Some(mine(known)), ..Report::default() }),
         ),
         (
-            "an operator's word on the voters from there",
-            said(Report {
+            "an operator's voter list with a claim to this server's data",
+            lie(Report {
                 holds: holds(known, 3),
-                group: Some(GroupReport { generation: word, ..mine(known) }),
+                group: Some(GroupReport { generation, ..mine(known) }),
                 ..Report::default()
             }),
         ),
-        ("a cluster that is nowhere", said(Report { group: Some(mine(nowhere)), ..Report::default() })),
+        ("a nonexistent cluster", lie(Report { group: Some(mine(nowhere)), ..Report::default() })),
     ]
 }
 
@@ -267,11 +267,11 @@ fn contested_server_has_no_agent_without_key_or_authority() {
     };
     assert_eq!(holder(DirectiveScope::Here, &[4, 5]), None);
     assert_eq!(holder(DirectiveScope::Everywhere, &[4, 5]), Some(id(4).min(id(5))));
-    assert_eq!(holder(DirectiveScope::Here, &[2, 4, 5]), Some(id(2)), "a founder's server is its own");
+    assert_eq!(holder(DirectiveScope::Here, &[2, 4, 5]), Some(id(2)), "a founder's claim wins");
     assert_eq!(
         holder(DirectiveScope::Here, &[0, 4, 5]),
         Some(id(0)),
-        "and the one here is that of this agent"
+        "this agent's claim wins among non-founders"
     );
 }
 
@@ -279,7 +279,7 @@ fn contested_server_has_no_agent_without_key_or_authority() {
 fn cluster_is_replaced_once_majority_of_founders_accept_override() {
     let one = initial_config_of(0..5, 1);
     let operator = Override { overrides: [one.id()].into(), ..Override::default() };
-    for (leavers, is_over) in [(2, false), (3, true)] {
+    for (leavers, is_replaced) in [(2, false), (3, true)] {
         let founders: Vec<Founder> = (1..=leavers).map(founder).collect();
         let new =
             InitialConfig::new(&name(), Ballot { round: 5, node: id(1) }, founders, Some(operator.clone()));
@@ -296,6 +296,6 @@ fn cluster_is_replaced_once_majority_of_founders_accept_override() {
                 ..ReplicatedState::default()
             })),
         );
-        assert_eq!(host.decision(), if is_over { "join" } else { "conflict" });
+        assert_eq!(host.decision(), if is_replaced { "join" } else { "conflict" });
     }
 }

@@ -25,7 +25,7 @@ fn override_replaces_cluster_that_is_not_established() {
     host.receive(4, report_push(4, accepted));
     assert_eq!((host.machine.cluster().unwrap().id, host.decision()), (new, "bootstrap"));
     host.receive(1, config_push(&one));
-    assert_eq!(host.decision(), "bootstrap", "late news of what was overridden");
+    assert_eq!(host.decision(), "bootstrap", "a late push of the overridden cluster changes nothing");
 
     let mut other = Host::with_initial_config(config(3), &one);
     other.receive(1, full_state_push(&host));
@@ -36,7 +36,7 @@ fn override_replaces_cluster_that_is_not_established() {
     member.drain();
     assert_eq!(refused(&mut member, &[2]), Err(OverrideRefused::Established(one.id())));
     member.receive(1, full_state_push(&host));
-    assert_eq!(member.decision(), "resume", "it goes on, and does not accept the other one");
+    assert_eq!(member.decision(), "resume", "an established member ignores the override");
     let mut begun = Host::with_initial_config(config(3), &one);
     begun.machine.server_begins(empty_server("first"), begun.now);
     begun.drain();
@@ -52,12 +52,12 @@ fn founder_checks_local_server_before_accepting_override() {
         let founders = [0, 4].map(founder).into();
         InitialConfig::new(&name(), Ballot { round: 5, node: id(4) }, founders, Some(operator))
     };
-    let said = |host: &Host, initial_config: &InitialConfig| {
+    let reply = |host: &Host, initial_config: &InitialConfig| {
         host.disk.own_report().unwrap().consents[&initial_config.id()].clone()
     };
     let hear = |host: &mut Host, initial_config: &InitialConfig| {
         host.receive(4, config_push(initial_config));
-        said(host, initial_config)
+        reply(host, initial_config)
     };
     let mut host = Host::with_initial_config(config(3), &one);
     assert_eq!(hear(&mut host, &operator(false, &[])), OverrideReply::Unnamed([one.id()].into()));
@@ -67,12 +67,12 @@ fn founder_checks_local_server_before_accepting_override() {
     assert_eq!(
         hear(&mut host, &named),
         OverrideReply::Begun,
-        "it was told to begin, and nobody says that it has not"
+        "the server was told to bootstrap and may have started"
     );
-    assert_eq!(host.decision(), "bootstrap", "it goes on");
+    assert_eq!(host.decision(), "bootstrap", "the decision is unchanged");
     host.machine.server_attests(ServerReport { once: true, ..empty_server("s") }, host.now);
     host.drain();
-    assert_eq!(said(&host, &named), OverrideReply::Accepted, "it is seen to wait");
+    assert_eq!(reply(&host, &named), OverrideReply::Accepted, "the server is still waiting");
     assert_eq!(host.reasons(), ["override_pending"]);
     host.machine.give_up(named.id(), anonymous_author(), host.now).unwrap();
     host.drain();
@@ -89,7 +89,7 @@ fn founder_checks_local_server_before_accepting_override() {
     let report =
         Report { number: 1, consents: [(forced.id(), OverrideReply::Accepted)].into(), ..Report::default() };
     begun.receive(4, report_push(4, report));
-    assert_eq!(begun.reasons(), ["cluster_given_up"], "its server holds data of another one");
+    assert_eq!(begun.reasons(), ["cluster_given_up"], "its server holds data of the replaced cluster");
     begun.machine.server_attests(empty_server("new"), begun.now);
     begun.drain();
     assert_eq!((begun.decision(), begun.machine.cluster().unwrap().id), ("bootstrap", forced.id()));
@@ -103,7 +103,7 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
     let mut host = Host::with_initial_config(keyless(), &one);
     host.set_peer_view(view_with_peers(4));
     let operator = Override { overrides: [one.id()].into(), ..Override::default() };
-    let said = |founders: [usize; 2]| {
+    let override_of = |founders: [usize; 2]| {
         let founders = founders.map(founder).into();
         InitialConfig::new(&name(), Ballot { round: 5, node: id(4) }, founders, Some(operator.clone()))
     };
@@ -118,24 +118,24 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
             ..ReplicatedState::default()
         }))
     };
-    let mine = said([0, 4]);
+    let mine = override_of([0, 4]);
     host.receive(4, accepted(&mine, [4, 5]));
     assert_eq!((host.decision(), host.machine.cluster().unwrap().id), ("bootstrap", one.id()));
     assert_eq!(host.disk.own_report().unwrap().consents[&mine.id()], OverrideReply::Unsaid);
     let founders = [id(0), id(4)].into();
     let agreed = host.machine.override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now);
     host.drain();
-    assert_eq!(agreed, Ok(mine.id()), "the one that was said at the other founder");
+    assert_eq!(agreed, Ok(mine.id()), "the override issued at the other founder is reused");
     assert_eq!((host.decision(), host.machine.cluster().unwrap().id), ("bootstrap", mine.id()));
 
-    let theirs = said([4, 5]);
+    let theirs = override_of([4, 5]);
     let mut other = Host::with_initial_config(keyless(), &one);
     other.receive(4, accepted(&theirs, [4, 5]));
     assert_eq!(other.decision(), "conflict");
     other.machine.resolve(theirs.id(), anonymous_author(), other.now).unwrap();
     other.drain();
     assert_eq!((other.decision(), other.machine.cluster().unwrap().id), ("join", theirs.id()));
-    let left = said([1, 2]);
+    let left = override_of([1, 2]);
     let mut third = Host::with_initial_config(keyless(), &one);
     third.receive(1, accepted(&left, [1, 2]));
     assert_eq!(third.machine.cluster().unwrap().id, left.id(), "most of the founders have accepted it");
@@ -172,16 +172,16 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
 fn overrides_beyond_limit_are_refused_until_reset() {
     let mut host = Host::new(config(1));
     let me: BTreeSet<NodeId> = [id(0)].into();
-    let mut said = 0;
+    let mut issued = 0;
     let refused = loop {
         match host.machine.override_founders(&me, DataLoss::Allowed, anonymous_author(), host.now) {
-            Ok(_) => said += 1,
+            Ok(_) => issued += 1,
             Err(refused) => break refused,
         }
         host.drain();
-        assert_eq!(host.decision(), "bootstrap", "the last one counts");
+        assert_eq!(host.decision(), "bootstrap", "the latest override applies");
     };
-    assert_eq!((refused, said), (OverrideRefused::TooMany, 16));
+    assert_eq!((refused, issued), (OverrideRefused::TooMany, 16));
     let next = host.machine.reset(key(0), DataLoss::Allowed, anonymous_author()).unwrap();
     let mut next = Host::restarted(config(1), BootstrapRecord { key: key(0), ..next });
     next.machine.override_founders(&me, DataLoss::Allowed, anonymous_author(), next.now).unwrap();
@@ -210,12 +210,12 @@ fn override_may_be_issued_at_agent_that_is_not_its_founder() {
     host.set_peer_view(view_with_peers(4));
     host.machine.server_begins(empty_server("a"), host.now);
     host.drain();
-    let mut say = |founders: &[usize]| {
+    let mut issue = |founders: &[usize]| {
         let founders = founders.iter().copied().map(id).collect();
         host.machine.override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
     };
-    assert_eq!(say(&[0, 4]), Err(OverrideRefused::Begun(cluster.id())));
-    assert!(say(&[3, 4]).is_ok());
+    assert_eq!(issue(&[0, 4]), Err(OverrideRefused::Begun(cluster.id())));
+    assert!(issue(&[3, 4]).is_ok());
     let mut doubted = Host::new(config(3));
     doubted.set_peer_view(view_with_peers(4));
     doubted.machine.doubt(UntrustedRecord::Copied, doubted.now);
@@ -255,7 +255,7 @@ fn superseded_override_is_no_longer_pending() {
 #[test]
 fn override_supersedes_named_and_unestablished_clusters() {
     let one = initial_config_of(0..3, 1);
-    for (is_established, is_named, stands) in
+    for (is_established, is_named, is_active) in
         [(false, false, false), (false, true, false), (true, false, true), (true, true, false)]
     {
         let overrides = is_named.then(|| one.id()).into_iter().collect();
@@ -277,6 +277,6 @@ fn override_supersedes_named_and_unestablished_clusters() {
             ..ReplicatedState::default()
         };
         let clusters = fixture::active_clusters_of(&state).clusters;
-        assert_eq!((clusters.contains_key(&one.id()), clusters.contains_key(&new.id())), (stands, true));
+        assert_eq!((clusters.contains_key(&one.id()), clusters.contains_key(&new.id())), (is_active, true));
     }
 }

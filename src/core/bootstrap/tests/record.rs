@@ -18,7 +18,7 @@ fn messages_and_decision_are_held_until_record_is_saved() {
     host.machine.handle_message(id(1), &Message { cluster_name: name(), body }, host.now);
     host.machine.saved(first, host.now);
     assert!(matches!(host.machine.poll_message().unwrap().message.body, Body::Promise(_)));
-    assert_eq!(host.decision(), "wait", "a founding that is not on disk is handed to nobody");
+    assert_eq!(host.decision(), "wait", "an unsaved configuration is not handed to the server");
     assert_eq!(host.reasons(), ["saving"]);
     host.drain();
     assert_eq!(host.decision(), "bootstrap");
@@ -29,7 +29,7 @@ fn messages_and_decision_are_held_until_record_is_saved() {
 #[test]
 fn untrusted_record_blocks_voting_until_config_is_chosen() {
     let mut host = Host::new(config(3));
-    assert!(host.disk.afresh(key(9)).is_some(), "nobody misses it");
+    assert!(host.disk.afresh(key(9)).is_some(), "an unused id may be replaced");
     host.receive(1, Body::Prepare(prepare(1, 3)));
     assert_eq!(host.disk.afresh(key(9)), None, "it has voted");
     for (distrust, code) in [
@@ -44,8 +44,8 @@ fn untrusted_record_blocks_voting_until_config_is_chosen() {
     let mut host = Host::restarted(config(3), host.disk);
     host.set_peer_view(view_with_peers(2));
     assert!(accepts(&host.wait(60 * SECOND)).is_empty());
-    let said = host.receive(1, Body::Prepare(prepare(9, 3)));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })), "{said:?}");
+    let sent = host.receive(1, Body::Prepare(prepare(9, 3)));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })), "{sent:?}");
     assert_eq!(
         host.machine.override_founders(
             &[id(0), id(1)].into(),
@@ -56,14 +56,14 @@ fn untrusted_record_blocks_voting_until_config_is_chosen() {
         Err(OverrideRefused::Doubted)
     );
     host.receive(1, config_push(&initial_config_of(0..3, 1)));
-    assert_eq!(host.decision(), "bootstrap", "all votes are settled");
+    assert_eq!(host.decision(), "bootstrap", "earlier votes no longer matter");
     let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
     host.machine.doubt(UntrustedRecord::Copied, host.now);
     host.drain();
     assert_eq!(
         (host.disk.doubt, host.disk.afresh(key(9))),
         (None, None),
-        "it is a founder, and nothing is in doubt"
+        "a founder keeps its id, and its record stays trusted"
     );
 }
 
@@ -83,14 +83,14 @@ fn fault_stops_voting_saving_and_bootstrap() {
     let mut host = Host::new(config(3));
     host.machine.handle_fault(Reason::Fault { why: "checksum".to_owned() }, host.now);
     let prepare = prepare(5, 3);
-    let said = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
+    let sent = host.receive(1, Body::Prepare(prepare));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
     host.receive(1, config_push(&initial_config_of(0..3, 1)));
     assert_eq!(host.disk, BootstrapRecord::blank(key(0)));
     assert!(host.reasons().contains(&"fault"));
     let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
     host.machine.handle_fault(Reason::Fault { why: "disk full".to_owned() }, host.now);
-    assert_eq!(host.reasons(), ["fault"], "a note could not be written");
+    assert_eq!(host.reasons(), ["fault"], "the start history cannot be saved");
 }
 
 #[test]
@@ -102,12 +102,12 @@ fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
     let refused = host.machine.poll_save().unwrap();
     host.machine.save_failed("disk full".to_owned(), host.now);
     assert!(host.reasons().contains(&"fault"));
-    assert_eq!(host.machine.poll_message(), None, "a promise that is not on disk");
+    assert_eq!(host.machine.poll_message(), None, "an unsaved promise is withheld");
     // While the write is failing, a later ballot is not promised, and the server's report is kept only in memory.
     host.machine.handle_message(id(1), &message(6), host.now);
     let cluster = initial_config_of(0..3, 1);
-    let told = Message { cluster_name: name(), body: config_push(&cluster) };
-    host.machine.handle_message(id(1), &told, host.now);
+    let push = Message { cluster_name: name(), body: config_push(&cluster) };
+    host.machine.handle_message(id(1), &push, host.now);
     host.machine
         .established(&EstablishedReport { adopt: true, ..report(cluster.id(), 1, &[]) }, host.now)
         .unwrap();
@@ -118,8 +118,8 @@ fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
     host.disk = refused.record().clone();
     host.machine.saved(refused, host.now);
     assert!(!host.reasons().contains(&"fault"));
-    let said = host.drain();
-    assert!(said.iter().any(|(_, body)| matches!(body, Body::Promise(_))), "{said:?}");
+    let sent = host.drain();
+    assert!(sent.iter().any(|(_, body)| matches!(body, Body::Promise(_))), "{sent:?}");
     let known = host.disk.knowledge.reports[&id(0)].group.as_ref().unwrap().cluster_id;
     assert_eq!(
         (host.disk.promised.unwrap().round, known, host.machine.is_durable()),
@@ -160,8 +160,8 @@ fn duplicate_id_is_conflict_and_blocks_voting() {
     let Decision::Conflict(conflict) = host.machine.decision() else { panic!() };
     assert_eq!(conflict.reasons, [Reason::DuplicateId { addr }]);
     let prepare = prepare(5, 3);
-    let said = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(&said[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
+    let sent = host.receive(1, Body::Prepare(prepare));
+    assert!(matches!(&sent[0].1, Body::Nack(Nack { refusal: Refusal::Fault, .. })));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn messages_and_record_round_trip() {
     let newer = json.replacen('{', r#"{"vote_of_the_future":1,"#, 1);
     assert!(
         serde_json::from_str::<BootstrapRecord>(&newer).is_err(),
-        "an unknown field is not to be forgotten"
+        "an unknown field must not be dropped silently"
     );
     let named: BTreeSet<NodeId> = (0..3).map(id).collect();
     let ballot = Ballot { round: 5, node: id(1) };
@@ -239,7 +239,7 @@ fn duplicate_id_takes_precedence_over_other_reasons() {
     host.receive(4, config_push(&other));
     host.set_peer_view(PeerView { duplicate, ..view_with_peers(2) });
     let Decision::Conflict(conflict) = host.machine.decision() else { panic!() };
-    assert_eq!(conflict.clusters, [own.id()], "which cluster is meant is not in question");
+    assert_eq!(conflict.clusters, [own.id()], "only the node's own cluster is listed");
 
     let mut host = Host::new(config(3));
     host.set_peer_view(view_with_peers(4));
@@ -252,7 +252,7 @@ fn duplicate_id_takes_precedence_over_other_reasons() {
     assert_eq!((&others.0[..], missing.0.len()), (&[id(0)][..], 1));
     host.receive(4, config_push(&own));
     host.receive(4, config_push(&other));
-    assert_eq!(host.reasons(), ["override_pending"], "what others found meanwhile does not end it");
+    assert_eq!(host.reasons(), ["override_pending"], "other clusters do not cancel the override");
     host.set_peer_view(PeerView { duplicate, ..view_with_peers(4) });
     assert_eq!(host.decision(), "conflict");
 }
@@ -287,7 +287,7 @@ fn report_exceeding_any_limit_is_invalid() {
     };
     assert!(
         report(max) && report(|report| of(report).index.value = u64::MAX),
-        "a server numbers as it likes"
+        "values at the limits, and any server-supplied index, are valid"
     );
     let wrong: [fn(&mut Report); 6] = [
         |report| report.number = 1 << 48,

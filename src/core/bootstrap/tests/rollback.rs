@@ -1,4 +1,5 @@
-//! Tests of the rollback guard's requests, messages and exemptions. Its safety is model-checked in `checker::rollback`.
+//! Tests of the rollback guard's requests, messages and exemptions. Its safety is model-checked in
+//! `model_check::paxos::rollback`.
 
 use super::*;
 
@@ -32,8 +33,8 @@ fn guard_names_missing_voters_and_retries_them_at_any_address() {
     let peer = seen.nodes.get_mut(&id(1)).unwrap();
     (peer.knowledge, peer.founder) = (host.machine.knowledge(), Founder { id: id(1), ..founder(8) });
     host.set_peer_view(seen);
-    let said = host.wait(SECOND);
-    let [(to, Body::Ask(number))] = said[..] else { panic!("{said:?}") };
+    let sent = host.wait(SECOND);
+    let [(to, Body::Ask(number))] = sent[..] else { panic!("{sent:?}") };
     assert_eq!((to, host.decision()), (id(1), "wait"));
     host.receive(
         1,

@@ -55,7 +55,7 @@ fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
         let mut host = Host::with_initial_config(config(3), &cluster);
         if established {
             host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
-            assert_eq!(host.decision(), "resume", "nobody has said whether there is data");
+            assert_eq!(host.decision(), "resume", "the server has not reported its data");
         }
         host.machine.server_attests(empty_server("first"), host.now);
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
@@ -142,21 +142,21 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
     host.machine.server_attests(empty_server("second"), host.now);
     assert_eq!(host.reasons(), ["server_state_lost"]);
     let decision = host.machine.server_asks(None, host.now);
-    assert!(matches!(decision, Decision::Wait { .. }), "but it is seen to wait, and looks");
-    let mut said = host.drain();
+    assert!(matches!(decision, Decision::Wait { .. }), "the server waits while the check runs");
+    let mut sent = host.drain();
     for _ in 0..2 {
-        let is_look =
+        let as_probe =
             |(_, body): &(NodeId, Body)| if let Body::Look(probe) = body { Some(*probe) } else { None };
-        let probe = said.iter().find_map(is_look).unwrap_or_else(|| panic!("no question in {said:?}"));
+        let probe = sent.iter().find_map(as_probe).unwrap_or_else(|| panic!("no check request in {sent:?}"));
         let blank = Body::Blank(EmptyDataProbe { holds: false, ..probe });
-        said = [1, 2].into_iter().flat_map(|other| host.receive(other, blank.clone())).collect();
-        said.extend(host.wait(SECOND / 2));
+        sent = [1, 2].into_iter().flat_map(|other| host.receive(other, blank.clone())).collect();
+        sent.extend(host.wait(SECOND / 2));
     }
     let server_id = empty_server("second").server_id;
     let decision = host.machine.server_asks(Some(&server_id), host.now);
     host.drain();
     assert!(matches!(decision, Decision::Bootstrap(_)), "{decision:?}");
-    assert_eq!(host.reasons(), ["server_state_lost"], "the next question is another one");
+    assert_eq!(host.reasons(), ["server_state_lost"], "the next request needs a new check");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
     assert_eq!(
         Host::with_initial_config(config(5), &cluster).decision(),
         "bootstrap",
-        "its own signature is in the proof"
+        "its own signature is in the certificate"
     );
     let expectation = FounderExpectation::Count(3.try_into().unwrap());
     let accepted =
@@ -228,7 +228,7 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
     let mut voted =
         Host::restarted(config(5), BootstrapRecord { accepted, ..BootstrapRecord::blank(key(0)) });
     voted.receive(1, config_push_signed_by(&cluster, [1, 2, 3]));
-    assert_eq!(voted.decision(), "bootstrap", "it has accepted it, though the others were enough");
+    assert_eq!(voted.decision(), "bootstrap", "it accepted, although the certificate omits it");
     for config in [config(1), config(5), Config { terms: None, ..config(3) }] {
         let mut host = heard(config);
         assert_eq!(host.reasons(), ["expect_mismatch"]);
@@ -245,13 +245,13 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
 #[test]
 fn decision_table_is_correct_for_every_combination() {
     let cluster = initial_config_of(0..3, 1);
-    for says in [
+    for data in [
         ServerReportCase::Nothing,
         ServerReportCase::Empty,
         ServerReportCase::EmptyWithOtherId,
         ServerReportCase::Data,
     ] {
-        for noted in [
+        for past in [
             StartHistoryCase::Nothing,
             StartHistoryCase::ToldThisServer,
             StartHistoryCase::ToldSeveralServers,
@@ -261,7 +261,7 @@ fn decision_table_is_correct_for_every_combination() {
                 let mut host = Host::with_initial_config(config(3), &cluster);
                 let mut disk = host.disk.clone();
                 let mut history = StartHistory::new(cluster.id());
-                match noted {
+                match past {
                     StartHistoryCase::Nothing => {}
                     StartHistoryCase::ToldThisServer => {
                         history.told = BootstrapRecipient::Server("it".to_owned().try_into().unwrap())
@@ -275,7 +275,7 @@ fn decision_table_is_correct_for_every_combination() {
                 if established {
                     host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, voters)));
                 }
-                match says {
+                match data {
                     ServerReportCase::Nothing => {}
                     ServerReportCase::Empty => host.machine.server_attests(empty_server("it"), host.now),
                     ServerReportCase::EmptyWithOtherId => {
@@ -284,7 +284,7 @@ fn decision_table_is_correct_for_every_combination() {
                     ServerReportCase::Data => host.machine.server_attests(server_with_data("it"), host.now),
                 }
                 host.drain();
-                let is_new = match (says, noted) {
+                let is_new = match (data, past) {
                     (_, StartHistoryCase::Nothing) => true,
                     (ServerReportCase::Empty, StartHistoryCase::ToldThisServer) => true,
                     (
@@ -294,9 +294,9 @@ fn decision_table_is_correct_for_every_combination() {
                         | StartHistoryCase::Started,
                     ) => false,
                 };
-                let is_empty = matches!(says, ServerReportCase::Empty | ServerReportCase::EmptyWithOtherId);
+                let is_empty = matches!(data, ServerReportCase::Empty | ServerReportCase::EmptyWithOtherId);
                 let expected = match (voters.contains(&0), established) {
-                    (false, _) if says == ServerReportCase::Data => "removed_voter",
+                    (false, _) if data == ServerReportCase::Data => "removed_voter",
                     (false, _) => "join",
                     (true, _) if is_empty && !is_new => "server_state_lost",
                     (true, true) if is_empty => "bootstrap",
@@ -307,7 +307,7 @@ fn decision_table_is_correct_for_every_combination() {
                     "wait" => host.reasons()[0],
                     decision => decision,
                 };
-                assert_eq!(told, expected, "{says:?}, {noted:?}, established: {established}, {voters:?}");
+                assert_eq!(told, expected, "{data:?}, {past:?}, established: {established}, {voters:?}");
             }
         }
     }
@@ -341,7 +341,7 @@ fn reports_each_reason_to_wait() {
     assert_eq!(reasons(config(3), seen), ["expect_mismatch"]);
     let mut seen = view_with_peers(2);
     seen.nodes.get_mut(&id(2)).unwrap().contact = Contact::Reported;
-    assert_eq!(reasons(config(3), seen), ["too_few_servers"], "heard of is not heard from");
+    assert_eq!(reasons(config(3), seen), ["too_few_servers"], "indirect contact is not enough");
     let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(2)).unwrap().cluster_id = Some([1; 16].into());
     assert_eq!(reasons(config(3), seen), ["learning"]);
@@ -375,7 +375,7 @@ fn retried_start_request_is_not_treated_as_data_loss() {
     }
     host.machine.server_attests(begins(7), host.now);
     host.drain();
-    assert_eq!(host.reasons(), ["server_state_lost"], "one that only looks may have been started since");
+    assert_eq!(host.reasons(), ["server_state_lost"], "a plain report is not a retried start request");
     let decision = host.machine.server_begins(begins(8), host.now);
     assert!(matches!(decision, Decision::Wait { .. }), "another start: {decision:?}");
 }
@@ -396,7 +396,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     assert_eq!(
         host.disk.own_report().unwrap().holds.as_ref().unwrap().starts,
         Some(7),
-        "it is not told as news"
+        "the lower counter is not published"
     );
     let mut again = Host::restarted(config(3), host.disk.clone());
     again.machine.server_attests(started(6), again.now);
@@ -405,7 +405,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     again.pass_rollback_guard();
     again.machine.server_attests(ServerReport { starts: None, ..started(0) }, again.now);
     again.drain();
-    assert_eq!(again.decision(), "resume", "where nobody counts, nothing follows");
+    assert_eq!(again.decision(), "resume", "without a counter, a backup is undetectable");
     again.machine.server_attests(started(8), again.now);
     again.drain();
     assert_eq!(again.decision(), "resume");
@@ -422,7 +422,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
 fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     let mut host = Host::new(config(3));
     host.machine.server_attests(empty_server("a"), host.now);
-    assert!(!host.machine.server_comes(host.now), "its heartbeat says nothing of a start");
+    assert!(!host.machine.server_comes(host.now), "a heartbeat does not mean that it is waiting");
     host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
     assert!(
         host.machine.server_comes(
@@ -437,19 +437,19 @@ fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
 #[test]
 fn responds_to_empty_data_check_and_delays_local_start() {
     let cluster = initial_config_of(0..3, 1);
-    let look = |cluster_id, holds| Body::Look(EmptyDataProbe { cluster_id, number: 7, holds });
+    let request = |cluster_id, holds| Body::Look(EmptyDataProbe { cluster_id, number: 7, holds });
     let waiting = || {
         let mut host = Host::with_initial_config(config(3), &cluster);
         host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
         host.drain();
         host
     };
-    let is_empty = |said: &[(NodeId, Body)]| match said {
+    let is_empty = |sent: &[(NodeId, Body)]| match sent {
         [(_, Body::Blank(probe) | Body::NotBlank(probe)), ..] => {
-            assert!(!probe.holds, "this one does not look");
-            matches!(said[0].1, Body::Blank(_))
+            assert!(!probe.holds, "this node runs no check of its own");
+            matches!(sent[0].1, Body::Blank(_))
         }
-        _ => panic!("{said:?}"),
+        _ => panic!("{sent:?}"),
     };
     for (from, cluster_id, holds, blank, decision) in [
         (1, cluster.id(), true, true, "wait"),
@@ -458,7 +458,7 @@ fn responds_to_empty_data_check_and_delays_local_start() {
         (1, [9; 16].into(), true, false, "bootstrap"),
     ] {
         let mut host = waiting();
-        assert_eq!(is_empty(&host.receive(from, look(cluster_id, holds))), blank);
+        assert_eq!(is_empty(&host.receive(from, request(cluster_id, holds))), blank);
         assert_eq!(host.decision(), decision);
         let mut host = waiting();
         host.receive(from, Body::Blank(EmptyDataProbe { cluster_id, number: 7, holds }));
@@ -466,7 +466,7 @@ fn responds_to_empty_data_check_and_delays_local_start() {
     }
     let mut established = waiting();
     established.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
-    assert!(!is_empty(&established.receive(1, look(cluster.id(), true))), "nobody initialises it any more");
+    assert!(!is_empty(&established.receive(1, request(cluster.id(), true))), "the cluster is established");
 }
 
 #[test]
@@ -476,13 +476,13 @@ fn server_report_is_broadcast_immediately() {
     host.set_peer_view(view_with_peers(2));
     host.wait(2 * SECOND);
     host.machine.established(&report(cluster.id(), 1, &[]), host.now).unwrap();
-    let told: BTreeSet<NodeId> = host
+    let recipients: BTreeSet<NodeId> = host
         .drain()
         .into_iter()
         .filter(|(_, body)| *body == full_state_push(&host))
         .map(|(to, _)| to)
         .collect();
-    assert_eq!(told, [id(1), id(2)].into());
+    assert_eq!(recipients, [id(1), id(2)].into());
 }
 
 #[test]

@@ -64,14 +64,14 @@ fn readmitted_founder_joins_with_new_ordinal() {
     };
     host.receive(1, group_report_push(1, 1, list(2, &[1, 2], 0)));
     assert_eq!(host.decision(), "join");
-    assert_eq!(host.machine.decision().group().unwrap().me.ordinal, None, "the old one is given to nobody");
+    assert_eq!(host.machine.decision().group().unwrap().me.ordinal, None, "the old ordinal is not reused");
     host.receive(1, group_report_push(1, 2, list(3, &[0, 1, 2], 4)));
     assert_eq!(host.decision(), "join");
     assert_eq!(host.machine.decision().group().unwrap().me.ordinal, Some(4));
     host.machine.server_begins(empty_server("second"), host.now);
     host.machine.server_attests(empty_server("third"), host.now);
     host.drain();
-    assert_eq!(host.reasons(), ["server_state_lost"], "it has begun as 4");
+    assert_eq!(host.reasons(), ["server_state_lost"], "it was started as member 4");
 }
 
 #[test]
@@ -109,15 +109,15 @@ fn list_is_refuted_if_majority_of_its_voters_deny_it() {
     let all = [VoterRef::Ordinal(1), VoterRef::Ordinal(2), VoterRef::Ordinal(3)];
     host.machine.established(&report(cluster.id(), 8, &all), host.now).unwrap();
     host.drain();
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "one of two is no majority");
+    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "one of two is not a majority");
     let heard = Some(ReportRef { reporter: id(1), number: 1 });
     host.receive(2, group_report_push(2, 1, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "server 2 is none of the list's voters");
+    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "server 2 is not in the list");
     host.receive(1, group_report_push(1, 2, group(cluster.id(), 90, [0, 2])));
     host.machine.established(&report(cluster.id(), 8, &all), host.now).unwrap();
     let heard = Some(ReportRef { reporter: id(1), number: 2 });
     host.receive(2, group_report_push(2, 2, GroupReport { heard, ..group(cluster.id(), 8, []) }));
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "who names no voters denies none");
+    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2, "an empty list refutes nothing");
     host.receive(2, group_report_push(2, 3, GroupReport { heard, ..group(cluster.id(), 8, [0, 1, 2]) }));
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 3, "both of its voters deny it");
 }
@@ -179,30 +179,30 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
     let alone = [VoterRef::Id(id(0))];
     host.machine.established(&report(cluster.id(), 3, &alone), host.now).unwrap();
     host.drain();
-    assert_eq!(voters(&host).len(), 3, "the list of the higher index counts");
+    assert_eq!(voters(&host).len(), 3, "the list with the higher index wins");
     let adopt = EstablishedReport { adopt: true, ..report(cluster.id(), 3, &alone) };
     host.machine.established(&adopt, host.now).unwrap();
     host.drain();
     assert_eq!(voters(&host), [id(0)]);
     host.receive(1, group_report_push(1, 5, group(cluster.id(), 12, [0, 1, 2])));
-    assert_eq!(voters(&host), [id(0)], "it has not seen the word");
+    assert_eq!(voters(&host), [id(0)], "the report predates the operator's list");
     let both = [VoterRef::Id(id(0)), VoterRef::Id(id(3))];
     host.machine.established(&report(cluster.id(), 4, &both), host.now).unwrap();
     host.drain();
-    assert_eq!(voters(&host), [id(0), id(3)], "its own reports carry it on");
+    assert_eq!(voters(&host), [id(0), id(3)], "its own reports keep the generation");
     // A voter kept by the operator's list also carries the directive in its reports, although no command was run there.
     let of_host = full_state_push(&host);
     let carried = host.disk.own_report().unwrap().group.clone().unwrap();
     let theirs = GroupReport { generation: carried.generation, ..group(cluster.id(), 5, [0, 3, 4]) };
     host.receive(3, group_report_push(3, 1, theirs));
     assert_eq!(voters(&host), [id(0), id(3), id(4)]);
-    let mut stranger = Host::restarted(config(3), BootstrapRecord::blank(key(7)));
-    stranger.receive(0, of_host);
+    let mut outsider = Host::restarted(config(3), BootstrapRecord::blank(key(7)));
+    outsider.receive(0, of_host);
     let adopt = EstablishedReport { adopt: true, ..report(cluster.id(), 9, &[VoterRef::Id(id(7))]) };
     assert_eq!(
-        stranger.machine.established(&adopt, stranger.now),
+        outsider.machine.established(&adopt, outsider.now),
         Err(ReportRefused::NotNamed(cluster.id())),
-        "nobody reports himself in"
+        "a node cannot make itself a voter"
     );
 }
 
@@ -210,14 +210,14 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
 fn concurrent_operator_voter_lists_conflict_unless_equal() {
     let cluster = initial_config_of(0..3, 1);
     let mut host = Host::with_initial_config(config(3), &cluster);
-    let said = |voters: &[usize], index| {
+    let listed = |voters: &[usize], index| {
         let group = group(cluster.id(), index, voters.to_vec());
         GroupReport { generation: VoterListGeneration::default().next(&group.voters), ..group }
     };
-    host.receive(1, group_report_push(1, 1, said(&[0, 1], 4)));
-    host.receive(2, group_report_push(2, 1, said(&[0, 1], 4)));
+    host.receive(1, group_report_push(1, 1, listed(&[0, 1], 4)));
+    host.receive(2, group_report_push(2, 1, listed(&[0, 1], 4)));
     assert!(host.machine.remarks().iter().all(|reason| reason.code() != "voters_differ"));
-    host.receive(2, group_report_push(2, 2, said(&[0, 2], 6)));
+    host.receive(2, group_report_push(2, 2, listed(&[0, 2], 6)));
     assert!(host.machine.remarks().iter().any(|reason| reason.code() == "voters_differ"));
     let adopt = EstablishedReport {
         adopt: true,
@@ -254,13 +254,13 @@ fn admission_status_is_accepted_only_from_founders_and_voters() {
     let other = Some(AdmissionDelay::Other("x".to_owned(), "y".to_owned()));
     for (wait, remarks) in [(down(), vec!["voter_down"]), (other, vec![])] {
         let members = vec![Voter::founder(1, &founder(1))];
-        let word = AdmissionStatus { is_listed: true, members, ..admission_status(cluster.id(), wait) };
-        host.machine.hear_admittance(id(2), word, host.now);
+        let status = AdmissionStatus { is_listed: true, members, ..admission_status(cluster.id(), wait) };
+        host.machine.hear_admittance(id(2), status, host.now);
         assert_eq!(host.decision(), "join");
         assert_eq!(host.machine.remarks().iter().map(Reason::code).collect::<Vec<_>>(), remarks);
     }
     host.wait(11 * SECOND);
-    assert_eq!(host.reasons(), ["not_admitted"], "it is said every few seconds");
+    assert_eq!(host.reasons(), ["not_admitted"], "the admission status has expired");
     host.machine.hear_admittance(id(2), admission_status(cluster.id(), None), host.now);
     host.machine.server_attests(server_with_data("a"), host.now);
     host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])));
@@ -284,7 +284,7 @@ fn recovering_server_starts_alone_until_it_reports_cluster() {
     host.drain();
     assert!(!group(&host).recovers);
     let reported = host.disk.own_report().unwrap().group.clone().unwrap();
-    assert_eq!(reported.generation, alone.generation, "its reports carry the word on");
+    assert_eq!(reported.generation, alone.generation, "later reports keep the generation");
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn operator_can_recover_from_backup_data() {
     host.machine.established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now).unwrap();
     host.machine.server_attests(at(501), host.now);
     host.drain();
-    assert_eq!(host.decision(), "resume", "what it had reached before counts no more");
+    assert_eq!(host.decision(), "resume", "the earlier progress is discarded");
     host.machine.server_attests(at(500), host.now);
     host.drain();
     assert_eq!(host.reasons(), ["server_state_old"]);
@@ -361,8 +361,8 @@ fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
             let denial = GroupReport { heard, ..group(cluster.id(), index, [0, 1, 2]) };
             host.receive(denier, group_report_push(denier, 1, denial));
         }
-        let is_told = host.machine.remarks().iter().any(|reason| reason.code() == "voters_differ");
-        assert_eq!(is_told, differ);
+        let is_reported = host.machine.remarks().iter().any(|reason| reason.code() == "voters_differ");
+        assert_eq!(is_reported, differ);
         assert!(differ || host.machine.cluster().unwrap().voters.len() == voters);
     }
 }
@@ -372,7 +372,7 @@ fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
 #[test]
 fn self_joining_server_restarts_after_interrupted_first_start() {
     let cluster = initial_config_of(0..3, 1);
-    for (entry, told) in [(ServerJoinMethod::ByItself, "join"), (ServerJoinMethod::Admitted, "wait")] {
+    for (entry, expected) in [(ServerJoinMethod::ByItself, "join"), (ServerJoinMethod::Admitted, "wait")] {
         let mut host = Host::with_initial_config(Config { entry, ..config(3) }, &cluster);
         let list = |index, voters: &[usize]| {
             group_report_push(1, index, group(cluster.id(), index, voters.to_vec()))
@@ -381,8 +381,8 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
         host.drain();
         host.machine.server_attests(server_with_data("a"), host.now);
         host.receive(1, list(1, &[1, 2]));
-        assert_eq!(host.decision(), told);
-        assert_eq!(host.machine.server_comes(host.now), told == "join");
+        assert_eq!(host.decision(), expected);
+        assert_eq!(host.machine.server_comes(host.now), expected == "join");
         host.receive(1, list(2, &[0, 1, 2]));
         assert_eq!(host.decision(), "resume");
         host.receive(1, list(3, &[1, 2]));
@@ -415,7 +415,7 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
     assert_eq!(host.reasons(), ["removed_voter"]);
     host.machine.hear_admittance(id(1), admission_status(cluster.id(), None), host.now);
     host.wait(SECOND);
-    assert_eq!(host.decision(), "join", "it is on the list again");
+    assert_eq!(host.decision(), "join", "it was admitted again");
 }
 
 #[test]
@@ -432,12 +432,12 @@ fn voters_show_current_endpoints_and_unknown_ones_reported_address() {
         voters.iter().map(|voter| voter.endpoints.clone()).collect()
     };
     assert_eq!(endpoints(&host), [founder(0).endpoints, moved, founder(2).endpoints]);
-    let stranger: Endpoints = [("raft".parse().unwrap(), "10.0.0.99:1".to_owned())].into();
+    let outsider: Endpoints = [("raft".parse().unwrap(), "10.0.0.99:1".to_owned())].into();
     let by_address = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.99:1".to_owned());
     assert_eq!(by_address.to_string(), "raft=10.0.0.99:1");
     host.machine.established(&report(cluster.id(), 1, &[VoterRef::Id(id(0)), by_address]), host.now).unwrap();
     host.drain();
-    assert_eq!(endpoints(&host), [founder(0).endpoints, stranger]);
+    assert_eq!(endpoints(&host), [founder(0).endpoints, outsider]);
 }
 
 #[test]
@@ -463,9 +463,9 @@ fn voter_kept_by_operator_propagates_list_generation() {
     let cluster = initial_config_of(0..3, 1);
     for (voters, is_kept) in [([0, 1], true), ([1, 2], false)] {
         let mut host = Host::with_initial_config(config(3), &cluster);
-        let said = group(cluster.id(), 4, voters);
-        let generation = VoterListGeneration::default().next(&said.voters);
-        host.receive(1, group_report_push(1, 1, GroupReport { generation, ..said }));
+        let listed = group(cluster.id(), 4, voters);
+        let generation = VoterListGeneration::default().next(&listed.voters);
+        host.receive(1, group_report_push(1, 1, GroupReport { generation, ..listed }));
         host.machine.established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now).unwrap();
         host.drain();
         let own = host.disk.own_report().unwrap().group.as_ref().unwrap().generation;

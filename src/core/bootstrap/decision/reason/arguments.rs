@@ -85,8 +85,8 @@ impl fmt::Display for SilentAddr {
 const MAX_SERVERS_SHOWN: usize = 18;
 
 impl fmt::Display for ElectorateSummary {
-    /// Writes up to `MAX_SERVERS_SHOWN` entries. The limit is high because the operator needs to see each one to fix the
-    /// problem.
+    /// Writes up to `MAX_SERVERS_SHOWN` entries. The limit is high because the operator needs to see each one to fix
+    /// the problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut items: Vec<String> =
             self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
@@ -148,12 +148,12 @@ mod tests {
 
     #[test]
     fn unresponsive_time_is_rounded_down_for_display() {
-        let told = |seconds| Silence::from(Duration::from_secs(seconds)).to_string();
+        let text = |seconds| Silence::from(Duration::from_secs(seconds)).to_string();
         assert_eq!(
-            [0, 9, 19, 61, 7_199].map(told),
+            [0, 9, 19, 61, 7_199].map(text),
             ["for less than 10 s", "for less than 10 s", "for 10 s", "for 1 min", "for 1 h",]
         );
-        assert_eq!([172_799, 172_800, 900_000].map(told), ["for 47 h", "for 2 days", "for 10 days"]);
+        assert_eq!([172_799, 172_800, 900_000].map(text), ["for 47 h", "for 2 days", "for 10 days"]);
     }
 
     #[test]
@@ -161,16 +161,16 @@ mod tests {
         let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 1));
         let by = Arc::new(["dns".into(), "file".into()].into());
         let silent = SilentAddr { addr: addr(2), listed: Some((Duration::from_secs(61).into(), by)) };
-        let told = "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
-        let counting = |servers: u8| ElectorateSummary {
+        let text = "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
+        let summary = |servers: u8| ElectorateSummary {
             servers: (1..=servers).map(|server| (format!("n{server}"), addr(server))).collect(),
             silent: vec![silent.clone(), SilentAddr { addr: addr(3), listed: None }],
         };
         let all =
-            format!("n1 at 10.0.0.1:1; {told}; 10.0.0.3:1 (listed at another agent), which never answered");
-        assert_eq!(counting(1).to_string(), all);
-        assert!(counting(16).to_string().ends_with("which never answered"));
-        assert!(counting(17).to_string().ends_with("; and 1 more"));
+            format!("n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered");
+        assert_eq!(summary(1).to_string(), all);
+        assert!(summary(16).to_string().ends_with("which never answered"));
+        assert!(summary(17).to_string().ends_with("; and 1 more"));
     }
 
     #[test]

@@ -39,7 +39,7 @@ macro_rules! reasons {
             }
 
             /// Returns a description of the problem.
-            #[expect(unused_variables, reason = "not every sentence names every field")]
+            #[expect(unused_variables, reason = "not every description uses every field")]
             pub fn sentence(&self) -> String {
                 match self {
                     $( Self::$variant { $($($field,)*)? } => format!($sentence), )*
@@ -47,7 +47,7 @@ macro_rules! reasons {
             }
 
             /// Returns advice on how to fix the problem.
-            #[expect(unused_variables, reason = "not every remedy names every field")]
+            #[expect(unused_variables, reason = "not every remedy uses every field")]
             pub fn remedy(&self) -> String {
                 match self {
                     $( Self::$variant { $($($field,)*)? } => format!($remedy), )*

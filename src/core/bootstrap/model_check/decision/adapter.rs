@@ -11,7 +11,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use super::state::{FounderModelState, Kind, ModelEmptyCheckProgress, ModelRecipient, Process};
 use crate::{
     bootstrap::{
-        Ballot, Body, Bootstrap, BootstrapRecipient as Noted, BootstrapRecord, Decision, DirectiveScope,
+        Ballot, Body, Bootstrap, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
         EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState, Report,
         ServerId, ServerReport, StartHistory,
         decision::empty_data_check::EmptyDataCheck,
@@ -35,7 +35,9 @@ impl ModelDecisionKind {
             Decision::Wait { .. } => Self::Wait,
             Decision::Bootstrap(_) => Self::Bootstrap,
             Decision::Resume(_) => Self::Resume,
-            Decision::Join(_) | Decision::Conflict(_) => panic!("a founder is told {decision:?}"),
+            Decision::Join(_) | Decision::Conflict(_) => {
+                panic!("unexpected decision for a founder: {decision:?}")
+            }
         }
     }
 }
@@ -93,11 +95,11 @@ fn record(me: usize, of: &FounderModelState) -> BootstrapRecord {
     let mut history =
         StartHistory { begun: of.started, named: true, ..StartHistory::new(initial_config.id()) };
     history.told = match of.recipient {
-        ModelRecipient::Nobody => Noted::Nobody,
-        ModelRecipient::Anonymous => Noted::anonymous(),
-        ModelRecipient::This => Noted::Server(this_server()),
-        ModelRecipient::Former => Noted::Server("former".to_owned().try_into().unwrap()),
-        ModelRecipient::Anybody => Noted::Anybody,
+        ModelRecipient::Nobody => BootstrapRecipient::Nobody,
+        ModelRecipient::Anonymous => BootstrapRecipient::anonymous(),
+        ModelRecipient::This => BootstrapRecipient::Server(this_server()),
+        ModelRecipient::Former => BootstrapRecipient::Server("former".to_owned().try_into().unwrap()),
+        ModelRecipient::Anybody => BootstrapRecipient::Anybody,
     };
     let mut state = if of.established { established_by((me + 1) % 3) } else { ReplicatedState::default() };
     state.foundings.insert(initial_config.id(), CERTIFICATE.clone());
@@ -112,7 +114,7 @@ fn record(me: usize, of: &FounderModelState) -> BootstrapRecord {
 impl Agent {
     /// Creates an agent that has just started from its persistent state.
     pub(super) fn restarted(me: usize, of: &FounderModelState) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "some instant to start from; only differences matter")]
+        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let machine = Bootstrap::new(config(me), record(me, of), now, StdRng::seed_from_u64(7));
         let mut agent = Self { machine, me, now };
@@ -171,14 +173,14 @@ impl Agent {
     pub(super) fn to_model_state(&self, of: &FounderModelState) -> FounderModelState {
         let record = self.machine.outbox.record();
         let history = record.notes.as_ref().unwrap();
-        let told = match &history.told {
-            Noted::Nobody => ModelRecipient::Nobody,
-            told if *told == Noted::anonymous() => ModelRecipient::Anonymous,
-            Noted::Server(id) if *id == this_server() => ModelRecipient::This,
-            Noted::Server(_) => ModelRecipient::Former,
-            Noted::Anybody => ModelRecipient::Anybody,
+        let recipient = match &history.told {
+            BootstrapRecipient::Nobody => ModelRecipient::Nobody,
+            recipient if *recipient == BootstrapRecipient::anonymous() => ModelRecipient::Anonymous,
+            BootstrapRecipient::Server(id) if *id == this_server() => ModelRecipient::This,
+            BootstrapRecipient::Server(_) => ModelRecipient::Former,
+            BootstrapRecipient::Anybody => ModelRecipient::Anybody,
         };
-        let look = self.machine.empty_data_check.progress().map(|(rounds, seen)| match rounds {
+        let progress = self.machine.empty_data_check.progress().map(|(rounds, seen)| match rounds {
             2.. => ModelEmptyCheckProgress::PASSED,
             rounds => {
                 let seen =
@@ -187,7 +189,7 @@ impl Agent {
             }
         });
         let established = self.machine.cluster().unwrap().established;
-        FounderModelState { recipient: told, started: history.begun, established, empty_check: look, ..*of }
+        FounderModelState { recipient, started: history.begun, established, empty_check: progress, ..*of }
     }
 
     pub(super) fn decision(&self) -> ModelDecisionKind {
@@ -246,8 +248,8 @@ impl Agent {
     /// Returns true if this agent tells another founder that its server is empty and waiting.
     pub(super) fn responds_empty(&mut self) -> bool {
         let probe = EmptyDataProbe { cluster_id: model_config().id(), number: 1, holds: false };
-        let said = self.receive((self.me + 1) % 3, Body::Look(probe));
-        said.iter().any(|(_, body)| matches!(body, Body::Blank(_)))
+        let sent = self.receive((self.me + 1) % 3, Body::Look(probe));
+        sent.iter().any(|(_, body)| matches!(body, Body::Blank(_)))
     }
 
     /// Delivers a response from founder `other` that its server is empty and waiting.

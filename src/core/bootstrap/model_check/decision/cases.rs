@@ -11,7 +11,7 @@
 //! two rounds, which adds states but preserves the properties.
 //!
 //! The reference model has one extra rule: a server that never reports itself is told to bootstrap only once. The
-//! production code repeats the decision, with the remark `server_unknown`.
+//! production code repeats the decision, with the warning `server_unknown`.
 //! `disk_loss_of_server_that_never_reports_is_undetectable` shows the cost.
 
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
     let mut instance = Instance::of(kinds);
     change(&mut instance);
     let mut explorer = DecisionExplorer::new(instance);
-    if let Err(broken) = explorer.search() {
-        panic!("{kinds}: {broken}");
+    if let Err(violation) = explorer.search() {
+        panic!("{kinds}: {violation}");
     }
     explorer
 }
@@ -39,8 +39,8 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
 fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
     let instance = Instance { mutant, atomic_check: at_once, ..Instance::of(kinds) };
     let mut explorer = DecisionExplorer::new(instance);
-    let broken = explorer.search().expect_err("it was not caught");
-    println!("{kinds} without {mutant:?}, after {} states: {broken}", explorer.visited.len());
+    let violation = explorer.search().expect_err("no violation was found");
+    println!("{kinds} with mutant {mutant:?}, after {} states: {violation}", explorer.visited.len());
 }
 
 /// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
@@ -49,11 +49,11 @@ type OutcomeStateCount = ((usize, usize), usize);
 /// Counts the states by their best and worst final outcome, including only the outcomes that match `is_meant`.
 fn count_outcomes(
     explorer: &mut DecisionExplorer,
-    is_meant: impl Fn(&FinalOutcomeClass) -> bool,
+    is_included: impl Fn(&FinalOutcomeClass) -> bool,
 ) -> BTreeMap<(usize, usize), usize> {
     let mut counted = BTreeMap::new();
     for (end, (count, _)) in classify_outcomes(explorer) {
-        if is_meant(&end) {
+        if is_included(&end) {
             *counted.entry((end.best, end.worst)).or_default() += count;
         }
     }
@@ -71,7 +71,7 @@ fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
     for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
         for at_once in [true, false] {
             let explorer = search(kinds, |instance| instance.atomic_check = at_once);
-            println!("{kinds}, look at once {at_once}: {} states", explorer.visited.len());
+            println!("{kinds}, atomic check {at_once}: {} states", explorer.visited.len());
         }
     }
     let explorer = search("EEE", |instance| instance.terms = 2);
@@ -132,7 +132,7 @@ fn outcomes_before_first_write_match_reference_model() {
         for (lost, expected) in (0..).zip(expected) {
             let expected: BTreeMap<_, _> = expected.into_iter().filter(|(_, count)| *count > 0).collect();
             let found = count_outcomes(&mut explorer, before_the_write(lost));
-            assert_eq!(found, expected, "{kinds}, {lost} disks lost, look at once {at_once}");
+            assert_eq!(found, expected, "{kinds}, {lost} disks lost, atomic check {at_once}");
         }
     }
 }
@@ -152,14 +152,14 @@ fn no_race_strands_server_unless_disk_is_lost() {
             let found = count_outcomes(&mut unseen, |end| end.lost == 0);
             assert!(
                 found[&(3, 3)] < best,
-                "w: a poller that waits and is not seen is left behind: {found:?}"
+                "without rule w, a waiting server that polls is stranded: {found:?}"
             );
         }
     }
     let mut explorer =
         search("EEE", |instance| (instance.atomic_check, instance.holds_starts) = (false, false));
-    let hasty = count_outcomes(&mut explorer, |end| end.lost == 0);
-    assert!(hasty.contains_key(&(3, 1)), "f: started while others look, one is left alone: {hasty:?}");
+    let unheld = count_outcomes(&mut explorer, |end| end.lost == 0);
+    assert!(unheld.contains_key(&(3, 1)), "without rule f, one server can end up alone: {unheld:?}");
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn catches_anonymous_read_counted_as_start() {
 fn catches_anonymous_read_that_hides_start() {
     for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
         let instance = Instance { mutant: Some(mutant), readers: true, ..Instance::of("ppp") };
-        let broken = DecisionExplorer::new(instance).search().expect_err("it was not caught");
-        println!("{mutant:?}: {broken}");
+        let violation = DecisionExplorer::new(instance).search().expect_err("the mutant was not caught");
+        println!("{mutant:?}: {violation}");
     }
 }
 
@@ -331,9 +331,9 @@ fn model_state_round_trips_through_state_machine() {
             };
             let read = agent.to_model_state(&founder);
             let own = |founder: FounderModelState| FounderModelState {
-                empty_check: founder.empty_check.map(|look| super::state::ModelEmptyCheckProgress {
-                    confirmed: look.confirmed & !2,
-                    ..look
+                empty_check: founder.empty_check.map(|progress| super::state::ModelEmptyCheckProgress {
+                    confirmed: progress.confirmed & !2,
+                    ..progress
                 }),
                 ..founder
             };

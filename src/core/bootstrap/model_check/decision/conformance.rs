@@ -72,15 +72,15 @@ fn long_lived_machine_matches_one_rebuilt_from_model_state() {
             for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
                 let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
                 let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
-                let (mut lives, mut small) = (build_agent(kind, &start), start);
+                let (mut long_lived, mut model_state) = (build_agent(kind, &start), start);
                 for (at, input) in inputs.iter().enumerate() {
-                    let mut anew = build_agent(kind, &small);
-                    let answers = [&mut lives, &mut anew].map(|agent| input.apply(agent, kind));
+                    let mut rebuilt = build_agent(kind, &model_state);
+                    let answers = [&mut long_lived, &mut rebuilt].map(|agent| input.apply(agent, kind));
                     assert_eq!(answers[0], answers[1], "{kind:?}, {start:?}: {:?}", &inputs[..=at]);
-                    small = anew.to_model_state(&small);
+                    model_state = rebuilt.to_model_state(&model_state);
                     assert_eq!(
-                        lives.to_model_state(&start),
-                        small,
+                        long_lived.to_model_state(&start),
+                        model_state,
                         "{kind:?}, {start:?}: {:?}",
                         &inputs[..=at]
                     );

@@ -1,6 +1,6 @@
 //! Computes the final outcomes of each model state: how many servers end up running in the best and worst interleaving,
 //! if nothing else fails.
-#![expect(clippy::disallowed_types, reason = "no order shows")]
+#![expect(clippy::disallowed_types, reason = "iteration order does not affect the result")]
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -44,9 +44,9 @@ fn reduce_state(explorer: &mut DecisionExplorer, world: &DecisionModelState) -> 
     let established = founders.iter().any(|founder| founder.established);
     let founders = founders.map(|founder| {
         let process = if founder.process == Process::Leader { Process::Up } else { founder.process };
-        let look = founder.empty_check.filter(|_| !established);
+        let progress = founder.empty_check.filter(|_| !established);
         let disk = founder.disk.map(|_| Disk::default());
-        explorer.intern(FounderModelState { established, process, empty_check: look, disk, ..founder })
+        explorer.intern(FounderModelState { established, process, empty_check: progress, disk, ..founder })
     });
     let part = DecisionModelState { founders, lost_disks: 0, write: Write::None, terms_with_leader: 0 };
     explorer.canonical(&part).0
@@ -63,7 +63,7 @@ fn final_running_counts(
     let holds = is_start_held(explorer, &part);
     let mut ups = BTreeSet::new();
     for next in explorer.next(&part) {
-        let starts = next.label.starts_with("is told bootstrap") || next.label == "says begun";
+        let starts = next.label.starts_with("is told to bootstrap") || next.label == "reports its start";
         let after = reduce_state(explorer, &next.world);
         if next.is_progress && after != part && !(holds && starts) {
             ups.extend(final_running_counts(explorer, after, known));
@@ -86,10 +86,10 @@ fn is_start_held(explorer: &mut DecisionExplorer, part: &DecisionModelState) -> 
         let waits = matches!(founders[founder].process, Process::Waiting | Process::Told | Process::Starting);
         waits && explorer.appears_empty(founder, part.founders[founder])
     });
-    let looks = |founder: &FounderModelState| {
+    let is_checking = |founder: &FounderModelState| {
         founder.process == Process::Waiting
             && founder.started
             && founder.empty_check != Some(ModelEmptyCheckProgress::PASSED)
     };
-    holds && !founders[0].established && can_pass && founders.iter().any(looks)
+    holds && !founders[0].established && can_pass && founders.iter().any(is_checking)
 }

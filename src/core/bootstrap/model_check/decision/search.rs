@@ -1,9 +1,6 @@
 //! Explores every interleaving of three founders, whose servers form a simplified Raft group with one write and a few
 //! terms.
-#![expect(
-    clippy::disallowed_types,
-    reason = "no order shows: the search visits states in the order of its queue"
-)]
+#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -131,18 +128,18 @@ impl DecisionExplorer {
         let mut queue = VecDeque::from([start]);
         while let Some(world) = queue.pop_front() {
             for next in self.next(&world) {
-                if let Some(broken) = next.violation {
-                    let way = DecisionTraceEdge {
+                if let Some(violation) = next.violation {
+                    let edge = DecisionTraceEdge {
                         predecessor: world,
                         label: next.label,
                         by: next.by,
                         with: next.with,
                         permutation: PERMUTATIONS[0],
                     };
-                    return Err(format!("{broken}: {}", self.trace(way)));
+                    return Err(format!("{violation}: {}", self.trace(edge)));
                 }
                 let (canonical, names) = self.canonical(&next.world);
-                let way = DecisionTraceEdge {
+                let edge = DecisionTraceEdge {
                     predecessor: world,
                     label: next.label,
                     by: next.by,
@@ -151,7 +148,7 @@ impl DecisionExplorer {
                 };
                 self.visited.entry(canonical).or_insert_with(|| {
                     queue.push_back(canonical);
-                    Some(way)
+                    Some(edge)
                 });
             }
         }
@@ -218,7 +215,7 @@ impl DecisionExplorer {
             for other in (0..3).filter(|other| *other != by) {
                 if founders[other].established && !founders[by].established {
                     let world = self.interact(world, by, FounderInteraction::LearnEstablished);
-                    let (label, with) = ("hears of established from", Some(other));
+                    let (label, with) = ("learns that the cluster is established from", Some(other));
                     next.push(DecisionModelTransition {
                         world,
                         label,
@@ -310,8 +307,9 @@ impl DecisionExplorer {
         let me = self.founders[usize::from(world.founders[by])];
         let mutant = self.instance.mutant;
         let is_cached = mutant == Some(Mutant::ReusesEmptyCheck) && me.empty_check.is_none();
-        let looks = me.process == Process::Waiting && me.empty_check.is_some_and(|look| look.rounds < 2);
-        if !looks && !is_cached {
+        let is_checking =
+            me.process == Process::Waiting && me.empty_check.is_some_and(|check| check.rounds < 2);
+        if !is_checking && !is_cached {
             return;
         }
         let seen: Vec<usize> = (0..3)
@@ -320,7 +318,7 @@ impl DecisionExplorer {
         if !self.instance.atomic_check {
             for other in seen {
                 let world = self.interact(world, by, FounderInteraction::ConfirmEmpty(1 << other));
-                let (label, with) = ("sees blank the directory of", Some(other));
+                let (label, with) = ("sees an empty data directory at", Some(other));
                 next.push(DecisionModelTransition {
                     world,
                     label,
@@ -333,7 +331,8 @@ impl DecisionExplorer {
             return;
         }
         let enough = if mutant == Some(Mutant::ChecksOnePeer) { 1 } else { 2 };
-        if seen.len() < enough || me.empty_check.is_some_and(|look| look != ModelEmptyCheckProgress::STARTED)
+        if seen.len() < enough
+            || me.empty_check.is_some_and(|check| check != ModelEmptyCheckProgress::STARTED)
         {
             return;
         }
@@ -359,7 +358,7 @@ impl DecisionExplorer {
                 }
             }
         }
-        let label = "finds all blank at one moment";
+        let label = "finds all founders empty at the same moment";
         next.push(DecisionModelTransition {
             world: after,
             label,
@@ -399,12 +398,12 @@ impl DecisionExplorer {
             let is_lost = world.write == Write::Acknowledged && !mine.has_write;
             let is_established =
                 world.founders.iter().any(|number| self.founders[usize::from(*number)].established);
-            let broken = if is_lost && world.lost_disks < 2 {
+            let violation = if is_lost && world.lost_disks < 2 {
                 Some("ACKNOWLEDGED WRITE LOST")
             } else if is_lost && is_established {
-                Some("REFOUNDED IN SILENCE")
+                Some("ESTABLISHED CLUSTER BOOTSTRAPPED AGAIN")
             } else if world.terms_with_leader & (1 << term) != 0 && world.lost_disks < 2 {
-                Some("TWO LEADERS OF A TERM")
+                Some("TWO LEADERS IN ONE TERM")
             } else {
                 None
             };
@@ -418,7 +417,7 @@ impl DecisionExplorer {
                 by,
                 with,
                 is_progress: false,
-                violation: broken,
+                violation,
             });
         }
         let leads = me.process == Process::Leader && theirs.term <= mine.term;
@@ -449,8 +448,8 @@ impl DecisionExplorer {
     /// Formats the trace from the initial state through the transition `last`.
     fn trace(&self, last: DecisionTraceEdge) -> String {
         let mut path = vec![last];
-        while let Some(Some(way)) = self.visited.get(&path[path.len() - 1].predecessor) {
-            path.push(*way);
+        while let Some(Some(edge)) = self.visited.get(&path[path.len() - 1].predecessor) {
+            path.push(*edge);
         }
         let mut names = ['A', 'B', 'C'];
         let mut text = String::new();

@@ -32,7 +32,7 @@ impl Kind {
             'K' => Self::KeepsId,
             'k' => Self::KeepsIdAttests,
             'U' => Self::Unknown,
-            other => panic!("no kind {other}"),
+            other => panic!("unknown server kind {other}"),
         }
     }
 
@@ -196,13 +196,13 @@ impl FounderModelState {
 
     /// Returns this founder after its data directory is emptied, which also stops a running server.
     pub(super) fn wiped(self, kind: Kind) -> Self {
-        let told = if self.recipient == ModelRecipient::This && !kind.keeps_id() {
+        let recipient = if self.recipient == ModelRecipient::This && !kind.keeps_id() {
             ModelRecipient::Former
         } else {
             self.recipient
         };
         let process = if self.process.is_up() { Process::Waiting } else { self.process };
-        Self { recipient: told, process, disk: None, ..self }
+        Self { recipient, process, disk: None, ..self }
     }
 
     /// Returns this founder's state after a permutation that renumbers founder `names[n]` as `n`.
@@ -219,12 +219,12 @@ impl FounderModelState {
 
     /// Normalises the start history to reduce the state space. A recorded start, a decision given to an earlier server
     /// id and a decision given to several ids always lead to the same behaviour, as
-    /// `instances::equivalent_start_histories_have_same_transitions` checks.
+    /// `cases::equivalent_start_histories_have_same_transitions` checks.
     pub(super) fn normalized(self) -> Self {
         let is_dirty =
             self.started || matches!(self.recipient, ModelRecipient::Former | ModelRecipient::Anybody);
-        let told = if is_dirty { ModelRecipient::Nobody } else { self.recipient };
-        Self { recipient: told, started: is_dirty, ..self }
+        let recipient = if is_dirty { ModelRecipient::Nobody } else { self.recipient };
+        Self { recipient, started: is_dirty, ..self }
     }
 }
 

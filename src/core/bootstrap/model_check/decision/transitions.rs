@@ -48,7 +48,7 @@ impl Steps {
     }
 
     /// Returns the progress of the check for empty founders after the server stops waiting. It is discarded, except by
-    /// the `CachedLook` mutant.
+    /// the `ReusesEmptyCheck` mutant.
     fn empty_check_after_wait(&self) -> Option<ModelEmptyCheckProgress> {
         self.of.empty_check.filter(|_| self.mutant == Some(Mutant::ReusesEmptyCheck))
     }
@@ -69,7 +69,7 @@ impl Steps {
             )
         };
         self.add_failure(killed, label, false);
-        let label = if of.disk.is_some() { "DISK LOST" } else { "its blank directory is emptied" };
+        let label = if of.disk.is_some() { "DISK LOST" } else { "its unused directory is wiped" };
         self.add_failure(of.wiped(self.kind), label, of.disk.is_some());
     }
 
@@ -138,24 +138,26 @@ impl Steps {
         if self.mutant == Some(Mutant::ReusesEmptyCheck) {
             next.empty_check = next.empty_check.max(self.of.empty_check);
         }
-        let unnoted = FounderModelState { recipient: self.of.recipient, ..next };
+        let unrecorded = FounderModelState { recipient: self.of.recipient, ..next };
         if self.mutant == Some(Mutant::PersistsDecisionLate)
             && answer == ModelDecisionKind::Bootstrap
             && self.kind != Kind::Exec
         {
-            self.add_failure(unnoted, "is told bootstrap, agent killed before it notes it", false);
+            self.add_failure(unrecorded, "is told to bootstrap, agent killed before saving", false);
         }
         match self.mutant {
-            Some(Mutant::StaysAnonymous) if self.of.recipient == ModelRecipient::Anonymous => next = unnoted,
-            Some(Mutant::IgnoresHeartbeat) if !asks => next = unnoted,
+            Some(Mutant::StaysAnonymous) if self.of.recipient == ModelRecipient::Anonymous => {
+                next = unrecorded
+            }
+            Some(Mutant::IgnoresHeartbeat) if !asks => next = unrecorded,
             _ => {}
         }
         let label = match (process, attests) {
-            (Process::Told, true) => "is told bootstrap",
-            (Process::Told, false) => "is told bootstrap, before it attests",
-            (Process::ToldWithData, _) => "with data, is told bootstrap",
+            (Process::Told, true) => "is told to bootstrap",
+            (Process::Told, false) => "is told to bootstrap before its first report",
+            (Process::ToldWithData, _) => "has data and is told to bootstrap",
             (Process::ToldToResume, _) => "is told to resume",
-            _ => "is found blank again",
+            _ => "is told to wait",
         };
         self.add(next, label);
     }
@@ -186,7 +188,7 @@ impl Steps {
         if self.mutant == Some(Mutant::PersistsStartLate) {
             next.started = self.of.started;
         }
-        self.add(next, "says begun");
+        self.add(next, "reports its start");
     }
 
     fn start(&mut self) {
@@ -205,7 +207,7 @@ impl Steps {
             (Kind::Exec, Some(Mutant::PersistsStartLate)) => up,
             _ => up,
         };
-        self.add(started, "starts blank");
+        self.add(started, "starts empty");
         let failed =
             FounderModelState { process: Process::Waiting, empty_check: self.empty_check_after_wait(), ..of };
         self.add_failure(failed, "its start FAILS, nothing written", false);
@@ -228,7 +230,7 @@ impl Steps {
         {
             self.add(
                 FounderModelState { disk: Some(Disk::default()), ..up },
-                "starts blank on the answer for data",
+                "starts empty on a decision made while it had data",
             );
             return;
         }
@@ -244,9 +246,9 @@ impl Steps {
         let mut agent = Agent::restarted(self.me, &of);
         if agent.report_starting(of.disk.is_some()) == told {
             let disk = Some(of.disk.unwrap_or_default());
-            self.add(agent.to_model_state(&FounderModelState { disk, ..up }), "begins with its data");
+            self.add(agent.to_model_state(&FounderModelState { disk, ..up }), "is started with its data");
         } else {
-            self.add(agent.to_model_state(&again), "is told something else by now, asks again");
+            self.add(agent.to_model_state(&again), "gets a new decision, asks again");
         }
     }
 
@@ -254,7 +256,7 @@ impl Steps {
         let attests = !matches!(self.kind, Kind::Exec | Kind::Unknown);
         if attests && self.mutant != Some(Mutant::IgnoresData) {
             let attested = self.attested(&self.of);
-            self.add(attested, "its data is attested");
+            self.add(attested, "reports its data");
         }
     }
 

@@ -8,7 +8,8 @@ use super::{
 };
 use crate::bootstrap::{cluster::founder_expectation::FounderExpectation, fixture::id};
 
-/// The possible assignments of two ballots (`TWO_BALLOTS`) and three ballots (`THREE_BALLOTS`) to proposers, up to renaming.
+/// The possible assignments of two ballots (`TWO_BALLOTS`) and three ballots (`THREE_BALLOTS`) to proposers, up to
+/// renaming.
 const TWO_BALLOTS: [&[usize]; 2] = [&[0, 0], &[0, 1]];
 const THREE_BALLOTS: [&[usize]; 5] = [&[0, 0, 0], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1], &[0, 1, 2]];
 
@@ -37,7 +38,7 @@ fn assert_safe(
     rules: PaxosVariant,
 ) {
     let mut states = 0;
-    #[expect(clippy::disallowed_methods, reason = "the figure that is printed; nothing depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "the elapsed time is only printed")]
     let start = Instant::now();
     for owners in ballots {
         let (relaxed, learning) = (rules != PaxosVariant::Strict, rules == PaxosVariant::Learning);

@@ -46,10 +46,10 @@ impl Servers {
     /// Delivers proposer `by`'s current request to `other`, and the response back. Returns true if `other` promised or
     /// accepted.
     fn ask(&mut self, by: usize, other: usize) -> bool {
-        let Some(question) = self.0[by].round().map(|round| round.current_request(&terms())) else {
+        let Some(request) = self.0[by].round().map(|round| round.current_request(&terms())) else {
             return false;
         };
-        let answer = self.act(other, |paxos, part| paxos.receive(id(by), &question, part));
+        let answer = self.act(other, |paxos, part| paxos.receive(id(by), &request, part));
         let Some(answer) = answer else { return false };
         self.act(by, |paxos, part| paxos.receive(id(other), &answer, part));
         !matches!(answer, Body::Nack(_) | Body::Known(_))
@@ -67,7 +67,7 @@ impl Servers {
             paxos.relax(part);
             paxos.propose(part, |_| Some(founders))
         });
-        match self.0[by].round().map(|campaign| campaign.current_request(&terms())) {
+        match self.0[by].round().map(|paxos_round| paxos_round.current_request(&terms())) {
             Some(Body::Accept(accept)) => Some(accept.founding),
             _ => None,
         }
@@ -86,8 +86,8 @@ fn new_servers(servers: usize) -> Servers {
     Servers::new((0..servers).map(|server| BootstrapRecord::blank(key(server))))
 }
 
-/// Returns true if the production proposer would consider `initial_config` chosen, had all these servers accepted it in one
-/// ballot.
+/// Returns true if the production proposer would consider `initial_config` chosen, had all these servers accepted it in
+/// one ballot.
 fn is_chosen(initial_config: &InitialConfig, ballot: Ballot, by: BTreeSet<usize>) -> bool {
     let sign = |server| (id(server), acceptance(server, ballot, &terms(), initial_config));
     let by = by.into_iter().map(sign).collect();
@@ -116,20 +116,20 @@ fn catches_quorum_spread_over_different_ballots() {
     let [first, second] = [&initial_configs[0], &initial_configs[1]];
     assert!(first != second && initial_configs[2] == *first && initial_configs[3] == *second);
     let of = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
-        let meant = given
+        let matching = given
             .iter()
             .filter(|(at, what, _)| what == initial_config && ballot.is_none_or(|ballot| ballot == *at));
-        let by: BTreeSet<usize> = meant.map(|(_, _, by)| *by).collect();
+        let by: BTreeSet<usize> = matching.map(|(_, _, by)| *by).collect();
         is_chosen(initial_config, initial_config.ballot(), by)
     };
     let in_one =
         |initial_config: &InitialConfig| given.iter().any(|(ballot, ..)| of(initial_config, Some(*ballot)));
     assert!(of(first, None) && of(second, None), "over mixed ballots both are chosen");
-    assert!(!in_one(first) && in_one(second), "in one ballot only one is");
+    assert!(!in_one(first) && in_one(second), "within one ballot only the second is chosen");
     // Acceptances signed for different ballots do not form a valid certificate.
     for initial_config in [first, second] {
-        let meant = given.iter().filter(|(_, what, _)| what == initial_config);
-        let signed = meant.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
+        let matching = given.iter().filter(|(_, what, _)| what == initial_config);
+        let signed = matching.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
         assert_eq!(
             Certificate::new(initial_config.clone(), signed).map(|_| ()),
             Err(InvalidConfigCertificate::Mixed)
@@ -173,7 +173,11 @@ fn catches_vote_record_shared_by_two_cluster_names() {
         servers.0[1] = PaxosInstance::new(back);
         let second = servers.propose(2, 1, 8).unwrap();
         assert!(servers.ask(2, 1));
-        assert_eq!(second == first, !has_one_record, "a second founding, though the first was chosen");
+        assert_eq!(
+            second == first,
+            !has_one_record,
+            "only a shared record lets a second configuration be chosen"
+        );
     }
 }
 

@@ -50,8 +50,8 @@ fn state_without_directives() -> ReplicatedState {
 fn surviving_cluster(state: &ReplicatedState) -> SurvivingCluster {
     let [first, second] = rival_configs().map(|initial_config| initial_config.id());
     let active = active_clusters_of(state);
-    let stands = |id: &ClusterId| active.clusters.contains_key(id);
-    match (stands(&first), stands(&second), active.directives.disputed_clusters.is_empty()) {
+    let is_active = |id: &ClusterId| active.clusters.contains_key(id);
+    match (is_active(&first), is_active(&second), active.directives.disputed_clusters.is_empty()) {
         (true, true, true) => SurvivingCluster::Both,
         (true, true, false) => SurvivingCluster::Disputed,
         (true, false, true) => SurvivingCluster::First,
@@ -60,7 +60,7 @@ fn surviving_cluster(state: &ReplicatedState) -> SurvivingCluster {
     }
 }
 
-/// Returns the directive to keep cluster `surviving_cluster`, as issued by `node` after it has received the directives in `known`.
+/// Returns the directive to keep cluster `kept`, as issued by `node` after it has received the directives in `known`.
 fn issue_keep_directive(node: usize, kept: usize, known: &[&Signed<Directive>]) -> Signed<Directive> {
     let mut state = state_without_directives();
     state.words = known.iter().map(|directive| (directive.id(), (*directive).clone())).collect();
@@ -94,8 +94,8 @@ fn states(
 ) -> Vec<SurvivingCluster> {
     let mut state = state_without_directives();
     let arrive = |(at, directive): (usize, &Signed<Directive>)| {
-        let directive_ids = [(directive.id(), directive.clone())].into();
-        let theirs = ReplicatedState { words: directive_ids, ..ReplicatedState::default() };
+        let directives = [(directive.id(), directive.clone())].into();
+        let theirs = ReplicatedState { words: directives, ..ReplicatedState::default() };
         assert!(state.merge(&theirs, &name(), id(5), DirectiveScope::Everywhere));
         weigh(&state, &order[..=at])
     };
@@ -163,7 +163,7 @@ fn catches_directives_applied_in_arrival_order() {
         if keeps_first { SurvivingCluster::First } else { SurvivingCluster::Second }
     };
     let (ends, _) = run(by_arrival);
-    assert!(ends.keys().any(|(_, _, one, other)| one != other), "two nodes end alike: {ends:?}");
+    assert!(ends.keys().any(|(_, _, one, other)| one != other), "the nodes never diverge: {ends:?}");
 }
 
 #[test]
@@ -185,5 +185,8 @@ fn catches_directives_without_causal_history() {
     let is_decided = |(has_third, _, one, _): &(bool, bool, SurvivingCluster, SurvivingCluster)| {
         *has_third && *one != SurvivingCluster::Disputed
     };
-    assert!(!ends.keys().any(is_decided), "a third word ends nothing where none has seen another: {ends:?}");
+    assert!(
+        !ends.keys().any(is_decided),
+        "a third directive cannot end the dispute without causal history: {ends:?}"
+    );
 }

@@ -10,10 +10,7 @@
 //! fourth server. This is the documented assumption. The invariant is violated if there are two, although one
 //! configuration's acceptors (when they accepted) and its proposer (when it concluded) jointly counted more than three
 //! servers.
-#![expect(
-    clippy::disallowed_types,
-    reason = "no order shows: the search visits states in the order of its queue"
-)]
+#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -137,7 +134,7 @@ struct ElectorateCheckResult {
 
 impl ElectorateModel {
     fn search(rounds: [u64; 2], is_reset: bool, mutant: Option<Mutant>) -> ElectorateCheckResult {
-        let mut guard = Self {
+        let mut model = Self {
             rounds,
             mutant,
             is_reset,
@@ -146,31 +143,31 @@ impl ElectorateModel {
             exchanges: HashMap::new(),
         };
         let servers: [u16; SERVERS] = std::array::from_fn(|server| {
-            guard.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
+            model.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
         });
         let start = World { servers, has_joined: false, known: [0; 2], founded: [0; 2] };
         let (mut seen, mut queue) = (VisitedElectorateStates::from_iter([start]), VecDeque::from([start]));
-        let mut doubles = 0;
+        let mut split_brains = 0;
         while let Some(world) = queue.pop_front() {
             if world.founded.iter().all(|founders| *founders != 0) {
                 let is_double = world.founded[0] & world.founded[1] == 0;
-                doubles += usize::from(is_double);
+                split_brains += usize::from(is_double);
                 if is_double && world.known.iter().any(|known| known.count_ones() as usize > SERVER_LIMIT) {
                     return ElectorateCheckResult {
                         states: seen.len(),
-                        split_brains: doubles,
+                        split_brains,
                         violation: Some(world),
                     };
                 }
                 continue;
             }
-            for next in guard.next(&world) {
+            for next in model.next(&world) {
                 if seen.insert(next) {
                     queue.push_back(next);
                 }
             }
         }
-        ElectorateCheckResult { states: seen.len(), split_brains: doubles, violation: None }
+        ElectorateCheckResult { states: seen.len(), split_brains, violation: None }
     }
 
     fn next(&mut self, world: &World) -> Vec<World> {
@@ -182,12 +179,12 @@ impl ElectorateModel {
         let there: Vec<usize> = (0..SERVERS).filter(|server| is_there(*server)).collect();
         for by in PROPOSERS.into_iter().filter(|by| there.contains(by)) {
             for counts in possible_electorates(world, by) {
-                for deed in [
+                for action in [
                     ProposerAction::Begin(self.rounds[ballot_of(by)]),
                     ProposerAction::Propose,
                     ProposerAction::Conclude,
                 ] {
-                    for outcome in self.step(world.servers[by], by, counts, deed) {
+                    for outcome in self.step(world.servers[by], by, counts, action) {
                         let mut after = *world;
                         after.servers[by] = outcome.state;
                         if outcome.accepts || outcome.concludes.is_some() {
@@ -280,15 +277,15 @@ impl ElectorateModel {
         if !round.is_preparing() && !round.should_send_accept(id(other)) {
             return None;
         }
-        let mut question = round.current_request(&terms());
+        let mut request = round.current_request(&terms());
         let mut carried = round.prepare(&terms()).counted;
         if self.mutant == Some(Mutant::OmitsElectorate) {
             // The acceptor then relies only on its own count.
             carried = electorate_from_bits(counts[1]);
         }
-        if let Body::Prepare(prepare) = &mut question {
+        if let Body::Prepare(prepare) = &mut request {
             prepare.counted = carried.clone();
-        } else if let Body::Accept(accept) = &mut question {
+        } else if let Body::Accept(accept) = &mut request {
             accept.counted = carried.clone();
         }
         let mut theirs = electorate_from_bits(counts[1]);
@@ -298,17 +295,17 @@ impl ElectorateModel {
             theirs.ids.retain(|server, _| carried.ids.contains_key(server) || *server == id(other));
         }
         let (answered, answer) = self
-            .run(states[1], other, theirs, has_joined, |paxos, part| paxos.receive(id(by), &question, part));
+            .run(states[1], other, theirs, has_joined, |paxos, part| paxos.receive(id(by), &request, part));
         let accepts = matches!(answer, Some(Body::Accepted(_)));
         // A response that announces a chosen configuration only ends the ballot, so treat it as lost.
         let answer = answer.filter(|answer| !matches!(answer, Body::Known(_)));
         let mine = self.proposer_electorate(&round, counts[0]);
-        let (told, ()) = self.run(states[0], by, mine, has_joined, |paxos, part| {
+        let (updated, ()) = self.run(states[0], by, mine, has_joined, |paxos, part| {
             if let Some(answer) = &answer {
                 paxos.receive(id(other), answer, part);
             }
         });
-        let proposer = [self.states.intern(told), states[0]];
+        let proposer = [self.states.intern(updated), states[0]];
         let exchanged = PaxosExchangeResult { proposer, other: self.states.intern(answered), accepts };
         self.exchanges.insert(key, exchanged);
         Some(exchanged)
@@ -328,19 +325,18 @@ impl ElectorateModel {
         state: u16,
         by: usize,
         counts: ServerBitSet,
-        deed: ProposerAction,
+        action: ProposerAction,
     ) -> Vec<ProposerStepResult> {
-        let key = (state, by, counts, deed);
+        let key = (state, by, counts, action);
         if let Some(outcomes) = self.steps.get(&key) {
             return outcomes.clone();
         }
         let before = self.states.values[usize::from(state)].clone();
-        let mine = before.round().map_or_else(
-            || electorate_from_bits(counts),
-            |campaign| self.proposer_electorate(campaign, counts),
-        );
+        let mine = before
+            .round()
+            .map_or_else(|| electorate_from_bits(counts), |round| self.proposer_electorate(round, counts));
         let mut outcomes = Vec::new();
-        match deed {
+        match action {
             ProposerAction::Begin(round) => {
                 let promised = before.record().promised;
                 let is_first = before.round().is_none()
@@ -356,9 +352,7 @@ impl ElectorateModel {
                 let promised: Vec<NodeId> = before
                     .clone()
                     .round_mut()
-                    .and_then(|campaign| {
-                        campaign.promises_mut().map(|promises| promises.keys().copied().collect())
-                    })
+                    .and_then(|round| round.promises_mut().map(|promises| promises.keys().copied().collect()))
                     .unwrap_or_default();
                 for choice in subsets_of_size(&promised, 2) {
                     let entries: Vec<_> =
@@ -381,7 +375,7 @@ impl ElectorateModel {
                     self.run(state, by, mine, true, |paxos, part| paxos.conclude(part).is_some());
                 if done {
                     let concludes =
-                        after.replicated_state().foundings.values().next().map(|founding| mask(founding));
+                        after.replicated_state().foundings.values().next().map(|chosen| mask(chosen));
                     outcomes.push(ProposerStepResult {
                         state: self.states.intern(after),
                         accepts: false,
@@ -418,13 +412,15 @@ fn round_orders(is_reset: bool) -> Vec<[u64; 2]> {
 
 fn assert_safe(is_reset: bool) {
     for rounds in round_orders(is_reset) {
-        let ElectorateCheckResult { states, split_brains: doubles, violation: broken } =
+        let ElectorateCheckResult { states, split_brains, violation } =
             ElectorateModel::search(rounds, is_reset, None);
-        println!("{rounds:?}: {states} states, {doubles} with two foundings of servers that knew too little");
-        assert_eq!(broken, None);
+        println!(
+            "{rounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect"
+        );
+        assert_eq!(violation, None);
         assert!(
-            doubles > 0,
-            "islands that know nothing of each other found twice, or the search sees nothing"
+            split_brains > 0,
+            "isolated groups must be able to bootstrap twice, or the search is vacuous"
         );
     }
 }
@@ -433,7 +429,7 @@ fn assert_mutant_caught(is_reset: bool, mutant: Mutant) {
     let found = round_orders(is_reset)
         .into_iter()
         .find_map(|rounds| ElectorateModel::search(rounds, is_reset, Some(mutant)).violation);
-    println!("{mutant:?}: {:?}", found.expect("it was not caught"));
+    println!("{mutant:?}: {:?}", found.expect("the mutant was not caught"));
 }
 
 #[test]

@@ -74,8 +74,8 @@ pub(super) fn live_peer(peer: usize, knowledge: Option<u64>) -> PeerViewEntry {
     }
 }
 
-/// Explores all reachable states and returns the shortest trace that violates an invariant. Machines cannot be cloned, so `run`
-/// replays a trace and returns the resulting state, or `None` for a violation.
+/// Explores all reachable states and returns the shortest trace that violates an invariant. Machines cannot be cloned,
+/// so `run` replays a trace and returns the resulting state, or `None` for a violation.
 pub(super) fn find_violation<Step: Copy, State: Ord>(
     steps: &[Step],
     run: impl Fn(&[Step]) -> Option<State>,

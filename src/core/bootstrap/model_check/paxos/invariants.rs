@@ -1,5 +1,5 @@
 //! Checks the Paxos safety invariants, and formats the trace to a state that violates one.
-#![expect(clippy::disallowed_types, reason = "no order shows")]
+#![expect(clippy::disallowed_types, reason = "iteration order does not affect the result")]
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -77,14 +77,14 @@ impl PhaseTwoIndex {
         let mut fixed = Vec::new();
         for message in world.sent_of(&self.bits) {
             match self.by_message[&message] {
-                Vote::Proposed(ballot, founding) => fixed.push((ballot, founding)),
+                Vote::Proposed(ballot, config) => fixed.push((ballot, config)),
                 Vote::Accepted(ballot, server) => accepted[ballot] |= 1 << server,
             }
         }
         let mut chosen: Vec<usize> = Vec::new();
-        for (ballot, founding) in fixed {
-            if !chosen.contains(&founding) && self.is_chosen(instance, ballot, founding, accepted[ballot]) {
-                chosen.push(founding);
+        for (ballot, config) in fixed {
+            if !chosen.contains(&config) && self.is_chosen(instance, ballot, config, accepted[ballot]) {
+                chosen.push(config);
             }
         }
         for (index, one) in chosen.iter().enumerate() {
@@ -92,7 +92,7 @@ impl PhaseTwoIndex {
                 let [one, other] = [*one, *other].map(|number| &self.configs[number]);
                 if instance.relaxed || one.ids().any(|id| other.founder(id).is_some()) {
                     return Err(format!(
-                        "two foundings: {} and {}",
+                        "two configurations chosen: {} and {}",
                         describe_config(one),
                         describe_config(other)
                     ));
@@ -104,7 +104,7 @@ impl PhaseTwoIndex {
 
     /// Returns true if the production proposer would consider these acceptances sufficient to choose the configuration.
     fn is_chosen(&mut self, instance: &Instance, ballot: usize, founding: usize, accepted: u8) -> bool {
-        if let Some(enough) = self.chosen_cache.get(&(ballot, founding, accepted)) {
+        if let Some(enough) = self.chosen_cache.get(&(ballot, config, accepted)) {
             return *enough;
         }
         let servers = 0..instance.servers;
@@ -114,13 +114,13 @@ impl PhaseTwoIndex {
         };
         let enough = forged.into_iter().any(|forged| {
             let real = servers.clone().filter(|server| accepted & (1 << server) != 0);
-            let (ballot, initial_config) = (self.ballots[ballot], self.configs[founding].clone());
+            let (ballot, initial_config) = (self.ballots[ballot], self.configs[config].clone());
             let sign = |server| (id(server), acceptance(server, ballot, &instance.terms, &initial_config));
             let accepted = real.chain(forged).map(sign).collect();
             let round = PaxosRound::accepting(ballot, instance.relaxed, initial_config, accepted);
             round.chosen(&instance.terms).is_some()
         });
-        self.chosen_cache.insert((ballot, founding, accepted), enough);
+        self.chosen_cache.insert((ballot, config, accepted), enough);
         enough
     }
 }

@@ -132,9 +132,8 @@ impl MigratedVotesModel {
         {
             let Some(round) = paxos.round().filter(|_| peer != server) else { continue };
             let (mut proposer, mut acceptor) = (paxos.clone(), other.clone());
-            let question: Body = round.current_request(part.terms.unwrap());
-            let answer =
-                acceptor.receive(id(server), &question, &self.situation(peer, other).participation());
+            let request: Body = round.current_request(part.terms.unwrap());
+            let answer = acceptor.receive(id(server), &request, &self.situation(peer, other).participation());
             proposer.receive(id(peer), &answer.unwrap(), &part);
             next.push(with(proposer, *has_begun));
             next.last_mut().unwrap()[peer] = Some((acceptor, *has_other_begun));
@@ -142,7 +141,8 @@ impl MigratedVotesModel {
         next
     }
 
-    /// Explores every state. Returns whether a ballot can certify the earlier configuration, and whether one can certify another.
+    /// Explores every state. Returns whether a ballot can certify the earlier configuration, and whether one can
+    /// certify another.
     fn outcomes(&self) -> (bool, bool) {
         let earlier = legacy_config(self.terms.expect()).id();
         let (mut seen, mut pending) = (BTreeSet::new(), vec![Servers::default()]);
@@ -206,8 +206,9 @@ fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
     cluster
 }
 
-/// Invariants: a server with data is started, unless it waits for a migrated peer or (with a gossip key) for a copy of its agent.
-/// A server that has lost its data is not started. Of two copies of a founder, neither initialises while it knows of the other.
+/// Invariants: a server with data is started, unless it waits for a migrated peer or (with a gossip key) for a copy of
+/// its agent. A server that has lost its data is not started. Of two copies of a founder, neither initialises while it
+/// knows of the other.
 fn server_violation(stage: Stage, scope: DirectiveScope, mutant: Option<Mutant>) -> Option<Vec<Step>> {
     const COPY: usize = 5;
     let me = if stage == Stage::Joined { 3 } else { 0 };

@@ -38,7 +38,8 @@ enum Data {
     Joined,
 }
 
-/// Invariant: once the cluster is known, a server that never reports a cluster id is told to join unless its data is foreign.
+/// Invariant: once the cluster is known, a server that never reports a cluster id is told to join unless its data is
+/// foreign.
 fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
     use DataStep::*;
     let cluster = bootstrapped_state(0..OUTSIDER);
@@ -80,8 +81,8 @@ enum OverrideStep {
     FounderAsks,
 }
 
-/// Invariants: the founder keeps its decision, and the outsider is never told to bootstrap unless its agent `is_old` and lacks
-/// the check.
+/// Invariants: the founder keeps its decision, and the outsider is never told to bootstrap unless its agent `is_old`
+/// and lacks the check.
 fn override_violation(
     scope: DirectiveScope,
     is_old: bool,

@@ -4,10 +4,7 @@
 //! An agent may receive another's replicated state at any time, or never. Its server may request the decision at any
 //! time. A server that was told to bootstrap may start at any later time, even if its agent's decision has changed
 //! since.
-#![expect(
-    clippy::disallowed_types,
-    reason = "no order shows: the search visits states in the order of its queue"
-)]
+#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -146,20 +143,17 @@ impl Search {
             let mut paxos = PaxosInstance::new(host.record.clone());
             if paxos.learn(&theirs, &name(), DirectiveScope::Everywhere) {
                 let learnt = host.clone().evaluate_overrides(paxos, self.mutant);
-                steps.push((format!("hears from {}", other + 1), learnt));
+                steps.push((format!("syncs from {}", other + 1), learnt));
             }
         }
         for (number, (_, founders)) in (1..).zip(OVERRIDES).filter(|(_, (at, _))| *at == agent) {
             let founders: BTreeSet<NodeId> = founders.iter().copied().map(id).collect();
-            let has_said = host
-                .record
-                .knowledge
-                .foundings
-                .values()
-                .any(|founding| founding.operator().is_some() && founding.ballot().node == id(agent));
+            let has_issued = host.record.knowledge.foundings.values().any(|certificate| {
+                certificate.operator().is_some() && certificate.ballot().node == id(agent)
+            });
             let known: Vec<_> = (0..AGENTS).map(founder).collect();
             let known: Vec<_> = known.iter().collect();
-            let said = operator::build_override(
+            let built = operator::build_override(
                 &host.record,
                 &founders,
                 &known,
@@ -168,11 +162,11 @@ impl Search {
                 Author::default(),
                 host.server_data_state(),
             );
-            if let (false, Ok(certificate)) = (has_said, said) {
+            if let (false, Ok(certificate)) = (has_issued, built) {
                 let mut paxos = PaxosInstance::new(host.record.clone());
                 paxos.store_certificate(certificate);
                 steps.push((
-                    format!("says override {number}"),
+                    format!("issues override {number}"),
                     host.clone().evaluate_overrides(paxos, self.mutant),
                 ));
             }
@@ -189,9 +183,9 @@ impl Search {
             let paxos = PaxosInstance::new(asked.record.clone());
             steps.push(("asks".to_owned(), asked.evaluate_overrides(paxos, self.mutant)));
         }
-        if let Some(told) = host.pending_start.filter(|_| host.started.is_none()) {
-            let mut started = Host { pending_start: None, started: Some(told), ..host };
-            started.record.start_history_mut(told).begun = true;
+        if let Some(cluster_id) = host.pending_start.filter(|_| host.started.is_none()) {
+            let mut started = Host { pending_start: None, started: Some(cluster_id), ..host };
+            started.record.start_history_mut(cluster_id).begun = true;
             let paxos = PaxosInstance::new(started.record.clone());
             steps.push(("starts".to_owned(), started.evaluate_overrides(paxos, self.mutant)));
         }
@@ -206,7 +200,11 @@ impl Search {
             if let Some(other) =
                 host.pending_start.or(host.started).filter(|other| *other != group.cluster_id)
             {
-                return Err(format!("{}'s server of {other} is told {}", agent + 1, group.cluster_id));
+                return Err(format!(
+                    "server {} of cluster {other} is sent to {}",
+                    agent + 1,
+                    group.cluster_id
+                ));
             }
         }
         let known = hosts.iter().flat_map(|host| host.record.knowledge.foundings.values());
@@ -226,7 +224,7 @@ impl Search {
                 let are_rivals = !names(one, other) && !names(other, one);
                 if are_rivals && one.ids().any(|id| other.founder(id).is_some()) {
                     return Err(format!(
-                        "{} and {} have begun, and neither ends the other",
+                        "{} and {} have started, and neither replaces the other",
                         one.id(),
                         other.id()
                     ));
@@ -255,8 +253,8 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
     let mut seen: HashMap<World, Option<(World, String)>> = [(start, None)].into();
     let mut queue = VecDeque::from([start]);
     while let Some(world) = queue.pop_front() {
-        if let Err(broken) = search.check(&world) {
-            let mut trace = vec![broken];
+        if let Err(violation) = search.check(&world) {
+            let mut trace = vec![violation];
             let mut here = world;
             while let Some(Some((before, step))) = seen.get(&here).cloned() {
                 trace.push(step);

@@ -1,8 +1,8 @@
 //! Model check of the rollback guard: voter 0 restarts from a snapshot, and its inputs arrive in any order.
 //!
-//! A witness is a peer that remembers progress made after the snapshot. Safety: if every majority contains a witness, or gossip
-//! shows one alive, the server is never told to start. Liveness: without a witness, a majority's answers let it start. Peers only
-//! merge and serve replicated state, which agents without the guard do too.
+//! A witness is a peer that remembers progress made after the snapshot. Safety: if every majority contains a witness,
+//! or gossip shows one alive, the server is never told to start. Liveness: without a witness, a majority's answers let
+//! it start. Peers only merge and serve replicated state, which agents without the guard do too.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -86,10 +86,12 @@ impl Model {
     fn violation(&self) -> Option<Vec<Step>> {
         use Step::*;
         let mut steps: Vec<_> = (1..=self.peers.len()).map(Answer).chain([Attest]).collect();
-        // Larger clusters differ only in how answers are counted, so the other steps are explored with up to three voters.
+        // Larger clusters differ only in how answers are counted, so the other steps are explored with up to three
+        // voters.
         if self.peers.len() <= 2 {
             steps.extend([HourPasses, ReplayedAnswer, PeersSync, Restart]);
-            // An empty server withdraws its published progress, so a second rollback to an empty snapshot is not detectable.
+            // An empty server withdraws its published progress, so a second rollback to an empty snapshot is not
+            // detectable.
             let is_detectable = self.has_witness && self.taken != Snapshot::BeforeFirstStart;
             steps.extend(is_detectable.then_some(RevertAgain));
         }

@@ -5,10 +5,7 @@
 //! win on every node that has that report. The mutant assigns a new index to every report, so merely repeating the old
 //! list makes it win again.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "no order shows: the search visits states in the order of its queue"
-)]
+#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -57,7 +54,7 @@ fn report(known: &ReplicatedState, server: usize, is_new: bool, numbers_anew: bo
         knowledge: state,
         ..BootstrapRecord::blank(key(server))
     };
-    #[expect(clippy::disallowed_methods, reason = "some instant to start from; nothing depends on it")]
+    #[expect(clippy::disallowed_methods, reason = "the result does not depend on the time")]
     let now = Instant::now();
     let mut machine = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
     let voters: &[u16] = if is_new { &[1, 2] } else { &[1, 2, 3] };

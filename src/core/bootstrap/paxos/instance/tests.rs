@@ -7,7 +7,7 @@ use crate::bootstrap::{
     message::{Accept, Prepare, Promise},
 };
 
-/// Runs `run_as_server_0` as server 0, which counts the first `servers` servers as participants.
+/// Runs `act` as server 0, which counts the first `servers` servers as participants.
 fn run_as_server_0<R>(
     paxos: &mut PaxosInstance,
     servers: usize,
@@ -40,7 +40,7 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
     for body in [prepare, Body::Accept(Box::new(accept))] {
         let mut paxos = new();
         assert_eq!(run_as_server_0(&mut paxos, 3, |paxos, part| paxos.receive(id(2), &body, part)), None);
-        assert_eq!(paxos, new(), "nothing is promised to one who speaks for another");
+        assert_eq!(paxos, new(), "a request for another node's ballot changes nothing");
         assert!(run_as_server_0(&mut paxos, 3, |paxos, part| paxos.receive(id(1), &body, part)).is_some());
         assert_ne!(paxos, new());
     }
@@ -146,5 +146,5 @@ fn restores_report_number_and_accepted_overrides_from_peers() {
     assert!(paxos.learn(&theirs, &name(), DirectiveScope::Everywhere));
     let own = paxos.record().own_report().unwrap();
     assert_eq!((own.number, own.consents.keys().collect::<Vec<_>>()), (8, vec![&accepted]));
-    assert!(!paxos.learn(&theirs, &name(), DirectiveScope::Everywhere), "it has said more since");
+    assert!(!paxos.learn(&theirs, &name(), DirectiveScope::Everywhere), "the restored report is newer");
 }
