@@ -68,7 +68,7 @@ pub use crate::compat::gossip::*;
 /// 5. Publish `membership()`, or only the entries that `poll_change` reports.
 ///
 /// Internally, each component owns its state, reads a shared context and emits actions. Input handling starts in
-/// `course`, and the dispatch loop in `parts` executes the resulting actions.
+/// `input`, and the dispatch loop in `dispatch` executes the resulting actions.
 pub struct Gossip {
     /// The components, boxed because they are large and this struct is moved several times.
     parts: Box<GossipComponents>,
@@ -132,8 +132,9 @@ impl Gossip {
     /// Signs a bootstrap message and sends it to another member. Does nothing if that member is unknown, has failed or
     /// has left.
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
-        let is_there = |peer: &Peer| peer.id != self.me().id && self.parts.members.liveness(peer).is_active();
-        let Some(peer) = self.parts.members.peer(&to).filter(is_there) else { return };
+        let is_active_peer =
+            |peer: &Peer| peer.id != self.me().id && self.parts.members.liveness(peer).is_active();
+        let Some(peer) = self.parts.members.peer(&to).filter(is_active_peer) else { return };
         let seal = self.parts.local_key.sign_message(to, &message);
         let request = OutboundRequest::Ready(Request::Bootstrap(seal, message.into()));
         self.run_actions(
@@ -144,8 +145,8 @@ impl Gossip {
 
     /// Removes this generation of a node, and all earlier ones, from the membership. A process that still uses one of
     /// them is notified and rejoins in a new generation.
-    pub fn forget(&mut self, life: Peer, now: Instant) {
-        self.run_actions([Action::Forget(life)], now);
+    pub fn forget(&mut self, peer: Peer, now: Instant) {
+        self.run_actions([Action::Forget(peer)], now);
     }
 
     /// Returns a member's identity in its latest known generation, or `None` if the node is unknown.
@@ -293,8 +294,8 @@ impl Gossip {
     /// members but has not heard from any of them for some time.
     pub fn is_stale(&self, now: Instant) -> bool {
         let timeout = self.parts.timing.isolation_timeout();
-        let is_deaf = self.parts.members.silence(now).is_none_or(|silence| silence > timeout);
-        (!self.parts.swim.is_alone() && is_deaf)
+        let is_isolated = self.parts.members.silence(now).is_none_or(|silence| silence > timeout);
+        (!self.parts.swim.is_alone() && is_isolated)
             || self.parts.timers.has_stalled(self.parts.timing.stall() * 2, now)
     }
 
@@ -374,10 +375,10 @@ impl Gossip {
     /// Updates the last contact time, round-trip time, reachability and network coordinate of `member`, leaving its
     /// other fields unchanged.
     pub fn refresh_contact(&self, member: &mut Member) {
-        let (way, coordinates) = (self.parts.detector.path_stats(&member.id), &self.parts.coordinates);
+        let (path, coordinates) = (self.parts.detector.path_stats(&member.id), &self.parts.coordinates);
         let is_me = member.id == self.me().id;
         member.last_heard = self.last_heard(member.id);
-        (member.rtt, member.reach) = (way.rtt, way.reach);
+        (member.rtt, member.reach) = (path.rtt, path.reach);
         member.coordinate = if is_me { coordinates.own() } else { coordinates.of(&member.id) };
     }
 }
@@ -408,7 +409,7 @@ mod tests {
         wire::{self, Kind},
     };
 
-    #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
     pub(super) fn start() -> Instant {
         Instant::now()
     }
@@ -503,8 +504,8 @@ mod tests {
         let mut joiner = machine(200, now);
         joiner.set_seeds([hub.me().addr()], now);
         exchange_all(&mut joiner, &mut hub, now);
-        let nameless = (1..=120).filter(|number| joiner.metadata(key(*number).id()).is_none());
-        assert_eq!(nameless.collect::<Vec<_>>(), [0_u8; 0]);
+        let missing = (1..=120).filter(|number| joiner.metadata(key(*number).id()).is_none());
+        assert_eq!(missing.collect::<Vec<_>>(), [0_u8; 0]);
     }
 
     /// The SWIM engine normally rejoins when it hears that it was declared failed. That must not happen after a
@@ -523,8 +524,8 @@ mod tests {
         packet.extend(1_u16.to_be_bytes());
         put_member(&MemberState::down(*a.me()), &mut packet);
         send(&mut a, &packet, b.me().addr(), now);
-        assert_eq!(a.me().bump(), 0, "it has renewed itself");
-        assert_eq!(a.poll_transmit(), None, "it speaks again");
+        assert_eq!(a.me().bump(), 0, "a node that left must not rejoin");
+        assert_eq!(a.poll_transmit(), None, "a node that left must send nothing");
     }
 
     /// An attacker with a stolen key can tell a node that it has failed, which makes it start a new generation. Peers
@@ -541,7 +542,7 @@ mod tests {
         let ping = SwimMessage { message: MessageType::Ping(3), updates: vec![], items: vec![] };
         let ping = b.parts.swim.encode(&a.me().with_generation(Epoch(1), 0), &ping);
         send(&mut a, &ping, b.me().addr(), now);
-        let Some(Transmit { payload, .. }) = a.poll_transmit() else { panic!("it says nothing") };
+        let Some(Transmit { payload, .. }) = a.poll_transmit() else { panic!("the ping got no response") };
         b.handle_datagram(a.me().addr(), &payload, now);
         assert_eq!(b.parts.members.peer(&a.me().id), Some(*a.me()));
     }
@@ -570,13 +571,18 @@ mod tests {
                     break number;
                 }
             };
-            let draft = SwimMessage { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
-            let answer = b.parts.swim.encode(a.me(), &draft);
+            let swim_message =
+                SwimMessage { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
+            let answer = b.parts.swim.encode(a.me(), &swim_message);
             let before = a.counters().refused;
             now += Duration::from_millis(1);
             send(&mut a, &answer, b.me().addr(), now);
             assert_eq!(a.counters().refused, before + 1);
-            assert_eq!(a.member(b.me().id).unwrap().rtt, Some(Duration::from_millis(1)), "it is an answer");
+            assert_eq!(
+                a.member(b.me().id).unwrap().rtt,
+                Some(Duration::from_millis(1)),
+                "the ack still counts"
+            );
             assert_eq!(a.parts.coordinates.of(&b.me().id), None);
         }
     }
@@ -589,8 +595,8 @@ mod tests {
         let (mut a, mut b) = joined_pair(now);
         for from in 5..8 {
             let (from, accused) = (key(from).id(), *b.me());
-            let said = Accusation { from, accused, incarnation: 0, evidence: Evidence::Silent };
-            a.parts.handle_rumour(Rumour::Accused(said), now);
+            let accusation = Accusation { from, accused, incarnation: 0, evidence: Evidence::Silent };
+            a.parts.handle_rumour(Rumour::Accused(accusation), now);
         }
         assert!(a.parts.detector.is_redundant(&Accusation {
             from: a.me().id,
@@ -605,7 +611,7 @@ mod tests {
             exchange_all(&mut a, &mut b, now);
         }
         let incarnation = a.parts.members.member_state(&b.me().id).unwrap().incarnation;
-        assert!(incarnation > 0, "it has refuted");
+        assert!(incarnation > 0, "the member must refute");
     }
 
     /// The node's reply to itself was in flight when it started a new generation. That must not be mistaken for a
@@ -651,7 +657,11 @@ mod tests {
         send(&mut a, &update, b.me().addr(), now);
         assert_eq!(a.me().epoch(), Epoch(1));
         let copy = LocalKey::new(key(1), cluster(), 99, None);
-        assert_eq!(claim(&mut a, Some(copy)), Epoch(6), "a copy, or this node before its record went back");
+        assert_eq!(
+            claim(&mut a, Some(copy)),
+            Epoch(6),
+            "signed by a copy, or by this node before a rollback"
+        );
     }
 
     /// Drains and returns all pending events of a node.
@@ -674,7 +684,7 @@ mod tests {
                 wire::seal(&cluster(), Kind::Request, &encoding::cbor::write(&Request::Exchange(state())));
             a.handle_request(at, &mut request.to_vec(), now);
             let Dial { exchange, frame, .. } =
-                std::iter::from_fn(|| a.poll_dial()).last().expect("it looks for itself");
+                std::iter::from_fn(|| a.poll_dial()).last().expect("the node dials the claimed duplicate");
             let (_, payload) = wire::open(&cluster(), &frame).unwrap();
             let Ok(Request::Challenge(challenge)) = encoding::cbor::read(payload) else {
                 panic!("no challenge")
@@ -692,7 +702,7 @@ mod tests {
         assert_eq!(answered(&|_| Reply::State(state())), (false, vec![]));
         assert_eq!(answered(&by(3)), (false, vec![]));
         let stopped = Event::DuplicateId { addr: at, stopped: true };
-        assert_eq!(answered(&by(1)), (true, vec![stopped]), "an older process, which has the key");
+        assert_eq!(answered(&by(1)), (true, vec![stopped]), "an older process holds the key");
     }
 
     /// An epoch is persisted before it is announced, so an unknown signed epoch means that the state directory was
@@ -711,16 +721,16 @@ mod tests {
             a.run_actions([Action::HandleForeignGeneration(*record.life())], now);
             (events(&mut a), a.me().epoch())
         };
-        assert_eq!(sees(4), (vec![], Epoch(10)), "its start before this one");
+        assert_eq!(sees(4), (vec![], Epoch(10)), "the epoch of the previous run");
         assert_eq!(sees(5), (vec![Event::ForeignLife(false)], Epoch(10)));
-        assert_eq!(sees(6), (vec![], Epoch(10)), "told before");
+        assert_eq!(sees(6), (vec![], Epoch(10)), "already reported");
         assert_eq!(sees(12), (vec![Event::SaveEpoch(Epoch(13))], Epoch(13)));
         assert_eq!(
             sees(14),
             (vec![Event::ForeignLife(true)], Epoch(13)),
-            "it has begun a later life: it runs"
+            "the other process raised its epoch, so it is running"
         );
-        assert_eq!(sees(16), (vec![], Epoch(13)), "two that cannot reach each other would go on for ever");
+        assert_eq!(sees(16), (vec![], Epoch(13)), "partitioned duplicates must not raise epochs forever");
     }
 
     /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed
@@ -749,7 +759,7 @@ mod tests {
         let (mut a, b) = joined_pair(now);
         let record = |number| fake_node(number, b.me().addr()).1;
         let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
-        let tell = |a: &mut Gossip, records: Vec<Arc<Record>>| {
+        let send_state = |a: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState { records, members, ..b.parts.shared_state() };
             let request = encoding::cbor::write(&Request::Exchange(state.encode()));
@@ -757,23 +767,23 @@ mod tests {
             a.handle_request(b.me().addr(), &mut request.to_vec(), now)
         };
         let all: Vec<_> = (0..MAX_MEMBERS + 1_000).map(record).collect();
-        assert!(tell(&mut a, all.clone()).is_none(), "more than there can be");
+        assert!(send_state(&mut a, all.clone()).is_none(), "the state exceeds the member limit");
         for some in all.chunks(MAX_VERIFIED) {
-            tell(&mut a, some.to_vec()).unwrap();
+            send_state(&mut a, some.to_vec()).unwrap();
         }
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         let more = [record(100_000), record(100_001)];
         let items =
             more.iter().map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
-        let told = message(&b, &a, more.iter().map(alive).collect(), items.collect());
-        send(&mut a, &told, b.me().addr(), now);
+        let gossip_message = message(&b, &a, more.iter().map(alive).collect(), items.collect());
+        send(&mut a, &gossip_message, b.me().addr(), now);
         a.parts.actions.push_front(a.parts.add_if_new(&more[0].life().peer()));
         a.parts.dispatch(now);
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         // Updates about known members are still processed.
         let known = record(5).life().peer();
-        let told = message(&b, &a, vec![MemberState::down(known)], vec![]);
-        send(&mut a, &told, b.me().addr(), now);
+        let gossip_message = message(&b, &a, vec![MemberState::down(known)], vec![]);
+        send(&mut a, &gossip_message, b.me().addr(), now);
         let status = a.status(known.id);
         assert_ne!(status, Some(MemberStatus::Alive));
     }
@@ -785,14 +795,14 @@ mod tests {
         let (mut a, b) = joined_pair(now);
         for number in 0..6_000 {
             let (own, record) = fake_node(number, b.me().addr());
-            let life = record.life().peer();
+            let peer = record.life().peer();
             let evidence = Evidence::Silent;
-            let said = Accusation { from: life.id, accused: life, incarnation: 0, evidence };
-            let leave = own.sign_leave(life.with_generation(life.epoch(), 1));
-            let items =
-                [Rumour::Left(own.sign_leave(life).into()), Rumour::Accused(said)].map(|item| item.encode());
-            let told = message(&b, &a, vec![], items.into());
-            send(&mut a, &told, b.me().addr(), now);
+            let accusation = Accusation { from: peer.id, accused: peer, incarnation: 0, evidence };
+            let leave = own.sign_leave(peer.with_generation(peer.epoch(), 1));
+            let items = [Rumour::Left(own.sign_leave(peer).into()), Rumour::Accused(accusation)]
+                .map(|item| item.encode());
+            let gossip_message = message(&b, &a, vec![], items.into());
+            send(&mut a, &gossip_message, b.me().addr(), now);
             let leave = wire::seal(&cluster(), Kind::Goodbye, &leave::payload(&leave));
             a.handle_datagram(b.me().addr(), &leave, now);
         }
@@ -815,7 +825,7 @@ mod tests {
         let record = Arc::clone(a.parts.members.record(&me.id).unwrap());
         b.parts.handle_rumour(Rumour::Metadata(me, record), begin);
         b.parts.dispatch(begin);
-        let (mut asked, mut now) = (0, begin);
+        let (mut dials, mut now) = (0, begin);
         while now < begin + Duration::from_secs(60) {
             for _ in 0..2 {
                 let (from, to) = (&mut a, &mut b);
@@ -824,7 +834,7 @@ mod tests {
                     to.handle_datagram(from.me().addr(), &payload, now);
                 }
                 while let Some(Dial { exchange, .. }) = from.poll_dial() {
-                    asked += 1;
+                    dials += 1;
                     from.handle_reply(exchange, Err(DialError::Failed("refused".to_owned())), now);
                 }
                 std::mem::swap(&mut a, &mut b);
@@ -833,8 +843,8 @@ mod tests {
         }
         assert_eq!(a.metadata(b.me().id), None);
         assert_eq!(a.status(b.me().id), Some(MemberStatus::Alive));
-        eprintln!("{asked} streams");
-        assert!(asked < 120, "{asked} streams in a minute");
+        eprintln!("{dials} streams");
+        assert!(dials < 120, "{dials} streams in a minute");
     }
 
     /// One packet that claims a near-maximum epoch for a node could lock that node out permanently, because no later
@@ -854,7 +864,7 @@ mod tests {
         node.parts.handle_rumour(Rumour::Left(leave.into()), now);
         assert!(
             !node.parts.members.has_left(&other.with_generation(wall, 0)),
-            "its next life would be over before it begins"
+            "a far-future leave message must not apply to the current generation"
         );
         assert!(std::iter::from_fn(|| node.poll_event()).next().is_none());
     }
@@ -864,29 +874,29 @@ mod tests {
     fn forgotten_node_rejoins_only_in_later_generation() {
         let now = start();
         let (mut a, mut b) = joined_pair(now);
-        let life = *b.me();
-        a.forget(life, now);
-        assert_eq!((a.member(life.id), a.membership().members.len()), (None, 1));
+        let peer = *b.me();
+        a.forget(peer, now);
+        assert_eq!((a.member(peer.id), a.membership().members.len()), (None, 1));
         for state in [SwimStatus::Alive, SwimStatus::Down] {
-            let mut told = machine(3, now).parts.shared_state();
-            told.members.push(MemberState::new(life, 0, state));
-            let request = encoding::cbor::write(&Request::Exchange(told.encode()));
+            let mut peer_state = machine(3, now).parts.shared_state();
+            peer_state.members.push(MemberState::new(peer, 0, state));
+            let request = encoding::cbor::write(&Request::Exchange(peer_state.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now).unwrap();
-            let stamp = Stamp { epoch: life.epoch(), version: 9 };
+            let stamp = Stamp { epoch: peer.epoch(), version: 9 };
             let proof = *LocalKey::new(key(2), cluster(), 0, None)
-                .record(life.addr(), stamp, metadata("n2"))
+                .record(peer.addr(), stamp, metadata("n2"))
                 .unwrap()
                 .life();
-            a.parts.handle_rumour(Rumour::Announced(life, proof.into()), now);
+            a.parts.handle_rumour(Rumour::Announced(peer, proof.into()), now);
             a.parts.dispatch(now);
-            assert_eq!(a.status(life.id), None, "{state:?}");
+            assert_eq!(a.status(peer.id), None, "{state:?}");
         }
         b.join([a.me().addr()], now);
         exchange_all(&mut a, &mut b, now);
-        assert!(b.me().bump() > life.bump(), "it has renewed itself");
-        assert_eq!(a.status(life.id), Some(MemberStatus::Alive));
-        assert_eq!(a.peer(life.id), Some(*b.me()));
+        assert!(b.me().bump() > peer.bump(), "the node rejoins in a new generation");
+        assert_eq!(a.status(peer.id), Some(MemberStatus::Alive));
+        assert_eq!(a.peer(peer.id), Some(*b.me()));
     }
 
     #[test]

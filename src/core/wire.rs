@@ -1,6 +1,6 @@
 //! The envelope around every UDP datagram and TCP frame, which is checked before foca or any codec sees the payload. It
-//! carries a version and binds the packet to the cluster name, so that clusters never merge. `plain` implements the
-//! unencrypted envelope and `sealed` the encrypted one.
+//! carries a version and binds the packet to the cluster name, so that clusters never merge. `plaintext` implements the
+//! unencrypted envelope and `encrypted` the encrypted one.
 
 mod encrypted;
 mod error;

@@ -1,5 +1,5 @@
-//! Actions that the gossip components emit instead of calling each other. Only `Parts::dispatch` executes them, one at a
-//! time.
+//! Actions that the gossip components emit instead of calling each other. Only `GossipComponents::dispatch` executes
+//! them, one at a time.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// A unit of work for the dispatch loop, `Parts::dispatch`.
+/// A unit of work for the dispatch loop, `GossipComponents::dispatch`.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Starts the next probe immediately.
@@ -29,7 +29,7 @@ pub(super) enum Action {
     Apply(Vec<MemberState>, Dissemination),
     /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
     AddMember(MemberState),
-    /// Merges the members from another node's state, following the rules in `merging::weigh`.
+    /// Merges the members from another node's state, following the rules in `sync::merge`.
     MergeMembers(Vec<MemberState>, Dissemination),
     /// Suspects a member that another node's state lists as failed.
     SuspectDeclared(MemberState),
@@ -285,15 +285,15 @@ mod tests {
 
     #[test]
     fn actions_run_depth_first_and_deferred_actions_run_last() {
-        let mut agenda = ActionQueue::default();
-        agenda.defer([named(8), named(9)]);
-        agenda.push_front([named(1), named(5)]);
-        let mut order = vec![name(&agenda.pop().unwrap())];
-        agenda.push_front([named(2), named(3)]);
-        agenda.defer_first(named(7));
-        assert!(agenda.pop_deferred().is_none(), "others are to be carried out");
-        order.extend(std::iter::from_fn(|| agenda.pop()).map(|action| name(&action)));
-        order.extend(std::iter::from_fn(|| agenda.pop_deferred()).map(|action| name(&action)));
+        let mut queue = ActionQueue::default();
+        queue.defer([named(8), named(9)]);
+        queue.push_front([named(1), named(5)]);
+        let mut order = vec![name(&queue.pop().unwrap())];
+        queue.push_front([named(2), named(3)]);
+        queue.defer_first(named(7));
+        assert!(queue.pop_deferred().is_none(), "immediate actions are still pending");
+        order.extend(std::iter::from_fn(|| queue.pop()).map(|action| name(&action)));
+        order.extend(std::iter::from_fn(|| queue.pop_deferred()).map(|action| name(&action)));
         assert_eq!(order, [1, 2, 3, 5, 7, 8, 9]);
     }
 }

@@ -121,29 +121,31 @@ impl Coordinates {
     /// Updates this node's position with the algorithm in figure 3 of the Vivaldi paper, limiting the effect of one
     /// sample.
     fn update_position(&mut self, rtt: f64, theirs: &Coordinate) {
-        let place = theirs.position();
-        let apart = distance(&self.position, &place);
+        let peer_position = theirs.position();
+        let separation = distance(&self.position, &peer_position);
         let heights = self.height + theirs.height();
-        let short = rtt - (apart + heights);
+        let residual = rtt - (separation + heights);
         let weight = self.error / (self.error + theirs.error().max(MIN_ERROR));
-        let surprise = (short.abs() / rtt).min(MAX_ERROR_FACTOR * self.error).min(1.0);
+        let sample_error = (residual.abs() / rtt).min(MAX_ERROR_FACTOR * self.error).min(1.0);
         let gain = GAIN * weight;
-        self.error = (self.error * (1.0 - gain) + surprise * gain).clamp(MIN_ERROR, 1.0);
-        let force = gain * (surprise * rtt).copysign(short);
-        let direction = self.direction(&place, apart);
+        self.error = (self.error * (1.0 - gain) + sample_error * gain).clamp(MIN_ERROR, 1.0);
+        let force = gain * (sample_error * rtt).copysign(residual);
+        let direction = self.direction(&peer_position, separation);
         for (axis, along) in self.position.iter_mut().zip(direction) {
             *axis = (*axis + along * force) * (1.0 - GRAVITY);
         }
-        if apart > MIN_HEIGHT {
-            self.height = (self.height + force * heights / apart).max(MIN_HEIGHT);
+        if separation > MIN_HEIGHT {
+            self.height = (self.height + force * heights / separation).max(MIN_HEIGHT);
         }
     }
 
-    /// Returns the unit vector pointing away from `place`, or a random one if this node is at `place`.
-    fn direction(&mut self, place: &[f64; DIMENSIONS], apart: f64) -> [f64; DIMENSIONS] {
-        if apart > MIN_HEIGHT / 10.0 {
+    /// Returns the unit vector pointing away from `peer_position`, or a random one if this node is there too.
+    fn direction(&mut self, peer_position: &[f64; DIMENSIONS], separation: f64) -> [f64; DIMENSIONS] {
+        if separation > MIN_HEIGHT / 10.0 {
             let mut away = self.position;
-            away.iter_mut().zip(place).for_each(|(axis, theirs)| *axis = (*axis - theirs) / apart);
+            away.iter_mut()
+                .zip(peer_position)
+                .for_each(|(axis, theirs)| *axis = (*axis - theirs) / separation);
             return away;
         }
         let random: [f64; DIMENSIONS] = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
@@ -169,10 +171,10 @@ impl Coordinates {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();
         known.acks_since_sent = known.acks_since_sent.saturating_add(1);
-        let timeout = RESEND_DISTANCE + known.median_rtt().unwrap_or_default().mul_f64(RESEND_RTT_FRACTION);
-        let stale = known
-            .last_sent
-            .is_none_or(|(life, told)| life != *peer || distance_moved(&told, &own) > timeout.as_secs_f64());
+        let threshold = RESEND_DISTANCE + known.median_rtt().unwrap_or_default().mul_f64(RESEND_RTT_FRACTION);
+        let stale = known.last_sent.is_none_or(|(identity, sent)| {
+            identity != *peer || distance_moved(&sent, &own) > threshold.as_secs_f64()
+        });
         if !stale && known.acks_since_sent < RESEND_AFTER_ACKS {
             return None;
         }
@@ -257,19 +259,22 @@ mod tests {
     #[test]
     fn coordinate_is_sent_initially_after_moving_and_periodically() {
         let mut a = node(1);
-        assert_eq!(a.update_for(&peer(2)), None, "it knows nothing yet");
+        assert_eq!(a.update_for(&peer(2)), None, "no round trip has been measured");
         a.measure(peer(2).id, 10 * MS);
-        let told = |a: &mut Coordinates, to| a.update_for(&to).is_some();
-        assert!(told(&mut a, peer(2)));
-        let next = (1..).find(|_| told(&mut a, peer(2)));
+        let sent = |a: &mut Coordinates, to| a.update_for(&to).is_some();
+        assert!(sent(&mut a, peer(2)));
+        let next = (1..).find(|_| sent(&mut a, peer(2)));
         assert_eq!(next, Some(usize::from(RESEND_AFTER_ACKS)));
-        assert!(told(&mut a, peer(2).with_generation(Epoch(1), 1)), "a new life has forgotten it");
-        assert!(!told(&mut a, peer(2).with_generation(Epoch(1), 1)));
+        assert!(
+            sent(&mut a, peer(2).with_generation(Epoch(1), 1)),
+            "a new generation needs the coordinate again"
+        );
+        assert!(!sent(&mut a, peer(2).with_generation(Epoch(1), 1)));
         a.position = [0.001, 0.0, 0.0];
         a.measure(peer(2).id, 10 * MS);
         assert!(
-            told(&mut a, peer(2).with_generation(Epoch(1), 1)),
-            "it has moved by a tenth of the round trip"
+            sent(&mut a, peer(2).with_generation(Epoch(1), 1)),
+            "the coordinate moved by a tenth of the round trip"
         );
     }
 }

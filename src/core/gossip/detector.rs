@@ -1,7 +1,7 @@
 //! The failure detector: tracks which members are suspected, how long they have to refute, and when they are declared
 //! failed. In foca a suspicion is a single timer on the probing node. Here the timeout shrinks as other members confirm
-//! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of in their own time, and the
-//! suspect is notified directly.
+//! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of at their next scheduled probe,
+//! and the suspect is notified directly.
 
 mod confirm_probe;
 mod confirmations;
@@ -140,15 +140,15 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let said = Accusation { from: context.me().id, accused: *accused, incarnation, evidence };
-        if !self.is_redundant(&said) {
-            out.push(Action::Broadcast(Rumour::Accused(said)));
+        let accusation = Accusation { from: context.me().id, accused: *accused, incarnation, evidence };
+        if !self.is_redundant(&accusation) {
+            out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
     }
 
     /// Returns true if enough equivalent accusations against the member are known that another would be redundant.
-    pub(super) fn is_redundant(&self, said: &Accusation) -> bool {
-        self.confirmations.is_redundant(said)
+    pub(super) fn is_redundant(&self, accusation: &Accusation) -> bool {
+        self.confirmations.is_redundant(accusation)
     }
 
     /// Handles another node's accusation, that is, its report that it suspects a member.
@@ -157,11 +157,11 @@ impl Detector {
     /// directly, and an unrefuted accusation could confirm an unrelated suspicion an hour later.
     pub(super) fn handle_accusation(
         &mut self,
-        said: Accusation,
+        accusation: Accusation,
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Accusation { from, accused, incarnation, .. } = said;
+        let Accusation { from, accused, incarnation, .. } = accusation;
         let me = context.me();
         if accused == me {
             let suspect = MemberState::new(me, incarnation, SwimStatus::Suspect);
@@ -171,21 +171,20 @@ impl Detector {
             context.members.liveness(&accused),
             MemberLiveness::Unknown | MemberLiveness::OtherGeneration
         );
-        if from != me.id && is_present && !self.is_redundant(&said) {
-            self.confirmations.insert(said);
+        if from != me.id && is_present && !self.is_redundant(&accusation) {
+            self.confirmations.insert(accusation);
             self.schedule_review(&accused.id, context, out);
         }
     }
 
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
-        let timeout = self.flapping.timeout_factor(suspicion.accused.id, context.now);
-        let confirmed = context.timing.suspicion * timeout;
+        let factor = self.flapping.timeout_factor(suspicion.accused.id, context.now);
+        let confirmed = context.timing.suspicion * factor;
         // A failed connection is weak evidence if packets are being lost, or if the member was wrongly declared failed
         // before.
-        let unreached = if timeout > 1 || self.sees_loss() { confirmed } else { context.timing.unreached };
-        let waits =
-            SuspicionTimeouts { confirmed, unreachable: unreached, refused: context.timing.refute_timeout() };
-        suspicion.deadline(&self.confirmers(suspicion), waits, context.size().saturating_sub(2))
+        let unreachable = if factor > 1 || self.sees_loss() { confirmed } else { context.timing.unreached };
+        let timeouts = SuspicionTimeouts { confirmed, unreachable, refused: context.timing.refute_timeout() };
+        suspicion.deadline(&self.confirmers(suspicion), timeouts, context.size().saturating_sub(2))
     }
 
     /// Returns the evidence reported by each other node that confirms this suspicion.
@@ -237,11 +236,13 @@ impl Detector {
             return self.restart_suspicion(id, context, rng, out);
         }
         let is_alone = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
-        let unshared = suspicion.is_uncorroborated(&confirmers, context);
-        if unshared && self.open_suspicions.get_mut(&id).is_some_and(Suspicion::try_postpone) {
+        let is_uncorroborated = suspicion.is_uncorroborated(&confirmers, context);
+        if is_uncorroborated && self.open_suspicions.get_mut(&id).is_some_and(Suspicion::try_postpone) {
             return self.restart_suspicion(id, context, rng, out);
         }
-        if self.open_suspicions.remove(&id).is_some_and(|suspicion| suspicion.is_announced) && !unshared {
+        if self.open_suspicions.remove(&id).is_some_and(|suspicion| suspicion.is_announced)
+            && !is_uncorroborated
+        {
             notify_members(&MemberState::new(accused, incarnation, SwimStatus::Down), context, out);
         }
         let judge = if is_alone { LocalConnectivity::CutOff } else { LocalConnectivity::Connected };
@@ -310,15 +311,15 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(ConfirmProbe { accused, since, requesters: askers }) = self.confirm_probes.end(id) else {
+        let Some(ConfirmProbe { accused, since, requesters }) = self.confirm_probes.end(id) else {
             return;
         };
         let Some(known) = context.members.active_state(&accused) else { return };
         let heard = context.members.heard(id);
         let answered = heard.is_some_and(|heard| heard.peer == accused && heard.at >= since);
         if answered && evidence == Evidence::Silent {
-            let tell = |asker| Action::Send(asker, SwimMessage::update(known));
-            return out.extend(askers.into_iter().map(tell));
+            let send_update = |asker| Action::Send(asker, SwimMessage::update(known));
+            return out.extend(requesters.into_iter().map(send_update));
         }
         let incarnation = known.incarnation;
         out.push(Action::Suspect(SuspicionReport {
@@ -327,9 +328,9 @@ impl Detector {
             evidence,
             source: SuspicionSource::Check,
         }));
-        let said = Accusation { from: context.me().id, accused, incarnation, evidence };
-        let item = Rumour::Accused(said).encode();
-        out.extend(askers.into_iter().map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))));
+        let accusation = Accusation { from: context.me().id, accused, incarnation, evidence };
+        let item = Rumour::Accused(accusation).encode();
+        out.extend(requesters.into_iter().map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))));
     }
 
     /// Handles the end of a TCP ping or confirmation probe. `failure` is `None` if a response arrived.
@@ -454,8 +455,9 @@ impl Detector {
         let round_trip = self.probes.record_ack(header, transport, context.now);
         self.probes.relay(header, context.timing, out);
         let last = self.probes.answered_target().map(|(_, sent)| sent);
-        let begins = matches!(header.message, MessageType::Ping(_)) && probe_schedule::is_due(last, context);
-        out.extend(begins.then_some(Action::Probe));
+        let starts_probe =
+            matches!(header.message, MessageType::Ping(_)) && probe_schedule::is_due(last, context);
+        out.extend(starts_probe.then_some(Action::Probe));
         round_trip
     }
 
@@ -483,8 +485,8 @@ impl Detector {
     /// target missed the probe but its own messages still arrive (one-way connectivity), returns its id instead of
     /// suspecting it.
     pub(super) fn end_probe(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
-        let speaker = self.one_way.check_probe(&mut self.probes, context);
-        if speaker.is_none()
+        let one_way = self.one_way.check_probe(&mut self.probes, context);
+        if one_way.is_none()
             && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
             let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
@@ -497,7 +499,7 @@ impl Detector {
             }
             None => {}
         }
-        speaker
+        one_way
     }
 
     /// Worsens the local health score because this node is running slowly.
@@ -561,17 +563,10 @@ impl Detector {
 
     /// Clears all suspicions, both this node's own and those reported by other nodes.
     pub(super) fn clear_suspicions(&mut self) {
-        let Self {
-            open_suspicions: cases,
-            confirm_probes: checks,
-            confirmations: accusers,
-            reminded,
-            pending_declarations: sentenced,
-            ..
-        } = self;
-        cases.clear();
-        (*checks, *accusers) = (ConfirmProbes::default(), Confirmations::default());
-        reminded.clear();
-        sentenced.clear();
+        self.open_suspicions.clear();
+        self.confirm_probes = ConfirmProbes::default();
+        self.confirmations = Confirmations::default();
+        self.reminded.clear();
+        self.pending_declarations.clear();
     }
 }

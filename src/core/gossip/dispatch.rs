@@ -1,5 +1,5 @@
 //! The gossip components and the dispatch loop, which executes actions and processes the SWIM engine's output.
-//! Components do not call each other; only this file, `course` and `lives` coordinate them.
+//! Components do not call each other; only this file, `input` and `identity::generation` coordinate them.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -159,8 +159,8 @@ impl GossipComponents {
                 let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
                 out.push(Action::Suspect(SuspicionReport { accused, incarnation, evidence, source }));
             }
-            FocaOutput::ReapAfter(life, after) => {
-                self.timers.schedule_after(now, TimerDelay::Exactly(after), TimerEvent::Reap(life));
+            FocaOutput::ReapAfter(identity, after) => {
+                self.timers.schedule_after(now, TimerDelay::Exactly(after), TimerEvent::Reap(identity));
             }
             FocaOutput::Timer(timer, after) => {
                 let wait = self.detector.timer_delay(&timer, after, &self.timing);
@@ -224,7 +224,7 @@ impl GossipComponents {
         let context = gossip_context!(self, now);
         match action {
             Action::Probe => self.timers.bring_forward(|tick| self.swim.is_probe(tick), now),
-            Action::Apply(members, telling) => self.swim.apply_all(members, telling),
+            Action::Apply(members, dissemination) => self.swim.apply_all(members, dissemination),
             Action::AddMember(member) => self.add_member(member),
             Action::MergeMembers(members, spread) => {
                 merge::merge_members(members, spread, &context, &mut out)
@@ -236,10 +236,10 @@ impl GossipComponents {
             Action::HandleForeignGeneration(peer) => self.handle_foreign_generation(&peer, &mut out, now),
             Action::Challenge(to) => self.challenge_untrusted(to, now),
             Action::RecordLeave(left) => self.record_leave(left),
-            Action::Forget(life) => self.forget(&life),
-            Action::RecordAbsence(away) => self.record_absence(away, now),
+            Action::Forget(identity) => self.forget(&identity),
+            Action::RecordAbsence(absences) => self.record_absence(absences, now),
             Action::RunTimer(timer) => self.swim.run_timer(timer),
-            Action::RemoveDown(life) => self.swim.remove_down(life),
+            Action::RemoveDown(identity) => self.swim.remove_down(identity),
             Action::Gossip => self.swim.gossip(),
             Action::Leave => self.swim.leave(),
             Action::Renew { me, there } => self.renew(me, there, &mut out, now),
@@ -249,11 +249,11 @@ impl GossipComponents {
                     self.swim.broadcast(&Rumour::Metadata(owner, Arc::clone(record)).encode());
                 }
             }
-            Action::SendLeave(listeners) => {
+            Action::SendLeave(recipients) => {
                 let payload = leave::payload(&self.local_key.sign_leave(context.me()));
-                listeners.into_iter().for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
+                recipients.into_iter().for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
             }
-            Action::Send(to, draft) => self.link.send_unsolicited(to.addr(), &self.swim.encode(&to, &draft)),
+            Action::Send(to, msg) => self.link.send_unsolicited(to.addr(), &self.swim.encode(&to, &msg)),
             Action::Dial { to, question, purpose } => {
                 self.queue_request(to, question, purpose, &mut out, now)
             }
@@ -310,8 +310,8 @@ impl GossipComponents {
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let is_filled_here = matches!(question, OutboundRequest::State | OutboundRequest::Digest);
-        if is_filled_here && self.link.is_pending(to, purpose) {
+        let is_encoded_later = matches!(question, OutboundRequest::State | OutboundRequest::Digest);
+        if is_encoded_later && self.link.is_pending(to, purpose) {
             return self.skip_dial(purpose);
         }
         if self.phase != GossipPhase::Running {
@@ -321,8 +321,8 @@ impl GossipComponents {
         let content = match question {
             OutboundRequest::State => DialContent::State,
             OutboundRequest::Digest => DialContent::Digest,
-            OutboundRequest::Swim(peer, draft) => {
-                ready(&Request::Swim(self.swim.encode(&peer, &draft).into()))
+            OutboundRequest::Swim(peer, swim_message) => {
+                ready(&Request::Swim(self.swim.encode(&peer, &swim_message).into()))
             }
             OutboundRequest::EncodedSwim(message) => ready(&Request::Swim(message.into())),
             OutboundRequest::Ready(request) => ready(&request),
@@ -405,7 +405,7 @@ impl GossipComponents {
             Rumour::Left(leave) => {
                 out.extend((leave.peer().id != me.id).then_some(Action::RecordLeave(*leave)));
             }
-            Rumour::Accused(said) => self.detector.handle_accusation(said, &context, &mut out),
+            Rumour::Accused(accusation) => self.detector.handle_accusation(accusation, &context, &mut out),
             Rumour::Check { asker, accused, incarnation } => {
                 self.detector.start_confirm_probe(asker, &accused, incarnation, &context, &mut out);
             }
@@ -421,14 +421,14 @@ impl GossipComponents {
     /// Decides how to filter one membership update. Updates about this node's current epoch go to the SWIM engine,
     /// which refutes them if needed.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
-        let (life, me) = (&update.peer, self.swim.identity());
-        if !self.epoch_limit.allows(life.epoch(), now) {
+        let (peer, me) = (&update.peer, self.swim.identity());
+        if !self.epoch_limit.allows(peer.epoch(), now) {
             UpdateDisposition::Drop
-        } else if life.id == me.id {
-            if life.epoch() == me.epoch() { UpdateDisposition::Keep } else { UpdateDisposition::Drop }
-        } else if self.members.is_forgotten(life) {
+        } else if peer.id == me.id {
+            if peer.epoch() == me.epoch() { UpdateDisposition::Keep } else { UpdateDisposition::Drop }
+        } else if self.members.is_forgotten(peer) {
             UpdateDisposition::Drop
-        } else if self.members.is_proven(life) {
+        } else if self.members.is_proven(peer) {
             self.members.classify_update(update)
         } else {
             UpdateDisposition::Unproven
@@ -447,7 +447,7 @@ impl GossipComponents {
             Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
             Rumour::Announced(owner, generation) => is_news(owner.id, generation.stamp()),
             Rumour::Left(_) | Rumour::Healed { .. } => has_room,
-            Rumour::Accused(said) => has_room && !self.detector.is_redundant(said),
+            Rumour::Accused(accusation) => has_room && !self.detector.is_redundant(accusation),
             Rumour::Check { .. } | Rumour::Nack(_) | Rumour::Coordinate(..) => false,
         }
     }
@@ -462,9 +462,9 @@ impl GossipComponents {
         let known = self.members.peer(&peer.id);
         let is_news = known.is_none_or(|known| peer.is_later_than(&known));
         let is_other = peer.id != self.swim.me().id;
-        let is_over = self.members.has_left(peer) || self.members.is_forgotten(peer);
-        let may = is_other && is_news && self.members.is_proven(peer) && !is_over;
-        may.then(|| Action::AddMember(MemberState::new(*peer, 0, SwimStatus::Alive)))
+        let is_retired = self.members.has_left(peer) || self.members.is_forgotten(peer);
+        let should_add = is_other && is_news && self.members.is_proven(peer) && !is_retired;
+        should_add.then(|| Action::AddMember(MemberState::new(*peer, 0, SwimStatus::Alive)))
     }
 
     fn add_member(&mut self, member: MemberState) {
@@ -529,20 +529,20 @@ impl GossipComponents {
     ) -> SharedState {
         let (sender, now) = (self.swim.me(), self.timers.last_poll());
         let down = members.iter().filter(|member| member.status == SwimStatus::Down);
-        let away = down.map(|member| (member.peer.id, self.members.absent_for(&member.peer, now))).collect();
-        let standing =
+        let absences =
+            down.map(|member| (member.peer.id, self.members.absent_for(&member.peer, now))).collect();
+        let strength =
             self.partition.side_strength(&sender, &self.members, self.timing.isolation_timeout(), now);
-        SharedState { sender, members, left, records, strength: standing, absences: away, is_partial: false }
+        SharedState { sender, members, left, records, strength, absences, is_partial: false }
     }
 
     /// Decodes a peer's state, verifying only the metadata records and leave messages that are new to this node.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
-        let Self { local_key: own, members: table, swim: engine, .. } = self;
+        let Self { local_key: own, members: table, swim, .. } = self;
         let is_wanted = |record: &UnverifiedProof| {
-            own.is_from_other_process(record)
-                || table.wants_record(engine.me().id, record.owner, record.stamp)
+            own.is_from_other_process(record) || table.wants_record(swim.me().id, record.owner, record.stamp)
         };
-        let me = engine.me().id;
-        SharedState::decode(state, is_wanted, |life| !table.has_left(life), me, engine.verifier())
+        let me = swim.me().id;
+        SharedState::decode(state, is_wanted, |peer| !table.has_left(peer), me, swim.verifier())
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn signed_leave(number: u8) -> LeaveMessage {
 }
 
 /// Returns an arbitrary instant to use as the start of a test.
-#[expect(clippy::disallowed_methods, reason = "nothing depends on which time it is")]
+#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
 pub(super) fn start() -> Instant {
     Instant::now()
 }
@@ -69,16 +69,15 @@ impl ClusterFixture {
     /// Creates node 1's view with the given members, all alive.
     pub(super) fn of(numbers: impl IntoIterator<Item = u8>) -> Self {
         let now = start();
-        let (timing, horizon) = (Timing::LAN, EpochLimit::new(Epoch(0), now));
-        let engine = FocaAdapter::new(
+        let (timing, epoch_limit) = (Timing::LAN, EpochLimit::new(Epoch(0), now));
+        let swim = FocaAdapter::new(
             peer(1),
             &timing,
             StdRng::seed_from_u64(2),
             RecordVerifier::new(cluster(), Record::read),
         );
-        let table = MemberTable::new(peer(1).id);
-        let mut view =
-            Self { swim: engine, members: table, timing, now, epoch_limit: horizon, is_settling: false };
+        let members = MemberTable::new(peer(1).id);
+        let mut view = Self { swim, members, timing, now, epoch_limit, is_settling: false };
         numbers.into_iter().for_each(|number| view.apply(MemberState::alive(peer(number))));
         view
     }

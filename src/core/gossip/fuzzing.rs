@@ -1,7 +1,7 @@
 //! Fuzz targets for gossip: each decoder in isolation, and a whole state machine fed by malicious peers of the same
 //! cluster that can send arbitrary messages. This code is not compiled into the agent.
 
-#![expect(clippy::unwrap_in_result, reason = "what cannot happen should stop the fuzzer")]
+#![expect(clippy::unwrap_in_result, reason = "a violated invariant should stop the fuzzer")]
 
 use std::{
     net::SocketAddr,
@@ -76,7 +76,7 @@ pub(crate) fn swim(data: &[u8]) {
 pub(crate) fn rumour(data: &[u8]) {
     let Ok(rumour) = rumours::read(data, &me(), &reader()) else { return };
     let written = rumour.encode();
-    let again = rumours::read(&written, &me(), &reader()).expect("it was written here");
+    let again = rumours::read(&written, &me(), &reader()).expect("the encoder's own output decodes");
     assert_eq!(again.encode(), written);
 }
 
@@ -106,20 +106,20 @@ pub(crate) fn frame(data: &[u8]) {
     }
     if let Ok(state) = state(&mut Unstructured::new(data)) {
         let (members, left) = (state.members.len(), state.left.len());
-        let state = decode(state.encode()).expect("it was written here");
+        let state = decode(state.encode()).expect("the encoder's own output decodes");
         assert_eq!((state.members.len(), state.left.len()), (members, left));
     }
 }
 
 fn assert_round_trip<T: minicbor::Encode<()> + for<'b> minicbor::Decode<'b, ()>>(value: &T) {
     let bytes = cbor::write(value);
-    let again: T = cbor::read(&bytes).expect("it was written here");
+    let again: T = cbor::read(&bytes).expect("the encoder's own output decodes");
     assert_eq!(cbor::write(&again), bytes);
 }
 
 fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
     // Starting from the lowest possible id preserves the order of the entries.
-    let first = NodeId::try_from(1_u128.to_be_bytes()).expect("it is not nil");
+    let first = NodeId::try_from(1_u128.to_be_bytes()).expect("the id is not nil");
     SharedState::decode(encoded, |_| true, |_| true, first, &reader())
 }
 
@@ -151,8 +151,8 @@ fn key_of(id: NodeId) -> NodeKey {
 
 /// Generates a validly signed leave message for an arbitrary test peer.
 fn arbitrary_leave(u: &mut Unstructured<'_>) -> Result<LeaveMessage> {
-    let life = peer(u)?;
-    Ok(LeaveMessage::sign(&key_of(life.id), &cluster(), life))
+    let identity = peer(u)?;
+    Ok(LeaveMessage::sign(&key_of(identity.id), &cluster(), identity))
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -160,12 +160,12 @@ fn addr(number: u8) -> SocketAddr {
 }
 
 fn cluster() -> ClusterName {
-    "chronik".parse().expect("it is a name")
+    "chronik".parse().expect("the name is valid")
 }
 
 fn own_metadata() -> Metadata {
     Metadata {
-        name: NodeName::try_from("me".to_owned()).expect("it is a name"),
+        name: NodeName::try_from("me".to_owned()).expect("the name is valid"),
         role: Role::Server,
         expect: None,
         endpoints: Endpoints::new(),
@@ -205,7 +205,7 @@ fn raw(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 }
 
 fn record(u: &mut Unstructured<'_>) -> Result<Arc<Record>> {
-    let life = peer(u)?;
+    let identity = peer(u)?;
     let metadata = Metadata {
         role: if u.arbitrary()? { Role::Server } else { Role::Observer },
         // Occasionally too large to fit in a rumour.
@@ -214,9 +214,9 @@ fn record(u: &mut Unstructured<'_>) -> Result<Arc<Record>> {
             .collect(),
         ..own_metadata()
     };
-    let stamp = Stamp { epoch: life.epoch(), version: *u.choose(&[1, 2, u32::MAX])? };
-    let written = (life.addr(), stamp, u.int_in_range(0..=1)?);
-    let record = Record::write(&key_of(life.id), &cluster(), written, metadata);
+    let stamp = Stamp { epoch: identity.epoch(), version: *u.choose(&[1, 2, u32::MAX])? };
+    let written = (identity.addr(), stamp, u.int_in_range(0..=1)?);
+    let record = Record::write(&key_of(identity.id), &cluster(), written, metadata);
     record.map_err(|_| arbitrary::Error::IncorrectFormat)
 }
 
@@ -337,7 +337,7 @@ pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
         read_record: Record::read,
         seed: 1,
     };
-    let gossip = Gossip::new(settings, now).expect("its metadata is small");
+    let gossip = Gossip::new(settings, now).expect("the metadata is within the size limit");
     let mut victim = GossipUnderTest { gossip, now, dials: Vec::new() };
     victim.drain();
     let mut u = Unstructured::new(data);
@@ -346,7 +346,11 @@ pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
     while !u.is_empty() && victim.step(&mut u).is_ok() {
         victim.drain();
         let known = victim.gossip.membership().members.len();
-        assert!(known <= 8 + data.len() / MIN_BYTES_PER_NODE, "{known} members of {} bytes", data.len());
+        assert!(
+            known <= 8 + data.len() / MIN_BYTES_PER_NODE,
+            "{known} members from {} bytes of input",
+            data.len()
+        );
     }
     victim.drain();
     victim.assert_responsive(data);
@@ -442,9 +446,9 @@ impl GossipUnderTest {
             5 => raw(u)?,
             6 => cbor::write(&Reply::Differ(raw(u)?.into())),
             7 => {
-                let (challenge, life) = (challenge(u)?, peer(u)?);
-                let own = LocalKey::new(key_of(life.id), cluster(), u.arbitrary()?, None);
-                cbor::write(&Reply::Proof(own.prove(&challenge, life, u.arbitrary()?)))
+                let (challenge, identity) = (challenge(u)?, peer(u)?);
+                let own = LocalKey::new(key_of(identity.id), cluster(), u.arbitrary()?, None);
+                cbor::write(&Reply::Proof(own.prove(&challenge, identity, u.arbitrary()?)))
             }
             failure => {
                 self.gossip.handle_reply(exchange, Err(dial_error(failure)), self.now);
@@ -479,7 +483,8 @@ impl GossipUnderTest {
         while let Some(transmit) = self.gossip.poll_transmit() {
             assert_sendable(transmit.to);
             assert!(transmit.payload.len() <= wire::MAX_DATAGRAM, "{} bytes", transmit.payload.len());
-            let (kind, payload) = wire::open(&cluster(), &transmit.payload).expect("it was sealed here");
+            let (kind, payload) =
+                wire::open(&cluster(), &transmit.payload).expect("the agent's own packet is valid");
             if kind == Kind::Swim {
                 assert!(payload.len() > 24 && matches!(payload[24], 4 | 6));
             }
@@ -498,7 +503,7 @@ impl GossipUnderTest {
         assert!(sent <= MAX_OUTPUTS, "{sent} packets and events after one input");
         let me = *self.gossip.me();
         assert_eq!((me.id, me.addr()), (id(1), addr(1)));
-        assert!(me.epoch().0 <= Epoch::LAST.0, "{} does not travel", me.epoch());
+        assert!(me.epoch().0 <= Epoch::LAST.0, "epoch {} does not fit the wire format", me.epoch());
         assert_eq!(self.gossip.own_metadata(), &own_metadata());
         assert!(self.gossip.membership().members.contains_key(&id(1)));
     }
@@ -512,29 +517,32 @@ impl GossipUnderTest {
         secret[..4].copy_from_slice(&crc32fast::hash(data).to_be_bytes());
         let own = LocalKey::new(NodeKey::new(&secret), cluster(), 0, None);
         let stamp = Stamp { epoch: me().epoch(), version: 1 };
-        let record = own.record(addr(200), stamp, own_metadata()).expect("it is small");
-        let stranger = record.life().peer();
+        let record =
+            own.record(addr(200), stamp, own_metadata()).expect("the metadata is within the size limit");
+        let new_peer = record.life().peer();
         let request = cbor::write(&Request::SyncDigest(0));
         let request = wire::seal(&cluster(), Kind::Request, &request);
-        let reply =
-            self.gossip.handle_request(stranger.addr(), &mut request.to_vec(), self.now).expect("an answer");
-        let (kind, payload) = wire::open(&cluster(), &reply).expect("it was sealed here");
+        let reply = self
+            .gossip
+            .handle_request(new_peer.addr(), &mut request.to_vec(), self.now)
+            .expect("the request gets a response");
+        let (kind, payload) = wire::open(&cluster(), &reply).expect("the agent's own packet is valid");
         assert!(kind == Kind::Reply && cbor::read::<Reply>(payload).is_ok());
         let me = *self.gossip.me();
-        let header = SwimHeader { src: stranger, src_incarnation: 0, dst: me, message: MessageType::Ping(7) };
+        let header = SwimHeader { src: new_peer, src_incarnation: 0, dst: me, message: MessageType::Ping(7) };
         let mut ping = Vec::new();
         put_header(&header, &mut ping);
         ping.put_u16(0);
-        put_item(&Rumour::Metadata(stranger, record).encode(), &mut ping);
-        self.datagram(stranger.addr(), Kind::Swim, &shorten(&ping));
+        put_item(&Rumour::Metadata(new_peer, record).encode(), &mut ping);
+        self.datagram(new_peer.addr(), Kind::Swim, &shorten(&ping));
         let mut mine = Vec::new();
         put_generation(&me, &mut mine);
         let answered = std::iter::from_fn(|| self.gossip.poll_transmit()).any(|transmit| {
             let opened = wire::open(&cluster(), &transmit.payload);
             let from_me = |(_, payload): (Kind, &[u8])| payload.starts_with(&mine);
-            transmit.to == stranger.addr() && opened.is_ok_and(from_me)
+            transmit.to == new_peer.addr() && opened.is_ok_and(from_me)
         });
-        assert!(answered, "a ping is not answered any more");
+        assert!(answered, "the agent no longer answers pings");
     }
 }
 

@@ -69,9 +69,9 @@ impl Gossip {
             // Accept a datagram from an unknown process only if its generation is already known as an active member.
             let sender = match &packet {
                 Some(Ok(Some(packet))) => Some(packet.header.src),
-                _ => leave.map(|(life, _)| life),
+                _ => leave.map(|(peer, _)| peer),
             };
-            if !sender.is_some_and(|life| self.parts.members.liveness(&life).is_active()) {
+            if !sender.is_some_and(|peer| self.parts.members.liveness(&peer).is_active()) {
                 return self.parts.link.reject_replay(from);
             }
             self.parts.link.admit(*origin);
@@ -86,7 +86,7 @@ impl Gossip {
                 let known = prober.filter(|prober| self.parts.members.liveness(prober).is_active());
                 self.run_actions(known.map(|known| Action::Send(known, SwimMessage::header())), now);
             }
-            (_, _, Some((life, seal))) => self.parts.handle_leave(life, seal, now),
+            (_, _, Some((peer, seal))) => self.parts.handle_leave(peer, seal, now),
             _ => self.parts.link.count_refused(),
         }
     }
@@ -94,11 +94,11 @@ impl Gossip {
     /// Processes a SWIM message received over UDP or TCP.
     fn process_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
         let (me, src) = (self.parts.swim.me(), packet.header.src);
-        let is_believed = self.parts.epoch_limit.allows(src.epoch(), now);
+        let is_plausible = self.parts.epoch_limit.allows(src.epoch(), now);
         if self.parts.phase != GossipPhase::Running
             || packet.header.dst != me
             || src.id == me.id
-            || !is_believed
+            || !is_plausible
         {
             return;
         }
@@ -121,7 +121,7 @@ impl Gossip {
         if let Some(answer) = exchange.or_else(|| self.parts.notify_forgotten(src)) {
             return self.run_actions([answer], now);
         }
-        let is_shown_well = matches!(
+        let is_known_alive = matches!(
             self.parts.members.liveness(&src),
             MemberLiveness::Alive { incarnation } if incarnation >= packet.header.src_incarnation
         );
@@ -131,9 +131,9 @@ impl Gossip {
         let round_trip = self.parts.detector.record_received(&packet.header, transport, &context, &mut out);
         self.parts.actions.push_front(out);
         let is_mine = |update: &MemberState| update.peer.id == me.id;
-        let fate = |update: &MemberState| self.parts.classify_update(update, now);
-        let (mut sifted, verdicts) = packet.filter_updates(fate);
-        if sifted.has_unproven {
+        let classify = |update: &MemberState| self.parts.classify_update(update, now);
+        let (mut filtered, verdicts) = packet.filter_updates(classify);
+        if filtered.has_unproven {
             let mut out = Vec::new();
             self.parts.anti_entropy.on_unproven_generation(src.addr(), &self.parts.timing, &mut out);
             self.parts.actions.push_front(out);
@@ -147,19 +147,19 @@ impl Gossip {
                 && !is_mine(update)
                 && !self.parts.members.contains(&update.peer.id)
         };
-        let mut strangers: Vec<_> = sifted.updates.iter().filter(introduces).copied().collect();
-        if self.parts.members.is_full() && !strangers.is_empty() {
-            (sifted, strangers) = (packet.header_only(), vec![]);
+        let mut new_members: Vec<_> = filtered.updates.iter().filter(introduces).copied().collect();
+        if self.parts.members.is_full() && !new_members.is_empty() {
+            (filtered, new_members) = (packet.header_only(), vec![]);
         }
-        if !is_shown_well {
-            sifted.affected.push(src.id);
+        if !is_known_alive {
+            filtered.affected.push(src.id);
         }
         // The SWIM engine re-gossips members that it learns from a message. The queue is full, so add them silently
         // first.
-        if spare_rumour_capacity(self.parts.swim.backlog()) == 0 && !strangers.is_empty() {
-            self.parts.swim.apply_all(strangers, Dissemination::LocalOnly);
+        if spare_rumour_capacity(self.parts.swim.backlog()) == 0 && !new_members.is_empty() {
+            self.parts.swim.apply_all(new_members, Dissemination::LocalOnly);
         }
-        self.parts.swim.receive(&sifted);
+        self.parts.swim.receive(&filtered);
         if !verdicts.is_empty() {
             // Evaluate failure declarations later: the same message may carry a leave message that explains them.
             self.parts.actions.defer([Action::HandleDeclarations { from: src, verdicts }]);
@@ -376,17 +376,17 @@ impl Gossip {
         // A joining node does not gossip the members that it learns, because they already know each other.
         let joins = self.parts.swim.is_alone();
         let before = self.parts.members.digest();
-        let told = self.parts.merge_state(
+        let sender_kind = self.parts.merge_state(
             state,
             if joins { Dissemination::LocalOnly } else { Dissemination::Gossiped },
             now,
         );
         self.parts.dispatch(now);
-        match told {
+        match sender_kind {
             StateSender::Peer => {
                 self.parts.joining.mark_answered(to, now);
-                let brought_news = self.parts.members.digest() != before;
-                match self.parts.anti_entropy.next_step(to, brought_news) {
+                let has_changed = self.parts.members.digest() != before;
+                match self.parts.anti_entropy.next_step(to, has_changed) {
                     Some(SyncStep::Fetch(wanted)) => self.send_entries(to, &BTreeSet::new(), wanted, now),
                     None if !is_partial => {}
                     Some(SyncStep::CompareAgain) | None => self.run_actions([Action::sync(to)], now),
@@ -487,15 +487,15 @@ impl Gossip {
             TimerEvent::RefreshDegraded(id) => {
                 self.parts.members.set_degraded(id, self.parts.detector.is_degraded(id, now))
             }
-            TimerEvent::Reap(life) => self.parts.reap(life, &mut out, now),
+            TimerEvent::Reap(peer) => self.parts.reap(peer, &mut out, now),
             TimerEvent::NextJoinBatch => self.parts.joining.dial_next_batch(&self.parts.timing, &mut out),
             TimerEvent::Heal => {
                 let delay = TimerDelay::WideJitter(self.parts.timing.heal_period);
                 self.parts.timers.schedule_after(now, delay, TimerEvent::Heal);
                 self.parts.joining.heal(&context, self.parts.timers.rng(), &mut out);
             }
-            TimerEvent::Sync(chain) => {
-                if self.parts.anti_entropy.is_current(chain) {
+            TimerEvent::Sync(schedule_id) => {
+                if self.parts.anti_entropy.is_current(schedule_id) {
                     self.start_sync(now);
                 }
             }
@@ -511,7 +511,8 @@ impl Gossip {
         self.parts.actions.push_front(out);
     }
 
-    /// Advances the failure detector's probe to the stage that `timer` starts, then passes the timer to the SWIM engine.
+    /// Advances the failure detector's probe to the stage that `timer` starts, then passes the timer to the SWIM
+    /// engine.
     fn run_swim_timer(&mut self, timer: SwimTimer, out: &mut Vec<Action>, now: Instant) {
         let context = gossip_context!(self.parts, now);
         match self.parts.swim.stage(&timer) {
@@ -535,8 +536,8 @@ impl Gossip {
     fn start_sync(&mut self, now: Instant) {
         let refreshed = self.parts.members.audit(&self.parts.swim, self.parts.own_status(), now);
         self.parts.propagate_changes(&refreshed, now);
-        let ScheduledSync { after, schedule_id: chain } = self.parts.anti_entropy.next(&self.parts.timing);
-        self.parts.timers.schedule_after(now, TimerDelay::WideJitter(after), TimerEvent::Sync(chain));
+        let ScheduledSync { after, schedule_id } = self.parts.anti_entropy.next(&self.parts.timing);
+        self.parts.timers.schedule_after(now, TimerDelay::WideJitter(after), TimerEvent::Sync(schedule_id));
         let chosen = self.parts.swim.members().map(Peer::addr).choose(self.parts.timers.rng());
         self.parts.actions.push_front(chosen.map(Action::sync));
     }
@@ -552,8 +553,8 @@ impl Gossip {
         // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();
         self.parts.timers.schedule(now, TimerEvent::FailDroppedDials);
-        let goodbye = self.parts.local_key.sign_leave(self.parts.swim.me());
-        self.parts.swim.broadcast(&Rumour::Left(goodbye.into()).encode());
+        let leave_message = self.parts.local_key.sign_leave(self.parts.swim.me());
+        self.parts.swim.broadcast(&Rumour::Left(leave_message.into()).encode());
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
         leave::send_directly(&context, self.parts.timers.rng(), &mut out);

@@ -208,8 +208,8 @@ impl JoinState {
         self.protocol_checks.clear(addr);
     }
 
-    /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding, because the
-    /// address may have been reassigned.
+    /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding,
+    /// because the address may have been reassigned.
     pub(super) fn record_cluster(
         &mut self,
         addr: SocketAddr,
@@ -223,13 +223,14 @@ impl JoinState {
         }
         self.protocol_checks.clear(addr);
         if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
-            // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been dialled.
+            // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been
+            // dialled.
             let unanswered = self.seeds.iter().copied().filter(|seed| !self.has_answered(*seed));
             out.extend(unanswered.sample(rng, TARGET_SEEDS).into_iter().map(Action::exchange));
         }
     }
 
-    /// Records that a dial of `addr` has ended, or that an incompatible agent has called from there.
+    /// Records that a dial of `addr` has ended, or that an incompatible agent has connected from that address.
     pub(super) fn record_protocol(
         &mut self,
         addr: SocketAddr,
@@ -245,7 +246,8 @@ impl JoinState {
         }
     }
 
-    /// Dials the seeds whose check is due. While this node is alone, its round makes the first dial of each.
+    /// Dials the seeds whose protocol version check is due. While this node is alone, the first dial of each seed is
+    /// left to the join round.
     pub(super) fn check_protocols(
         &mut self,
         due: &[(SocketAddr, Instant)],
@@ -258,7 +260,7 @@ impl JoinState {
         ProtocolCheckResults { incompatible: self.protocol_checks.incompatible().collect(), unchecked }
     }
 
-    /// True if the results of the checks have changed since this was last called.
+    /// True if the results of the protocol version checks have changed since this was last called.
     pub(super) fn take_protocols_changed(&mut self) -> bool {
         self.protocol_checks.take_changed()
     }
@@ -316,9 +318,9 @@ impl JoinState {
 
     /// Reserves one more scheduled round. Returns false if the limit has been reached.
     fn try_reserve_round(&mut self) -> bool {
-        let may = self.scheduled_rounds < MAX_SCHEDULED_ROUNDS;
-        self.scheduled_rounds += usize::from(may);
-        may
+        let has_room = self.scheduled_rounds < MAX_SCHEDULED_ROUNDS;
+        self.scheduled_rounds += usize::from(has_room);
+        has_room
     }
 
     /// Schedules a join round immediately, because the SWIM engine has no active members left.
@@ -447,7 +449,7 @@ mod tests {
         joining.try_begin_round(std::iter::empty(), &mut rng);
         joining.next_batch();
         (0..3).for_each(|_| joining.record_dial_result(JoinDialResult::Reached));
-        assert_eq!(joining.next_batch(), None, "three are enough");
+        assert_eq!(joining.next_batch(), None, "three seeds have responded");
     }
 
     #[test]
@@ -456,23 +458,27 @@ mod tests {
         let mut joining = JoinState::new(addr(1), vec![addr(77)]);
         joining.set_seeds((2..=20_001).map(addr));
         assert!(joining.try_begin_round(std::iter::empty(), &mut rng));
-        let (mut dialled, mut silent) = (Vec::new(), 0);
+        let (mut dialled, mut outstanding) = (Vec::new(), 0);
         while let Some(addrs) = joining.next_batch() {
-            silent += addrs.len();
+            outstanding += addrs.len();
             dialled.extend(addrs);
-            assert!(silent <= MAX_OUTSTANDING);
+            assert!(outstanding <= MAX_OUTSTANDING);
             // Let a random number of dials time out, possibly none.
-            let over = rng.random_range(0..=silent.min(40));
-            (0..over).for_each(|_| joining.record_dial_result(JoinDialResult::Failed));
-            silent -= over;
+            let timed_out = rng.random_range(0..=outstanding.min(40));
+            (0..timed_out).for_each(|_| joining.record_dial_result(JoinDialResult::Failed));
+            outstanding -= timed_out;
             if dialled.len() > 10_000 && joining.set_seeds((3..=20_002).map(addr)) {
                 assert!(!joining.try_begin_round(std::iter::empty(), &mut rng));
-                assert_eq!(joining.round.as_ref().unwrap().waiting.last(), Some(&addr(20_002)), "it is new");
+                assert_eq!(
+                    joining.round.as_ref().unwrap().waiting.last(),
+                    Some(&addr(20_002)),
+                    "a new seed is dialled next"
+                );
             }
         }
-        assert!(dialled[..TARGET_SEEDS].contains(&addr(77)), "it was a member");
+        assert!(dialled[..TARGET_SEEDS].contains(&addr(77)), "a cached member is dialled first");
         let every: BTreeSet<_> = dialled.iter().copied().collect();
-        assert_eq!(every.len(), dialled.len(), "twice");
+        assert_eq!(every.len(), dialled.len(), "an address was dialled twice");
         assert!((3..=20_002).all(|port| every.contains(&addr(port))));
     }
 
@@ -514,7 +520,7 @@ mod tests {
             out.len()
         };
         let planned: Vec<_> = (0..5).map(|_| plan(&mut joining)).collect();
-        assert_eq!(planned, [1, 1, 1, 0, 0], "the first is planned from the start");
+        assert_eq!(planned, [1, 1, 1, 0, 0], "one round is scheduled at startup");
         joining.on_round_timer();
         assert_eq!(plan(&mut joining), 1);
     }

@@ -26,9 +26,9 @@ const MAX_DIRECT_RECIPIENTS: usize = 128;
 
 /// Sends the leave message directly to up to `MAX_DIRECT_RECIPIENTS` randomly chosen members.
 pub(super) fn send_directly(context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-    let listeners: Vec<SocketAddr> =
+    let recipients: Vec<SocketAddr> =
         context.swim.members().map(Peer::addr).sample(rng, MAX_DIRECT_RECIPIENTS);
-    out.push(Action::SendLeave(listeners));
+    out.push(Action::SendLeave(recipients));
 }
 
 /// Gossips the leave message for one more round, or emits `Event::Left` if all rounds are done or no members remain.
@@ -62,6 +62,6 @@ pub(super) fn payload(leave: &LeaveMessage) -> Vec<u8> {
 /// Decodes a leave message into the leaving peer and its unverified signature.
 pub(super) fn read(payload: &[u8]) -> Option<(Peer, SignatureWithKey)> {
     let mut bytes = payload;
-    let life = get_generation(&mut bytes).ok()?;
-    Some((life, SignatureWithKey::from_bytes(bytes.first_chunk()?)))
+    let peer = get_generation(&mut bytes).ok()?;
+    Some((peer, SignatureWithKey::from_bytes(bytes.first_chunk()?)))
 }

@@ -44,7 +44,7 @@ use crate::{
 /// itself is known.
 const MIN_NON_MEMBERS: usize = 64;
 
-/// Everything that this node knows about the members. foca decides who is a member; the roster is synchronised with it
+/// Everything that this node knows about the members. foca decides who is a member; this table is synchronised with it
 /// after each call into foca.
 #[derive(Debug)]
 pub(super) struct MemberTable {
@@ -69,7 +69,7 @@ pub(super) struct MemberTable {
 }
 
 impl MemberTable {
-    /// Creates an empty roster. The first refresh adds this node, `me`.
+    /// Creates an empty table. The first refresh adds this node, `me`.
     pub(super) fn new(me: NodeId) -> Self {
         Self {
             entries: MemberEntries::new(),
@@ -121,7 +121,7 @@ impl MemberTable {
         let seen = self.observe(|_| true, swim, own, now);
         let mut refreshed = self.upsert(&seen);
         if seen.len() < self.entries.len() {
-            let present: BTreeSet<_> = seen.iter().map(|sight| sight.peer.id).collect();
+            let present: BTreeSet<_> = seen.iter().map(|snapshot| snapshot.peer.id).collect();
             let ids = self.entries.iter().map(|(id, _)| *id);
             refreshed.gone = ids.filter(|id| !present.contains(id)).collect();
             refreshed.differing += refreshed.gone.len();
@@ -183,15 +183,15 @@ impl MemberTable {
 
     /// Inserts or updates the entries for the observed members, and returns what changed.
     fn upsert(&mut self, seen: &[MemberSnapshot]) -> RefreshResult {
-        let new: Vec<_> = seen.iter().filter(|sight| !self.entries.contains(&sight.peer.id)).collect();
+        let new: Vec<_> = seen.iter().filter(|snapshot| !self.entries.contains(&snapshot.peer.id)).collect();
         self.entries.insert_new(&new);
-        new.iter().for_each(|sight| self.record_change(sight.peer.id));
+        new.iter().for_each(|snapshot| self.record_change(snapshot.peer.id));
         let mut refreshed = RefreshResult { differing: new.len(), ..RefreshResult::default() };
-        for sight in seen {
-            if let Some((change, differs)) = self.entries.update(sight) {
+        for snapshot in seen {
+            if let Some((change, differs)) = self.entries.update(snapshot) {
                 refreshed.changes.push(change);
                 if differs {
-                    self.record_change(sight.peer.id);
+                    self.record_change(snapshot.peer.id);
                     refreshed.differing += 1;
                 }
             }
@@ -222,8 +222,8 @@ impl MemberTable {
 
     /// Returns how long ago this generation of a member failed or left. Returns zero if it is active or not in the
     /// view, such as an earlier generation of this node.
-    pub(super) fn absent_for(&self, life: &Peer, now: Instant) -> Duration {
-        self.entries.absent_since(life).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
+    pub(super) fn absent_for(&self, peer: &Peer, now: Instant) -> Duration {
+        self.entries.absent_since(peer).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
     /// Backdates the time at which a member failed or left to `since`. Returns the member's current generation if the
@@ -266,9 +266,9 @@ impl MemberTable {
     }
 
     /// Returns true if the node's own signature proves this generation.
-    pub(super) fn is_proven(&self, life: &Peer) -> bool {
-        self.records.get(&life.id).is_some_and(|record| record.life().proves(life))
-            || self.proofs.get(&life.id).is_some_and(|proof| proof.proves(life))
+    pub(super) fn is_proven(&self, peer: &Peer) -> bool {
+        self.records.get(&peer.id).is_some_and(|record| record.life().proves(peer))
+            || self.proofs.get(&peer.id).is_some_and(|proof| proof.proves(peer))
     }
 
     /// Stores the signed proof of a generation until that generation's metadata arrives.
@@ -282,9 +282,9 @@ impl MemberTable {
     }
 
     /// Records that an operator has removed this generation of a node, and all earlier ones, with `forget`.
-    pub(super) fn mark_forgotten(&mut self, life: &Peer) {
-        let known = self.forgotten.entry(life.id).or_insert(life.generation());
-        *known = life.generation().max(*known);
+    pub(super) fn mark_forgotten(&mut self, peer: &Peer) {
+        let known = self.forgotten.entry(peer.id).or_insert(peer.generation());
+        *known = peer.generation().max(*known);
     }
 
     /// Returns true if an operator has removed this generation of the node, or a later one, with `forget`.
@@ -293,8 +293,8 @@ impl MemberTable {
     }
 
     /// Records that a message arrived directly from this generation of a node.
-    pub(super) fn record_contact(&mut self, life: Peer, now: Instant) {
-        self.heard.insert(life.id, LastContact { at: now, peer: life });
+    pub(super) fn record_contact(&mut self, peer: Peer, now: Instant) {
+        self.heard.insert(peer.id, LastContact { at: now, peer });
     }
 
     /// Returns the last direct contact with a node, if there was any.
@@ -349,8 +349,8 @@ impl MemberTable {
     }
 
     /// Returns a member's SWIM state, if this generation of it is alive or suspect.
-    pub(super) fn active_state(&self, life: &Peer) -> Option<MemberState> {
-        if self.liveness(life).is_active() { self.member_state(&life.id) } else { None }
+    pub(super) fn active_state(&self, peer: &Peer) -> Option<MemberState> {
+        if self.liveness(peer).is_active() { self.member_state(&peer.id) } else { None }
     }
 
     /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
@@ -498,8 +498,8 @@ impl MemberTable {
     /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
     /// unset.
     pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
-        let MemberTableEntry { slot: place, status, degraded, since, .. } = *self.entries.get(id)?;
-        let peer = place.with_id(*id);
+        let MemberTableEntry { slot, status, degraded, since, .. } = *self.entries.get(id)?;
+        let peer = slot.with_id(*id);
         let metadata = self.record(id).map(|record| Arc::clone(record.metadata()));
         Some(Member {
             id: *id,
@@ -549,24 +549,24 @@ mod tests {
     fn classifies_updates_against_known_state() {
         let mut view = ClusterFixture::of([2, 3]);
         view.suspect(3, 4);
-        let fate = |number, incarnation, state| {
+        let classify = |number, incarnation, state| {
             view.members.classify_update(&MemberState::new(peer(number), incarnation, state))
         };
-        assert_eq!(fate(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
-        assert_eq!(fate(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
-        assert_eq!(fate(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
-        assert_eq!(fate(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
-        assert_eq!(fate(3, 5, SwimStatus::Alive), UpdateDisposition::Keep, "it refutes");
-        assert_eq!(fate(3, 4, SwimStatus::Down), UpdateDisposition::Declaration);
+        assert_eq!(classify(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
+        assert_eq!(classify(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
+        assert_eq!(classify(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
+        assert_eq!(classify(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
+        assert_eq!(classify(3, 5, SwimStatus::Alive), UpdateDisposition::Keep, "a refutation");
+        assert_eq!(classify(3, 4, SwimStatus::Down), UpdateDisposition::Declaration);
         assert_eq!(
-            fate(9, 0, SwimStatus::Alive),
+            classify(9, 0, SwimStatus::Alive),
             UpdateDisposition::Keep,
-            "of a stranger the engine is told"
+            "an unknown node is passed to foca"
         );
         assert_eq!(
-            fate(9, 0, SwimStatus::Down),
+            classify(9, 0, SwimStatus::Down),
             UpdateDisposition::Drop,
-            "unless it is gone: comparisons say for how long"
+            "an unknown node that is down is left to anti-entropy sync"
         );
     }
 
@@ -576,8 +576,9 @@ mod tests {
         view.apply(MemberState::down(peer(2)));
         view.advance(Duration::from_secs(7));
         // foca also lists this node's earlier generations, which are not in the view.
-        let told = [peer(1), peer(2)].map(|life| (life.id, view.members.absent_for(&life, view.now)));
-        assert_eq!(told, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
+        let absences =
+            [peer(1), peer(2)].map(|identity| (identity.id, view.members.absent_for(&identity, view.now)));
+        assert_eq!(absences, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
     }
 
     #[test]
@@ -591,7 +592,7 @@ mod tests {
         }
         assert_eq!(a.members.digest(), b.members.digest());
         a.suspect(3, 0);
-        assert_eq!(a.members.digest(), b.members.digest(), "suspicions come and go");
+        assert_eq!(a.members.digest(), b.members.digest(), "suspicions do not affect the digest");
         a.members.store_records(vec![record(2, 2)]);
         assert_ne!(a.members.digest(), b.members.digest());
     }
@@ -623,6 +624,6 @@ mod tests {
             view.members.prune_non_members();
         }
         assert!(view.members.left().count() <= 2 * 2 + MIN_NON_MEMBERS);
-        assert!(view.members.has_left(&peer(2)), "it is a member");
+        assert!(view.members.has_left(&peer(2)), "a member's leave message is kept");
     }
 }

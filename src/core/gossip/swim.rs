@@ -1,6 +1,6 @@
-//! The SWIM protocol engine, built on the [foca](https://docs.rs/foca/2.0.0) crate. Only `foca_adapter` and `foca_traits`
-//! name foca. The rest of gossip uses the types in `member`, `message` and `timer`, which are converted at the boundary
-//! without allocating.
+//! The SWIM protocol engine, built on the [foca](https://docs.rs/foca/2.0.0) crate. Only `foca_adapter` and
+//! `foca_traits` name foca. The rest of gossip uses the types in `member`, `message` and `timer`, which are converted
+//! at the boundary without allocating.
 //!
 //! # What foca does
 //!
@@ -9,7 +9,8 @@
 //! - It disseminates membership updates and our rumours: it queues them, piggybacks them on outgoing messages a limited
 //!   number of times, and sends periodic gossip to random members.
 //! - It acknowledges pings, and relays indirect probes for other members.
-//! - It tells a sender that is marked down so, and renews this node's identity when an update declares it down.
+//! - It notifies a sender that it has been marked down, and renews this node's identity when an update declares it
+//! down.
 //! - It requests the timers that drive probing and gossip, and numbers and encodes each probe's ping.
 //!
 //! # What we add
@@ -20,10 +21,10 @@
 //! | Probe result | A direct ping, then indirect pings | The adapter feeds foca a fake ack, so foca's probe succeeds. `detector` tracks the real probe, sends the indirect pings and retries over TCP |
 //! | Probe timing | Fixed | Follows measured round-trip times, and slows down while this node is unhealthy (Lifeguard) |
 //! | Suspicion | One fixed timer on the probing node | `detector` shortens the timeout as other members confirm (Lifeguard), and notifies the suspect directly. It fires foca's timer only for a suspicion that was not refuted |
-//! | Incoming updates | All are applied | `packet` drops redundant and unproven updates, and hands failure declarations to `detector` |
-//! | Joining | Announce and feed messages over UDP | These are refused. `joining` exchanges the full state over TCP |
+//! | Incoming updates | All are applied | `encoding::packet` drops redundant and unproven updates, and hands failure declarations to `detector` |
+//! | Joining | Announce and feed messages over UDP | These are refused. `join` exchanges the full state over TCP |
 //! | Missed updates | No full-state sync | Periodic anti-entropy (push/pull) sync |
-//! | Partitions | Optional announcements to down members, after which both sides renew their identities | `partition` picks one side to rejoin |
+//! | Partitions | Optional announcements to down members, after which both sides renew their identities | `sync::partition_recovery` picks one side to rejoin |
 //! | Reaping | One timeout for all down members | Separate timeouts for failed and departed members; voters are kept |
 //! | Identity | Any type that implements its trait | A generation counts only if the node's key has signed its epoch and address |
 //! | Wire format | A pluggable codec, with no checksum or encryption | `codec`, inside a checksummed or encrypted envelope |
@@ -39,8 +40,9 @@
 //! - A message is a header, a 16-bit update count, the updates, and items with 16-bit length prefixes. We also read and
 //!   write this layout ourselves, and it is part of the wire protocol.
 //!
-//! After an upgrade, run `tests/simulation/foca_workarounds.rs` and `tests/simulation/partition_recovery.rs`, which reproduce the behaviours that we work around,
-//! and `tests/simulation/traffic_hash.rs`, which detects any change in the simulator's traffic.
+//! After an upgrade, run `tests/simulation/foca_workarounds.rs` and `tests/simulation/partition_recovery.rs`, which
+//! reproduce the behaviours that we work around, and `tests/simulation/traffic_hash.rs`, which detects any change in
+//! the simulator's traffic.
 
 pub(super) mod codec;
 pub(super) mod foca_adapter;

@@ -182,10 +182,15 @@ impl GossipTimers {
         self.queue.pop_due(now)
     }
 
-    /// Postpones all timers that match `is_one` to a common deadline, so that they share one wake-up. The deadline is
+    /// Postpones all timers that match `selects` to a common deadline, so that they share one wake-up. The deadline is
     /// the latest of theirs, but no earlier than `from` plus a random fraction of `spread`.
-    pub(super) fn postpone(&mut self, is_one: impl Fn(&TimerEvent) -> bool, from: Instant, spread: Duration) {
-        let ticks = self.queue.take(is_one);
+    pub(super) fn postpone(
+        &mut self,
+        selects: impl Fn(&TimerEvent) -> bool,
+        from: Instant,
+        spread: Duration,
+    ) {
+        let ticks = self.queue.take(selects);
         let at = ticks
             .iter()
             .map(|(at, _)| *at)
@@ -193,10 +198,10 @@ impl GossipTimers {
         ticks.into_iter().for_each(|(_, tick)| self.queue.schedule(at, tick));
     }
 
-    /// Brings all timers that match `is_one` forward to `at`. Earlier deadlines are kept, because their lateness
+    /// Brings all timers that match `selects` forward to `at`. Earlier deadlines are kept, because their lateness
     /// reveals a process pause.
-    pub(super) fn bring_forward(&mut self, is_one: impl Fn(&TimerEvent) -> bool, at: Instant) {
-        self.queue.take(is_one).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
+    pub(super) fn bring_forward(&mut self, selects: impl Fn(&TimerEvent) -> bool, at: Instant) {
+        self.queue.take(selects).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
     }
 
     /// Cancels the SWIM engine's timers. A restarted engine schedules its own.
@@ -256,8 +261,8 @@ impl TimerEventQueue {
         (entry.key().0 <= now).then(|| entry.remove())
     }
 
-    fn take(&mut self, is_one: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
-        self.ticks.extract_if(.., |_, tick| is_one(tick)).map(|((at, ..), tick)| (at, tick)).collect()
+    fn take(&mut self, selects: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
+        self.ticks.extract_if(.., |_, tick| selects(tick)).map(|((at, ..), tick)| (at, tick)).collect()
     }
 }
 
@@ -267,7 +272,7 @@ mod tests {
 
     use super::*;
 
-    #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
     fn start() -> Instant {
         Instant::now()
     }
@@ -276,37 +281,37 @@ mod tests {
     fn postponed_timers_share_one_deadline() {
         let start = start();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut clock = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
         let (widen, heal, leave) = (TimerEvent::NextJoinBatch, TimerEvent::Heal, TimerEvent::LeaveRound(1));
         for (after, tick) in [(1, &widen), (2, &leave), (3, &heal), (5, &heal)] {
-            clock.schedule(at(after), tick.clone());
+            timers.schedule(at(after), tick.clone());
         }
         let exactly = Duration::ZERO;
-        clock.postpone(|tick| *tick == TimerEvent::JoinRound, at(9), exactly);
-        clock.postpone(|tick| *tick == widen || *tick == leave, at(1), exactly);
-        assert_eq!(clock.pop_due(at(1)), None);
-        assert_eq!(clock.pop_due(at(2)), Some(widen.clone()));
-        assert_eq!(clock.pop_due(at(2)), Some(leave));
-        clock.postpone(|tick| *tick == heal, at(6), exactly);
-        assert_eq!(clock.pop_due(at(5)), None);
-        clock.bring_forward(|tick| *tick == heal, at(4));
-        clock.bring_forward(|tick| *tick == heal, at(5));
-        assert_eq!([clock.pop_due(at(4)), clock.pop_due(at(4))], [Some(heal.clone()), Some(heal)]);
+        timers.postpone(|tick| *tick == TimerEvent::JoinRound, at(9), exactly);
+        timers.postpone(|tick| *tick == widen || *tick == leave, at(1), exactly);
+        assert_eq!(timers.pop_due(at(1)), None);
+        assert_eq!(timers.pop_due(at(2)), Some(widen.clone()));
+        assert_eq!(timers.pop_due(at(2)), Some(leave));
+        timers.postpone(|tick| *tick == heal, at(6), exactly);
+        assert_eq!(timers.pop_due(at(5)), None);
+        timers.bring_forward(|tick| *tick == heal, at(4));
+        timers.bring_forward(|tick| *tick == heal, at(5));
+        assert_eq!([timers.pop_due(at(4)), timers.pop_due(at(4))], [Some(heal.clone()), Some(heal)]);
     }
 
     #[test]
     fn classifies_late_timer_as_slow_and_very_late_as_paused() {
         let start = start();
         let stall = Duration::from_millis(500);
-        let mut clock = GossipTimers::new(StdRng::seed_from_u64(1), start);
-        assert_eq!(clock.check_lateness(stall, start + stall * 9), Lateness::OnTime, "nothing is due");
-        clock.schedule(start, TimerEvent::Heal);
-        assert_eq!(clock.check_lateness(stall, start + SLOW_THRESHOLD), Lateness::OnTime);
-        assert_eq!(clock.check_lateness(stall, start + stall), Lateness::Slow);
-        assert!(!clock.has_stalled(stall, start + stall));
+        let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        assert_eq!(timers.check_lateness(stall, start + stall * 9), Lateness::OnTime, "nothing is due");
+        timers.schedule(start, TimerEvent::Heal);
+        assert_eq!(timers.check_lateness(stall, start + SLOW_THRESHOLD), Lateness::OnTime);
+        assert_eq!(timers.check_lateness(stall, start + stall), Lateness::Slow);
+        assert!(!timers.has_stalled(stall, start + stall));
         let paused = start + stall * 2;
-        assert_eq!(clock.check_lateness(stall, paused), Lateness::Paused(stall * 2));
-        assert!(clock.has_stalled(stall, paused + stall / 2) && !clock.has_stalled(stall, paused + stall));
-        assert_eq!(clock.stalls(), 1);
+        assert_eq!(timers.check_lateness(stall, paused), Lateness::Paused(stall * 2));
+        assert!(timers.has_stalled(stall, paused + stall / 2) && !timers.has_stalled(stall, paused + stall));
+        assert_eq!(timers.stalls(), 1);
     }
 }

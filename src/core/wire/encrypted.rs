@@ -154,7 +154,7 @@ impl Sealer {
                 OVERHEAD + TAG_LEN + length,
             );
             let tag = cipher(key).encrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]));
-            packet.put_slice(&tag.expect("nothing is shorter than 256 GiB"));
+            packet.put_slice(&tag.expect("an empty message is within the cipher's length limit"));
         }
         let (aad, start) = (associated_data(&packet, cluster, request), packet.len());
         payload.iter().for_each(|part| packet.put_slice(part));
@@ -214,7 +214,8 @@ impl Sealer {
         self.replay_windows.check_and_mark(packet)
     }
 
-    /// See [`ReplayWindows::admit`]. If this evicts a sender, our earlier packets no longer count as proof of freshness.
+    /// See [`ReplayWindows::admit`]. If this evicts a sender, our earlier packets no longer count as proof of
+    /// freshness.
     pub(super) fn admit(&mut self, packet: PacketId) {
         if self.replay_windows.admit(packet).is_some() {
             self.min_fresh_number = self.sent + 1;
@@ -223,7 +224,7 @@ impl Sealer {
 
     /// See [`super::Wire::admit_request`].
     pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> ReplayCheck<'a> {
-        let Some((proof, asked)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
+        let Some((proof, request_payload)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
             return ReplayCheck::PossibleReplay;
         };
         let proof = PacketId::from_bytes(proof);
@@ -232,10 +233,10 @@ impl Sealer {
             return ReplayCheck::PossibleReplay;
         }
         match self.check_and_mark(packet) {
-            Freshness::New => ReplayCheck::Fresh(asked),
+            Freshness::New => ReplayCheck::Fresh(request_payload),
             Freshness::UnknownSender if (self.min_fresh_number..=self.sent).contains(&proof.number) => {
                 self.admit(packet);
-                ReplayCheck::Fresh(asked)
+                ReplayCheck::Fresh(request_payload)
             }
             Freshness::UnknownSender | Freshness::Replayed => ReplayCheck::PossibleReplay,
         }
@@ -369,7 +370,10 @@ mod tests {
             assert_eq!(gate(2, "chronik").admits(begin, sealed.len(), Some(request)), !is_long);
             assert_eq!(gate(1, "other").admits(begin, sealed.len(), Some(request)), !is_long);
             assert_eq!(gate(1, "chronik").admits(begin, sealed.len(), None), !is_long);
-            assert!(!gate(1, "chronik").admits(begin, 8 << 20, Some(request)), "a length that it never said");
+            assert!(
+                !gate(1, "chronik").admits(begin, 8 << 20, Some(request)),
+                "the header tag covers the frame length"
+            );
             assert!(Gate { keyring: None, ..gate(1, "chronik") }.admits(&[], 8 << 20, None));
             assert!(gate(1, "chronik").admits(&[], LONG_FRAME - 1, None));
             assert!(!gate(1, "chronik").admits(&[], LONG_FRAME, None));
@@ -417,10 +421,10 @@ mod tests {
         // `c` must reject a request meant for `b`, even though it knows the sender.
         c.admit(PacketId { number: 0, ..PacketId::from_bytes(&challenge) });
         c.admit(PacketId { boot: BootId([1; BOOT_ID_LEN]), number: 0 });
-        assert!(!admitted(&mut c), "asked of another");
+        assert!(!admitted(&mut c), "the request was meant for another process");
         assert!(admitted(&mut b));
-        assert!(!admitted(&mut b), "asked again");
-        assert!(!admitted(&mut sealer(2, 1)), "asked of a process that has sent nothing yet");
+        assert!(!admitted(&mut b), "the request is a replay");
+        assert!(!admitted(&mut sealer(2, 1)), "the process has not sent the quoted packet");
     }
 
     #[test]

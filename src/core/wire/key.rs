@@ -13,7 +13,7 @@ const MAX_KEYS: usize = 8;
 /// Domain separation prefix for key ids, so that an id differs from any other digest of the same key.
 const ID_DOMAIN: &[u8] = b"chronik-agent key id 1";
 
-/// Identifies a key without giving it away: the first four bytes of a digest of it.
+/// The public id of a gossip encryption key: the first four bytes of a digest, which do not reveal the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub(super) [u8; 4]);
 
@@ -201,7 +201,7 @@ impl Keyring {
     /// Makes this key the primary one.
     ///
     /// # Errors
-    /// The key is not in the keyring.
+    /// Fails if the key is not in the keyring.
     pub fn send_with(&mut self, id: KeyId) -> Result<(), KeyError> {
         let at = self.0.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
         self.0[..=at].rotate_right(1);
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(
             keyring.get(key(2).id()).unwrap().to_bytes(),
             &[2; Key::LEN],
-            "what packets are sealed with"
+            "the raw key bytes are preserved"
         );
         assert_eq!(Keyring::parse(&keyring.to_text()), Ok(keyring));
     }

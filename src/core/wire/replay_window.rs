@@ -152,7 +152,7 @@ mod tests {
         }
         assert_eq!(senders.check_and_mark(packet(10, 2)), Freshness::New);
         assert_eq!(senders.admit(packet(1, 1)), Some(packet(11, 1).boot));
-        assert_eq!(senders.admit(packet(2, 1)), Some(packet(12, 1).boot), "not the one that came last");
+        assert_eq!(senders.admit(packet(2, 1)), Some(packet(12, 1).boot), "the newest sender is not evicted");
         assert_eq!(senders.windows.len(), MAX_SENDERS);
         assert_eq!(senders.check_and_mark(packet(10, 3)), Freshness::New);
         assert_eq!(senders.check_and_mark(packet(11, 2)), Freshness::UnknownSender);

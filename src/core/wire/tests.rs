@@ -30,9 +30,9 @@ fn ids(numbers: &[u8]) -> Vec<KeyId> {
 #[test]
 fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
     let (mut new, mut old) = (wire(1, &[1, 2]), wire(2, &[2]));
-    assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the likeliest last");
-    let said = old.seal(addr(9), Kind::Swim, b"old");
-    let origin = new.open(&said).unwrap().origin;
+    assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the most likely key comes last");
+    let packet = old.seal(addr(9), Kind::Swim, b"old");
+    let origin = new.open(&packet).unwrap().origin;
     new.record_key(addr(1), origin);
     assert_eq!(new.keys_for(addr(1)), ids(&[1, 2]));
     let answer = new.seal(addr(1), Kind::Swim, b"new");
@@ -41,30 +41,34 @@ fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
     let own = new.seal(addr(2), Kind::Swim, b"x");
     let own = new.open(&own).unwrap().origin;
     new.record_key(addr(1), own);
-    assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "it has the new one, too");
+    assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the peer now uses the primary key");
     new.record_key(addr(1), origin);
     new.set_keyring(keyring(&[2, 1]));
     new.set_keyring(keyring(&[1, 2]));
-    assert_eq!(new.keys_for(addr(1)), ids(&[2, 1]), "the other key was the one that sends for a while");
+    assert_eq!(
+        new.keys_for(addr(1)),
+        ids(&[2, 1]),
+        "the peer's key was forgotten when it became the primary key"
+    );
     new.record_key(addr(1), origin);
     new.set_keyring(keyring(&[1, 2, 3]));
-    assert_eq!(new.keys_for(addr(1)), ids(&[3, 1, 2]), "it is still the other one's");
+    assert_eq!(new.keys_for(addr(1)), ids(&[3, 1, 2]), "the peer's key is still remembered");
     new.set_keyring(keyring(&[1, 3]));
-    assert_eq!(new.keys_for(addr(1)), ids(&[3, 1]), "the other key is gone");
+    assert_eq!(new.keys_for(addr(1)), ids(&[3, 1]), "the peer's key was removed");
 }
 
 #[test]
 fn per_peer_state_is_limited_and_evicts_lowest_address() {
     let (mut a, mut b) = (wire(1, &[1, 2]), wire(2, &[2]));
-    let said = b.seal(addr(0), Kind::Reply, b"");
-    let origin = a.open(&said).unwrap().origin;
+    let packet = b.seal(addr(0), Kind::Reply, b"");
+    let origin = a.open(&packet).unwrap().origin;
     let max = u32::try_from(MAX_SENDERS).unwrap();
     (1..=max + 1).for_each(|number| a.record_response(addr(number), origin));
     assert_eq!((a.proofs.len(), a.other_keys.len()), (MAX_SENDERS, MAX_SENDERS));
     a.record_response(addr(9), origin);
     assert!(
         a.proofs.contains_key(&addr(2)) && !a.proofs.contains_key(&addr(1)),
-        "one that is known needs no room"
+        "updating a known address evicts nothing"
     );
 }
 

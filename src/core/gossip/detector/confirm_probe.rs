@@ -34,11 +34,11 @@ impl ConfirmProbes {
             check.requesters.truncate(MAX_CONFIRM_PROBES);
             return false;
         }
-        let may = self.running.len() < MAX_CONFIRM_PROBES;
-        if may {
+        let has_room = self.running.len() < MAX_CONFIRM_PROBES;
+        if has_room {
             self.running.insert(accused.id, ConfirmProbe { accused, since: now, requesters: vec![asker] });
         }
-        may
+        has_room
     }
 
     /// Returns true if a message from the member has arrived since its confirmation probe started.

@@ -11,11 +11,11 @@ use crate::{
     node::NodeId,
 };
 
-/// Number of accusers of one member that are gossiped on: `CONFIRMATIONS`, plus one because a suspecting node does not count
-/// itself.
+/// Number of accusers of one member that are gossiped on: `CONFIRMATIONS`, plus one because a suspecting node does not
+/// count itself.
 const MAX_FORWARDED: usize = CONFIRMATIONS + 1;
-/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `MAX_FORWARDED` for each kind of
-/// evidence.
+/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `MAX_FORWARDED` for each
+/// kind of evidence.
 const MAX_ACCUSERS: usize = 2 * MAX_FORWARDED;
 
 /// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
@@ -27,35 +27,38 @@ pub(super) struct Confirmations {
 impl Confirmations {
     fn of(&self, accused: &Peer, incarnation: u16) -> impl Iterator<Item = &Accusation> {
         let all = self.by_accused.get(&accused.id).into_iter().flat_map(BTreeMap::values);
-        all.filter(move |said| said.accused == *accused && said.incarnation >= incarnation)
+        all.filter(move |accusation| accusation.accused == *accused && accusation.incarnation >= incarnation)
     }
 
     /// Returns the evidence from each node that suspects this generation of the member at `incarnation` or later.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
-        self.of(accused, incarnation).map(|said| said.evidence).collect()
+        self.of(accused, incarnation).map(|accusation| accusation.evidence).collect()
     }
 
     /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
     /// redundant.
-    pub(super) fn is_redundant(&self, said: &Accusation) -> bool {
-        let as_bad = |known: &&Accusation| known.evidence >= said.evidence;
-        self.of(&said.accused, said.incarnation).filter(as_bad).count() >= MAX_FORWARDED
+    pub(super) fn is_redundant(&self, accusation: &Accusation) -> bool {
+        let is_as_strong = |known: &&Accusation| known.evidence >= accusation.evidence;
+        self.of(&accusation.accused, accusation.incarnation).filter(is_as_strong).count() >= MAX_FORWARDED
     }
 
     /// Stores an accusation against a member's current generation. For each accuser, keeps the one with the highest
     /// incarnation and then the strongest evidence.
-    pub(super) fn insert(&mut self, said: Accusation) {
-        let weight = |said: &Accusation| (said.incarnation, said.evidence);
-        let accusers = self.by_accused.entry(said.accused.id).or_default();
-        accusers.retain(|_, known| known.accused == said.accused);
-        let known = accusers.entry(said.from).or_insert(said);
-        if weight(known) < weight(&said) {
-            *known = said;
+    pub(super) fn insert(&mut self, accusation: Accusation) {
+        let weight = |accusation: &Accusation| (accusation.incarnation, accusation.evidence);
+        let accusers = self.by_accused.entry(accusation.accused.id).or_default();
+        accusers.retain(|_, known| known.accused == accusation.accused);
+        let known = accusers.entry(accusation.from).or_insert(accusation);
+        if weight(known) < weight(&accusation) {
+            *known = accusation;
         }
         if accusers.len() > MAX_ACCUSERS
-            && let Some(least) = accusers.values().min_by_key(|said| weight(said)).map(|said| said.from)
+            && let Some(weakest) = accusers
+                .values()
+                .min_by_key(|accusation| weight(accusation))
+                .map(|accusation| accusation.from)
         {
-            accusers.remove(&least);
+            accusers.remove(&weakest);
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{gossip::members::MemberTransition, membership::MemberStatus, node::NodeId};
 
-/// Number of penalty points within the `FLAP_WINDOW` window at which a member is marked as degraded.
+/// Number of penalty points within `FLAP_WINDOW` at which a member is marked as degraded.
 const DEGRADED_POINTS: usize = 3 * DISTURBANCE_POINTS;
 /// Penalty points for a disturbance (a suspicion, failure or return from failure) that this node observed. A process
 /// that is paused for 2 s out of every 2.25 s causes four or five disturbances in ten seconds; packet loss alone causes
@@ -28,8 +28,8 @@ const EXTENSION_PERIOD: Duration = Duration::from_secs(60);
 /// Suspicion timeout multiplier after one false failure. Three times the minimum timeout exceeds the two seconds for
 /// which failing machines and overloaded processes commonly hang.
 const TIMEOUT_FACTOR: u32 = 3;
-/// Number of false failures, each within `EXTENSION_PERIOD` of the last, at which the largest suspicion timeout multiplier
-/// (`MAX_TIMEOUT_FACTOR`) applies.
+/// Number of false failures, each within `EXTENSION_PERIOD` of the last, at which the largest suspicion timeout
+/// multiplier (`MAX_TIMEOUT_FACTOR`) applies.
 const REPEAT_THRESHOLD: u32 = 2;
 /// Suspicion timeout multiplier after repeated false failures. With a dozen members, the timeout then exceeds the 20 s
 /// outages in the Rapid paper's experiments. The member is shown as suspect meanwhile, and refused connections still
@@ -121,9 +121,9 @@ impl FlapDetector {
         if !disturbed {
             return false;
         }
-        let patient = self.timeout_factor(id, now) > 1;
+        let is_extended = self.timeout_factor(id, now) > 1;
         let history = self.members.entry(id).or_default();
-        if !patient {
+        if !is_extended {
             history.false_failures = 0;
         }
         if returned {
@@ -138,10 +138,10 @@ impl FlapDetector {
     /// suspicion. This counts as a separate disturbance and keeps an extended suspicion timeout in effect. Timely
     /// refutations, which are typical of occasional packet loss, do not extend the timeout.
     fn record_late_refutation(&mut self, id: NodeId, now: Instant) {
-        let patient = self.timeout_factor(id, now) > 1;
+        let is_extended = self.timeout_factor(id, now) > 1;
         let history = self.members.entry(id).or_default();
         history.add_disturbance(now);
-        if patient {
+        if is_extended {
             history.last_false_failure = Some(now);
         }
     }
@@ -199,43 +199,62 @@ mod tests {
     #[test]
     fn three_disturbances_degrade_and_false_failure_extends_timeout() {
         use MemberStatus::{Alive, Failed, Suspect};
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let id = NodeId::try_from([1; 16]).unwrap();
         let second = Duration::from_secs(1);
-        let mut trouble = FlapDetector::default();
-        assert!(trouble.record_status(id, Alive, Suspect, false, now));
-        assert!(!trouble.record_status(id, Suspect, Failed, false, now + second), "one story");
-        assert_eq!(trouble.timeout_factor(id, now + second), 1);
-        assert!(trouble.record_status(id, Failed, Alive, false, now + 2 * second));
-        assert_eq!(trouble.degraded_until(id, now + 2 * second), None);
-        assert_eq!(trouble.timeout_factor(id, now + 3 * second), TIMEOUT_FACTOR);
-        assert!(trouble.record_status(id, Alive, Suspect, false, now + 3 * second));
+        let mut detector = FlapDetector::default();
+        assert!(detector.record_status(id, Alive, Suspect, false, now));
+        assert!(
+            !detector.record_status(id, Suspect, Failed, false, now + second),
+            "suspicion and failure count as one disturbance"
+        );
+        assert_eq!(detector.timeout_factor(id, now + second), 1);
+        assert!(detector.record_status(id, Failed, Alive, false, now + 2 * second));
+        assert_eq!(detector.degraded_until(id, now + 2 * second), None);
+        assert_eq!(detector.timeout_factor(id, now + 3 * second), TIMEOUT_FACTOR);
+        assert!(detector.record_status(id, Alive, Suspect, false, now + 3 * second));
         let until = now + 3 * second + FLAP_WINDOW;
-        assert_eq!(trouble.degraded_until(id, now + 3 * second), Some(until));
-        assert_eq!(trouble.degraded_until(id, until), None, "nothing is planned for what is over");
+        assert_eq!(detector.degraded_until(id, now + 3 * second), Some(until));
+        assert_eq!(detector.degraded_until(id, until), None, "the degraded period has ended");
         assert_eq!(
-            trouble.timeout_factor(id, now + 61 * second),
+            detector.timeout_factor(id, now + 61 * second),
             TIMEOUT_FACTOR,
             "a minute after the return"
         );
-        assert_eq!(trouble.timeout_factor(id, now + 62 * second), 1, "a suspicion alone does not prolong it");
-        trouble.record_status(id, Suspect, Failed, false, now + 5 * second);
-        trouble.record_status(id, Failed, Alive, false, now + 30 * second);
-        assert_eq!(trouble.timeout_factor(id, now + 31 * second), MAX_TIMEOUT_FACTOR, "the second time");
-        trouble.record_late_refutation(id, now + 80 * second);
-        assert_eq!(trouble.timeout_factor(id, now + 139 * second), MAX_TIMEOUT_FACTOR, "it needed that");
-        trouble.record_late_refutation(id, now + 140 * second);
-        assert_eq!(trouble.timeout_factor(id, now + 140 * second), 1, "too late");
-        trouble.record_status(id, Alive, Suspect, false, now + 200 * second);
-        trouble.record_status(id, Failed, Alive, false, now + 201 * second);
-        assert_eq!(trouble.timeout_factor(id, now + 202 * second), TIMEOUT_FACTOR, "that was long ago");
-        assert!(!trouble.record_status(id, Alive, Alive, false, now + 300 * second));
-        assert_eq!(trouble.timeout_factor(id, now + 300 * second), 1);
-        assert!(
-            trouble.record_status(id, Alive, Alive, true, now + 301 * second),
-            "others had called it failed"
+        assert_eq!(
+            detector.timeout_factor(id, now + 62 * second),
+            1,
+            "a suspicion does not prolong the extension"
         );
-        assert_eq!(trouble.timeout_factor(id, now + 301 * second), TIMEOUT_FACTOR);
+        detector.record_status(id, Suspect, Failed, false, now + 5 * second);
+        detector.record_status(id, Failed, Alive, false, now + 30 * second);
+        assert_eq!(
+            detector.timeout_factor(id, now + 31 * second),
+            MAX_TIMEOUT_FACTOR,
+            "second false failure"
+        );
+        detector.record_late_refutation(id, now + 80 * second);
+        assert_eq!(
+            detector.timeout_factor(id, now + 139 * second),
+            MAX_TIMEOUT_FACTOR,
+            "a late refutation renews the extension"
+        );
+        detector.record_late_refutation(id, now + 140 * second);
+        assert_eq!(detector.timeout_factor(id, now + 140 * second), 1, "the extension had already expired");
+        detector.record_status(id, Alive, Suspect, false, now + 200 * second);
+        detector.record_status(id, Failed, Alive, false, now + 201 * second);
+        assert_eq!(
+            detector.timeout_factor(id, now + 202 * second),
+            TIMEOUT_FACTOR,
+            "earlier false failures have expired"
+        );
+        assert!(!detector.record_status(id, Alive, Alive, false, now + 300 * second));
+        assert_eq!(detector.timeout_factor(id, now + 300 * second), 1);
+        assert!(
+            detector.record_status(id, Alive, Alive, true, now + 301 * second),
+            "a new generation implies a failure declaration"
+        );
+        assert_eq!(detector.timeout_factor(id, now + 301 * second), TIMEOUT_FACTOR);
     }
 }

@@ -51,6 +51,6 @@ pub(super) fn request_confirmations(
 pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
     let me = context.me().id;
     let others = || context.members.active().filter(|other| other.id != state.peer.id);
-    let told = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
-    out.extend(told.take(MAX_NOTIFIED).map(|other| Action::Send(other, SwimMessage::update(*state))));
+    let recipients = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
+    out.extend(recipients.take(MAX_NOTIFIED).map(|other| Action::Send(other, SwimMessage::update(*state))));
 }

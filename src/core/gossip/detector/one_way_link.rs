@@ -98,20 +98,23 @@ mod tests {
     #[test]
     fn unreachable_member_counts_as_alive_only_while_sending() {
         let mut view = ClusterFixture::of([2, 3]);
-        let (mut speech, sent) = (OneWayDetector::default(), view.now);
-        assert!(!speech.is_still_sending(&peer(2), sent, &view.context()));
+        let (mut detector, sent) = (OneWayDetector::default(), view.now);
+        assert!(!detector.is_still_sending(&peer(2), sent, &view.context()));
         view.advance(Duration::from_millis(1));
         view.members.record_contact(peer(2), view.now);
-        assert!(speech.is_still_sending(&peer(2), sent, &view.context()));
+        assert!(detector.is_still_sending(&peer(2), sent, &view.context()));
         assert!(
-            !speech.is_still_sending(&peer(2), view.now, &view.context()),
-            "it was heard before it was probed"
+            !detector.is_still_sending(&peer(2), view.now, &view.context()),
+            "the last contact precedes the probe"
         );
-        let told: Vec<_> = (0..5).map(|_| speech.record_miss(peer(2).id)).collect();
-        assert_eq!(told, [false, false, true, false, false], "once");
+        let warnings: Vec<_> = (0..5).map(|_| detector.record_miss(peer(2).id)).collect();
+        assert_eq!(warnings, [false, false, true, false, false], "the warning is logged once");
         let probed = view.now + Duration::from_millis(300);
-        assert!(speech.is_still_sending(&peer(2), probed, &view.context()), "it speaks to others meanwhile");
-        assert!(!speech.is_still_sending(&peer(2), view.now + Duration::from_secs(9), &view.context()));
-        assert!(speech.record_ack(&peer(2).id) && !speech.record_ack(&peer(2).id));
+        assert!(
+            detector.is_still_sending(&peer(2), probed, &view.context()),
+            "older contact counts for an unreachable member"
+        );
+        assert!(!detector.is_still_sending(&peer(2), view.now + Duration::from_secs(9), &view.context()));
+        assert!(detector.record_ack(&peer(2).id) && !detector.record_ack(&peer(2).id));
     }
 }

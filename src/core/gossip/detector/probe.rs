@@ -160,10 +160,10 @@ impl Probes {
         let best = probe.answered.map_or(reach, |known| known.min(reach));
         let first_datagram = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
-        let way = self.paths.entry(probe.target.id).or_default();
-        way.reach = Some(best);
+        let path = self.paths.entry(probe.target.id).or_default();
+        path.reach = Some(best);
         let rtt = first_datagram.then(|| now.duration_since(probe.sent))?;
-        way.rtt = Some(way.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
+        path.rtt = Some(path.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
         self.record_rtt(rtt);
         Some(rtt)
     }
@@ -259,8 +259,8 @@ impl Probes {
                 if reach == Reach::Datagram { self.loss_countdown.saturating_sub(1) } else { MIN_SAMPLES };
             return Some(SwimProbeOutcome::Answered);
         }
-        let silent = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
-        Some(SwimProbeOutcome::Failed { silent_helpers: silent })
+        let silent_helpers = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
+        Some(SwimProbeOutcome::Failed { silent_helpers })
     }
 
     /// Returns the probe response timeout: the timing profile's value until enough round trips have been measured, then
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn timeout_follows_round_trip_times_after_enough_samples() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let mut now = Instant::now();
         let mut probes = Probes::default();
         let timing = Timing::LAN;
@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn only_matching_ack_counts_and_udp_path_is_preferred() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let mut probes = Probes::default();
         probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn failed_probe_counts_missing_nacks() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let mut probes = Probes::default();
         probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);

@@ -44,7 +44,7 @@ pub(super) fn is_due(answered: Option<Instant>, context: &GossipContext<'_>) -> 
 
 /// Reschedules the probe timer for the next period, after a probe was answered with the given round-trip time.
 pub(crate) fn schedule_next_probe(
-    clock: &mut GossipTimers,
+    timers: &mut GossipTimers,
     round_trip: Duration,
     context: &GossipContext<'_>,
 ) {
@@ -54,14 +54,14 @@ pub(crate) fn schedule_next_probe(
     // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
     // arrive.
     if round_trip <= context.timing.probe_rtt {
-        clock.bring_forward(is_probe, next);
+        timers.bring_forward(is_probe, next);
     }
-    clock.postpone(is_probe, next, spread);
+    timers.postpone(is_probe, next, spread);
     // While no member has failed, run the check for missing members now, to save it a separate wake-up.
-    if clock.is_due_by(&TimerEvent::Heal, next + spread)
+    if timers.is_due_by(&TimerEvent::Heal, next + spread)
         && context.members.failed(context.me().id).next().is_none()
     {
-        clock.bring_forward(|tick| *tick == TimerEvent::Heal, context.now);
+        timers.bring_forward(|tick| *tick == TimerEvent::Heal, context.now);
     }
 }
 
@@ -69,8 +69,8 @@ pub(crate) fn schedule_next_probe(
 /// not been probed itself. Aiming at the middle tolerates clock skew in either direction.
 fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
     let length = context.timing.probe_period;
-    let asked = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);
-    let passed = asked.as_nanos() % length.as_nanos().max(1);
+    let sent_at = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);
+    let passed = sent_at.as_nanos() % length.as_nanos().max(1);
     let passed = Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX));
     (length * 3 / 2).saturating_sub(passed + round_trip)
 }

@@ -66,8 +66,8 @@ impl Suspicion {
     /// Opens a suspicion, starting its timeout now.
     pub(super) fn new(suspect: &SuspicionReport, context: &GossipContext<'_>) -> Self {
         let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
-        let (since, doubted) = (context.now, source == SuspicionSource::Declaration);
-        let deaf = context.isolated_for().is_some();
+        let (since, from_declaration) = (context.now, source == SuspicionSource::Declaration);
+        let was_isolated = context.isolated_for().is_some();
         Self {
             accused,
             incarnation,
@@ -77,8 +77,8 @@ impl Suspicion {
             connect_timed_out: false,
             is_announced: source == SuspicionSource::Probe && evidence == Evidence::Refused,
             postponements: 0,
-            from_declaration: doubted,
-            was_isolated: deaf,
+            from_declaration,
+            was_isolated,
         }
     }
 
@@ -134,11 +134,11 @@ impl Suspicion {
     /// Returns true if the failure declaration should wait because this node appears to be isolated: it receives no
     /// messages, although the cluster has members other than the suspect.
     pub(super) fn is_isolated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
-        let may_wait = || match context.isolated_for() {
+        let should_wait = || match context.isolated_for() {
             Some(silence) => silence < ISOLATION_GRACE,
             None => self.may_have_missed_refutation(context),
         };
-        context.others() > 1 && !self.is_refused(confirmers) && may_wait()
+        context.others() > 1 && !self.is_refused(confirmers) && should_wait()
     }
 
     /// Returns true if this node may have been unable to receive a refutation: it was isolated when the timeout
@@ -152,16 +152,17 @@ impl Suspicion {
     pub(super) fn is_uncorroborated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
         let Self { accused, since, .. } = self;
         let heard = context.members.heard(&accused.id);
-        let itself = heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
+        let suspect_was_heard = heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
         let mut others = context.swim.members().map(|peer| peer.id).filter(|id| *id != accused.id);
-        itself || (confirmers.is_empty() && others.any(|id| context.members.was_heard_since(&id, *since)))
+        suspect_was_heard
+            || (confirmers.is_empty() && others.any(|id| context.members.was_heard_since(&id, *since)))
     }
 
     /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
     pub(super) fn try_postpone(&mut self) -> bool {
-        let may = self.postponements < MAX_POSTPONEMENTS;
-        self.postponements += u32::from(may);
-        may
+        let can_postpone = self.postponements < MAX_POSTPONEMENTS;
+        self.postponements += u32::from(can_postpone);
+        can_postpone
     }
 }
 
@@ -214,11 +215,11 @@ mod tests {
         assert_eq!(wait(Silent, &[], 8), 4.0);
         assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
         assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
-        assert_eq!(wait(Silent, &[Silent], 1), 1.0, "of three members one can confirm");
-        assert_eq!(wait(Silent, &[], 0), 1.0, "of two none can");
-        assert_eq!(wait(Refused, &[], 8), 4.0, "one host's word is not enough");
+        assert_eq!(wait(Silent, &[Silent], 1), 1.0, "with three members, only one can confirm");
+        assert_eq!(wait(Silent, &[], 0), 1.0, "with two members, none can confirm");
+        assert_eq!(wait(Refused, &[], 8), 4.0, "one refused connection is not enough");
         assert_eq!(wait(Refused, &[Refused], 8), 0.3);
-        assert_eq!(wait(Refused, &[], 0), 0.3, "unless nobody else can look");
+        assert_eq!(wait(Refused, &[], 0), 0.3, "one refusal is enough if no other member can probe");
     }
 
     #[test]

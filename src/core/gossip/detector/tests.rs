@@ -16,22 +16,22 @@ fn accusation(from: u8, accused: u8, evidence: Evidence) -> Accusation {
 
 /// Formats each action as one line of text, omitting payload bytes.
 fn describe_actions(out: &[Action]) -> Vec<String> {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are told as they are")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other actions use their debug format")]
     let line = |action: &Action| match action {
-        Action::Broadcast(Rumour::Accused(said)) => format!("accuse {:?}", said.evidence),
+        Action::Broadcast(Rumour::Accused(accusation)) => format!("accuse {:?}", accusation.evidence),
         Action::Send(to, SwimMessage { message: MessageType::Ping(0), .. }) => {
             format!("warn {}", to.addr().ip())
         }
         Action::Send(to, SwimMessage { updates, items, .. }) => {
             format!("send {} updates and {} items to {}", updates.len(), items.len(), to.addr().ip())
         }
-        Action::ScheduleAt(_, TimerEvent::ReviewSuspicion(_)) => "plan the verdict".to_owned(),
-        Action::ScheduleAt(_, TimerEvent::ApplyDeclaration { .. }) => "plan the sentence".to_owned(),
+        Action::ScheduleAt(_, TimerEvent::ReviewSuspicion(_)) => "schedule review".to_owned(),
+        Action::ScheduleAt(_, TimerEvent::ApplyDeclaration { .. }) => "schedule declaration".to_owned(),
         Action::Dial { purpose, .. } => {
-            format!("ask for {}", format!("{purpose:?}").split('(').next().unwrap())
+            format!("dial for {}", format!("{purpose:?}").split('(').next().unwrap())
         }
-        Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => "plan the end of the check".to_owned(),
-        Action::DeclareFailed { judge, .. } => format!("condemn, {judge:?}"),
+        Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => "schedule confirm timeout".to_owned(),
+        Action::DeclareFailed { judge, .. } => format!("declare failed, {judge:?}"),
         Action::Apply(members, Dissemination::Gossiped) => format!("apply {:?}", members[0].status),
         Action::Suspect(suspect) => format!("suspect, {:?}", suspect.source),
         _ => format!("{action:?}"),
@@ -66,16 +66,20 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     let mut view = ClusterFixture::of([2, 3]);
     let mut detector = Detector::default();
     let suspect = suspicion(2, Evidence::Silent);
-    assert_eq!(open(&mut detector, &mut view, &suspect), [""; 0], "the engine holds it for alive");
+    assert_eq!(open(&mut detector, &mut view, &suspect), [""; 0], "foca still lists the member as alive");
     view.suspect(2, 0);
     let actions = open(&mut detector, &mut view, &suspect);
     let expected =
-        ["accuse Silent", "warn 10.0.0.2", "send 0 updates and 1 items to 10.0.0.3", "plan the verdict"];
+        ["accuse Silent", "warn 10.0.0.2", "send 0 updates and 1 items to 10.0.0.3", "schedule review"];
     assert_eq!(actions, expected);
     let check = SuspicionReport { source: SuspicionSource::Check, ..suspicion(3, Evidence::Silent) };
     view.suspect(3, 0);
     let actions = open(&mut detector, &mut view, &check);
-    assert_eq!(actions, ["accuse Silent", "warn 10.0.0.3", "plan the verdict"], "others were asked already");
+    assert_eq!(
+        actions,
+        ["accuse Silent", "warn 10.0.0.3", "schedule review"],
+        "confirmations were already requested"
+    );
     assert_eq!(detector.suspicions(), 2);
 }
 
@@ -87,8 +91,8 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
         (SuspicionSource::Check, Refused, 0),
         (SuspicionSource::Probe, Silent, 0),
     ] {
-        let direct = |told: Vec<String>| -> Vec<_> {
-            told.into_iter().filter(|line| line.starts_with("send 1 updates")).collect()
+        let direct = |notifications: Vec<String>| -> Vec<_> {
+            notifications.into_iter().filter(|line| line.starts_with("send 1 updates")).collect()
         };
         let (mut view, mut detector) = (ClusterFixture::of(2..=100), Detector::default());
         view.suspect(2, 0);
@@ -100,9 +104,9 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
             view.record_contact(from);
             detector.handle_accusation(accusation(from, 2, evidence), &view.context(), &mut vec![]);
         }
-        let verdict = review(&mut detector, &mut view);
-        assert_eq!(verdict.last().unwrap(), "condemn, Connected");
-        assert_eq!(direct(verdict), first);
+        let declaration = review(&mut detector, &mut view);
+        assert_eq!(declaration.last().unwrap(), "declare failed, Connected");
+        assert_eq!(direct(declaration), first);
     }
 }
 
@@ -116,7 +120,7 @@ fn refused_connection_escalates_open_suspicion_once() {
         describe_actions(&out)
     };
     assert_eq!(add(Evidence::Silent), [""; 0]);
-    assert_eq!(add(Evidence::Refused), ["accuse Refused", "plan the verdict"]);
+    assert_eq!(add(Evidence::Refused), ["accuse Refused", "schedule review"]);
     assert_eq!(add(Evidence::Refused), [""; 0]);
     let mut out = vec![];
     assert!(!detector.add_evidence(&suspicion(3, Evidence::Silent), &view.context(), &mut out));
@@ -131,7 +135,7 @@ fn refuted_suspicion_is_dropped_without_reaching_foca() {
     assert_eq!(review(&mut detector, &mut view), [""; 0]);
     let mut out = vec![];
     let late = suspicion(2, Evidence::Silent);
-    assert!(!detector.add_evidence(&late, &view.context(), &mut out), "the case is closed");
+    assert!(!detector.add_evidence(&late, &view.context(), &mut out), "the suspicion was dropped");
 }
 
 /// A flooded host may drop a single notification. Without repeats it would never refute, and would be declared failed
@@ -140,12 +144,13 @@ fn refuted_suspicion_is_dropped_without_reaching_foca() {
 fn suspect_is_notified_repeatedly_until_timeout() {
     let mut view = ClusterFixture::of([2, 3, 4]);
     let mut detector = detector_with_suspicion(&mut view);
-    let mut told = 0;
+    let mut notifications = 0;
     for _ in 0..30 {
         view.advance(Duration::from_millis(100));
-        told += review(&mut detector, &mut view).iter().filter(|action| action.starts_with("warn")).count();
+        notifications +=
+            review(&mut detector, &mut view).iter().filter(|action| action.starts_with("warn")).count();
     }
-    assert_eq!(told, 10);
+    assert_eq!(notifications, 10);
 }
 
 #[test]
@@ -154,18 +159,14 @@ fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
     let mut detector = detector_with_suspicion(&mut view);
     view.advance(Duration::from_millis(900));
     view.record_contact(3);
-    assert_eq!(
-        review(&mut detector, &mut view),
-        ["warn 10.0.0.2", "plan the verdict"],
-        "nobody confirms yet"
-    );
+    assert_eq!(review(&mut detector, &mut view), ["warn 10.0.0.2", "schedule review"], "no confirmation yet");
     for from in [3, 4] {
         let mut out = vec![];
-        let said = accusation(from, 2, Evidence::Silent);
-        detector.handle_accusation(said, &view.context(), &mut out);
-        assert_eq!(describe_actions(&out), ["plan the verdict"]);
+        let report = accusation(from, 2, Evidence::Silent);
+        detector.handle_accusation(report, &view.context(), &mut out);
+        assert_eq!(describe_actions(&out), ["schedule review"]);
     }
-    assert_eq!(review(&mut detector, &mut view), ["condemn, Connected"]);
+    assert_eq!(review(&mut detector, &mut view), ["declare failed, Connected"]);
 
     let mut alone = detector_with_suspicion(&mut view);
     let mut late = 0;
@@ -173,7 +174,7 @@ fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
         view.advance(Duration::from_secs(4));
         view.record_contact(3);
         match &review(&mut alone, &mut view)[..] {
-            [verdict] => break assert_eq!(verdict, "condemn, Connected"),
+            [declaration] => break assert_eq!(declaration, "declare failed, Connected"),
             again => assert_eq!(again[0], "warn 10.0.0.2"),
         }
         late += 1;
@@ -189,7 +190,7 @@ fn isolated_node_delays_declaration_then_marks_it_cut_off() {
     view.advance(Duration::from_secs(20));
     assert_eq!(review(&mut detector, &mut view)[0], "warn 10.0.0.2");
     view.advance(Duration::from_secs(6));
-    assert_eq!(review(&mut detector, &mut view), ["condemn, CutOff"]);
+    assert_eq!(review(&mut detector, &mut view), ["declare failed, CutOff"]);
 }
 
 /// A node that stalls for eight seconds, runs for a millisecond and stalls again must not declare healthy members
@@ -212,9 +213,9 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
         view.advance(Duration::from_millis(500));
         review(&mut detector, &mut view).remove(0)
     };
-    assert_eq!(next(false), "warn 10.0.0.2", "it was deaf when it began to wait for an answer");
-    assert_eq!(next(false), "warn 10.0.0.2", "it has heard nobody since");
-    assert_eq!(next(true), "condemn, Connected");
+    assert_eq!(next(false), "warn 10.0.0.2", "this node was isolated when the timeout started");
+    assert_eq!(next(false), "warn 10.0.0.2", "no contact since the timeout restarted");
+    assert_eq!(next(true), "declare failed, Connected");
 }
 
 #[test]
@@ -226,21 +227,21 @@ fn remote_declaration_applies_only_after_time_to_refute() {
         detector.handle_declaration(&MemberState::down(peer(2)), &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(hear(&mut detector, &view), ["suspect, Declaration"], "nothing was heard against it here");
+    assert_eq!(hear(&mut detector, &view), ["suspect, Declaration"], "the member is not yet suspect here");
     view.is_settling = true;
-    assert_eq!(hear(&mut detector, &view), [""; 0], "this node has just given way");
+    assert_eq!(hear(&mut detector, &view), [""; 0], "this node has just rejoined after a partition");
     view.is_settling = false;
     view.suspect(2, 0);
-    assert_eq!(hear(&mut detector, &view), ["plan the sentence"]);
-    assert_eq!(hear(&mut detector, &view), [""; 0], "it is planned");
+    assert_eq!(hear(&mut detector, &view), ["schedule declaration"]);
+    assert_eq!(hear(&mut detector, &view), [""; 0], "the timer is already scheduled");
     view.advance(Timing::LAN.refute_timeout());
     let mut out = vec![];
     detector.apply_declaration(&peer(2), 0, &view.context(), &mut out);
     assert_eq!(describe_actions(&out), ["apply Down"]);
     assert_eq!(hear(&mut detector, &view), ["apply Down"]);
-    let doubted = SuspicionReport { source: SuspicionSource::Declaration, ..suspicion(2, Evidence::Silent) };
-    open(&mut detector, &mut view, &doubted);
-    assert_eq!(hear(&mut detector, &view), [""; 0], "its own suspicion of a verdict runs out first");
+    let declared = SuspicionReport { source: SuspicionSource::Declaration, ..suspicion(2, Evidence::Silent) };
+    open(&mut detector, &mut view, &declared);
+    assert_eq!(hear(&mut detector, &view), [""; 0], "the local suspicion must time out first");
 }
 
 #[test]
@@ -252,7 +253,7 @@ fn reminders_to_responsive_suspect_are_rate_limited() {
         detector.remind(&peer(2), &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(remind(&view), [""; 0], "it is no suspect");
+    assert_eq!(remind(&view), [""; 0], "the member is not suspect");
     view.suspect(2, 0);
     assert_eq!(remind(&view), ["warn 10.0.0.2"]);
     assert_eq!(remind(&view), [""; 0]);
@@ -269,22 +270,22 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         detector.start_confirm_probe(peer(asker), &peer(2), 0, &view.context(), &mut out);
         describe_actions(&out)
     };
-    let looks = ["warn 10.0.0.2", "ask for Check", "plan the end of the check"];
-    assert_eq!(check(&mut detector, &view, 3), looks);
-    assert_eq!(check(&mut detector, &view, 4), [""; 0], "a look is under way");
+    let probe_actions = ["warn 10.0.0.2", "dial for Check", "schedule confirm timeout"];
+    assert_eq!(check(&mut detector, &view, 3), probe_actions);
+    assert_eq!(check(&mut detector, &view, 4), [""; 0], "a confirmation probe is in progress");
     view.advance(Duration::from_millis(5));
     view.record_contact(2);
     let mut out = vec![];
     detector.end_tcp_probe(DialPurpose::Check(peer(2)), None, &view.context(), &mut out);
-    let spoken = ["send 1 updates and 0 items to 10.0.0.3", "send 1 updates and 0 items to 10.0.0.4"];
-    assert_eq!(describe_actions(&out), spoken, "it answers");
+    let replies = ["send 1 updates and 0 items to 10.0.0.3", "send 1 updates and 0 items to 10.0.0.4"];
+    assert_eq!(describe_actions(&out), replies, "the suspect responded");
     check(&mut detector, &view, 3);
     let mut out = vec![];
     detector.end_tcp_probe(DialPurpose::Check(peer(2)), Some(&DialError::Refused), &view.context(), &mut out);
     assert_eq!(describe_actions(&out), ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]);
     view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
-    assert_eq!(check(&mut detector, &view, 3), known, "it has refuted what they suspect");
+    assert_eq!(check(&mut detector, &view, 3), known, "the suspicion was already refuted");
 }
 
 #[test]
@@ -293,13 +294,13 @@ fn refutes_accusations_of_self_and_drops_those_of_unknown_nodes() {
     let mut detector = Detector::default();
     let mut hear = |from, accused| {
         let mut out = vec![];
-        let said = accusation(from, accused, Evidence::Silent);
-        detector.handle_accusation(said, &view.context(), &mut out);
+        let report = accusation(from, accused, Evidence::Silent);
+        detector.handle_accusation(report, &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(hear(3, 1), ["apply Suspect"], "the engine refutes it");
+    assert_eq!(hear(3, 1), ["apply Suspect"], "foca refutes the accusation");
     assert_eq!(hear(3, 9), [""; 0]);
-    assert_eq!(hear(3, 2), [""; 0], "there is no case of its own");
+    assert_eq!(hear(3, 2), [""; 0], "this node has no open suspicion");
     assert_eq!(detector.confirmations.len(), 1);
 }
 
@@ -315,11 +316,11 @@ fn hostile_member_cannot_grow_accusation_table_without_limit() {
         let later = peer(2).with_generation(crate::node::Epoch(u64::from(number)), 0);
         for accused in [peer(2), later, unknown] {
             for evidence in [Evidence::Silent, Evidence::Refused] {
-                let said = Accusation { from, accused, incarnation: number, evidence };
-                detector.handle_accusation(said, &view.context(), &mut vec![]);
+                let accusation = Accusation { from, accused, incarnation: number, evidence };
+                detector.handle_accusation(accusation, &view.context(), &mut vec![]);
             }
         }
     }
     let kept = detector.confirmations.len();
-    assert!(kept <= 6, "{kept} are remembered");
+    assert!(kept <= 6, "{kept} accusations are stored");
 }

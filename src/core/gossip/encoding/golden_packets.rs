@@ -189,6 +189,6 @@ fn requests_of_other_versions_get_the_documented_response() {
     let unsupported = Some(wire::seal(&cluster(), Kind::Reply, b"\x82\x08\x82\x02\x02"));
     assert_eq!(ask(agent(None), &request(b"\x82\x18\x63\x80")), unsupported, "request 99");
     assert_eq!(ask(agent(None), b"\xc7\x09\x03\x00"), unsupported, "envelope 9");
-    assert_eq!(ask(agent(Some(encryption())), b"\xc7\x09\x03\x00"), None, "the sender has not shown the key");
+    assert_eq!(ask(agent(Some(encryption())), b"\xc7\x09\x03\x00"), None, "the sender is not authenticated");
     assert_eq!(ask(agent(None), &request(PROBE)), None, "this agent must not be taken for protocol 1");
 }

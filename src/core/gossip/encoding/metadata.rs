@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn skips_unknown_fields() {
         let mut bytes = encode(&metadata()).unwrap();
-        assert_eq!(bytes[0], 0xae, "a map of fourteen");
+        assert_eq!(bytes[0], 0xae, "a CBOR map with 14 entries");
         bytes[0] = 0xaf;
         bytes.extend([0x18, 99, 0x63, b'n', b'e', b'w']);
         assert_eq!(decode(&bytes), Ok(metadata()));

@@ -109,28 +109,34 @@ impl<'a> SwimPacket<'a> {
         Ok(Self { header, head, body, updates, items })
     }
 
-    /// Filters the updates with `fate`, and returns the filtered message and, separately, the failure declarations. A
-    /// message with a malformed update is returned unfiltered, for the SWIM engine to reject.
+    /// Filters the updates with `classify`, and returns the filtered message and, separately, the failure declarations.
+    /// A message with a malformed update is returned unfiltered, for the SWIM engine to reject.
     pub(crate) fn filter_updates(
         &self,
-        fate: impl Fn(&MemberState) -> UpdateDisposition,
+        classify: impl Fn(&MemberState) -> UpdateDisposition,
     ) -> (FilteredMessage, Vec<MemberState>) {
-        let fates: Vec<_> = self.updates.iter().map(|update| (update, fate(&update.member))).collect();
-        let with = |wanted| fates.iter().filter(move |(_, fate)| *fate == wanted).map(|(update, _)| *update);
-        let updates: Vec<_> = with(UpdateDisposition::Keep).map(|update| update.member).collect();
-        let about = updates.iter().map(|member| member.peer.id).collect();
-        let kept = updates.len();
-        let (Some(items), false) = (self.items, kept == fates.len()) else {
-            let bytes = [self.head, self.body].concat();
-            return (FilteredMessage { bytes, affected: about, updates, has_unproven: false }, vec![]);
+        let classified: Vec<_> =
+            self.updates.iter().map(|update| (update, classify(&update.member))).collect();
+        let with = |wanted| {
+            classified
+                .iter()
+                .filter(move |(_, disposition)| *disposition == wanted)
+                .map(|(update, _)| *update)
         };
-        let verdicts = with(UpdateDisposition::Declaration).map(|update| update.member).collect();
+        let updates: Vec<_> = with(UpdateDisposition::Keep).map(|update| update.member).collect();
+        let affected = updates.iter().map(|member| member.peer.id).collect();
+        let kept = updates.len();
+        let (Some(items), false) = (self.items, kept == classified.len()) else {
+            let bytes = [self.head, self.body].concat();
+            return (FilteredMessage { bytes, affected, updates, has_unproven: false }, vec![]);
+        };
+        let declarations = with(UpdateDisposition::Declaration).map(|update| update.member).collect();
         let mut bytes = self.head.to_vec();
         bytes.extend(u16::try_from(kept).unwrap_or(0).to_be_bytes());
         with(UpdateDisposition::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
         bytes.extend_from_slice(items);
         let has_unproven = with(UpdateDisposition::Unproven).next().is_some();
-        (FilteredMessage { bytes, affected: about, updates, has_unproven }, verdicts)
+        (FilteredMessage { bytes, affected, updates, has_unproven }, declarations)
     }
 
     /// Returns the message reduced to its header, for use when the member table is full.
@@ -187,17 +193,17 @@ mod tests {
 
     #[test]
     fn filter_drops_repeats_and_separates_failure_declarations() {
-        let [known, news, verdict] = [
+        let [known, news, declaration] = [
             MemberState::alive(peer(3)),
             MemberState::new(peer(4), 0, SwimStatus::Suspect),
             MemberState::down(peer(5)),
         ];
-        let whole = message(&[known, news, verdict], b"items");
-        let (sifted, verdicts) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
-        assert_eq!(sifted.bytes, message(&[news], b"items"));
+        let whole = message(&[known, news, declaration], b"items");
+        let (filtered, declarations) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
+        assert_eq!(filtered.bytes, message(&[news], b"items"));
         assert_eq!(
-            (sifted.affected, sifted.updates, verdicts),
-            (vec![news.peer.id], vec![news], vec![verdict])
+            (filtered.affected, filtered.updates, declarations),
+            (vec![news.peer.id], vec![news], vec![declaration])
         );
     }
 
@@ -205,13 +211,10 @@ mod tests {
     fn malformed_message_reaches_foca_unfiltered() {
         let mut whole = message(&[MemberState::alive(peer(3)), MemberState::down(peer(4))], b"");
         whole.pop();
-        let (sifted, verdicts) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
-        assert_eq!((sifted.bytes, verdicts), (whole.clone(), vec![]));
+        let (filtered, declarations) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
+        assert_eq!((filtered.bytes, declarations), (whole.clone(), vec![]));
         let unproven = SwimPacket::decode(&whole).unwrap().filter_updates(|_| UpdateDisposition::Unproven).0;
-        assert!(
-            unproven.updates.is_empty(),
-            "a node that takes in strangers itself would believe a life without proof"
-        );
+        assert!(unproven.updates.is_empty(), "an unproven generation must not be returned as an update");
         let bare = message(&[], b"");
         for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
             assert_eq!(

@@ -1,8 +1,9 @@
-//! Protocol versions, and the recognition of agents that speak another one. `docs/reference/protocol.md` has the rules that later
-//! versions must follow.
+//! Protocol versions, and the recognition of agents that speak another one. `docs/reference/protocol.md` has the rules
+//! that later versions must follow.
 //!
-//! Protocol 1 has the same envelopes as protocol 2 but unsigned records and messages. Its agents close the connection on a state that
-//! they cannot decode, as many other programs do, so they are identified by their response to [`PROBE`].
+//! Protocol 1 has the same envelopes as protocol 2 but unsigned records and messages. Its agents close the connection
+//! on a state that they cannot decode, as many other programs do, so they are identified by their response to
+//! [`PROBE`].
 
 use std::net::SocketAddr;
 
@@ -18,8 +19,8 @@ use crate::{
 /// The version of the requests and replies that this agent speaks.
 const PROTOCOL: u32 = 2;
 
-/// An empty, unsigned bootstrap message: CBOR `[2, [sender id, ""]]`. Protocol 1 acknowledges it and then discards it. Protocol 2
-/// requires a signature in place of the id and closes the connection.
+/// An empty, unsigned bootstrap message: CBOR `[2, [sender id, ""]]`. Protocol 1 acknowledges it and then discards it.
+/// Protocol 2 requires a signature in place of the id and closes the connection.
 pub(crate) const PROBE: &[u8] = b"\x82\x02\x82\x50protocol probe 1\x40";
 
 /// The replies that identify a protocol. They share their numbering with `Reply`.
@@ -42,7 +43,7 @@ pub(crate) fn unsupported() -> Vec<u8> {
     cbor::write(&VersionReply::Unsupported { oldest: PROTOCOL, newest: PROTOCOL })
 }
 
-/// The mismatch that a response proves, if any.
+/// Returns the protocol mismatch that a response proves, if any. `answers_probe` is true if the request was [`PROBE`].
 pub(crate) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Option<PeerProtocolMismatch> {
     if response.kind != Kind::Reply {
         return None;
@@ -55,8 +56,8 @@ pub(crate) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Opti
     }
 }
 
-/// The advertised address of the sender, if `request` is a state exchange of protocol 1. Reads only as far as the first record, whose
-/// field 0 does not exist in protocol 2.
+/// The advertised address of the sender, if `request` is a state exchange of protocol 1. Reads only as far as the first
+/// record, whose field 0 does not exist in protocol 2.
 pub(crate) fn older_sender(request: &[u8]) -> Option<SocketAddr> {
     let mut decoder = Decoder::new(request);
     let number = |decoder: &mut Decoder<'_>, number| (decoder.u8().ok()? == number).then_some(());

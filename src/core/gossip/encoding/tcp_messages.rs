@@ -60,7 +60,7 @@ pub(crate) enum Request {
 pub(crate) const DECLINED_ERROR: &str =
     "the agent there is leaving, or has stopped because of a duplicate node id";
 
-/// Reply to a request. Number 8 is defined in `protocol`.
+/// Reply to a request. Number 8 is defined in `protocol_version`.
 #[derive(Debug, Encode, Decode)]
 pub(crate) enum Reply {
     /// The responder's state: either all of it or the requested entries.
@@ -216,12 +216,12 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    /// Removes the entries whose epoch fails `is_believed`. Returns `None` if the sender's own epoch fails.
-    pub(crate) fn retain_plausible(mut self, is_believed: impl Fn(Epoch) -> bool) -> Option<Self> {
-        self.members.retain(|member| is_believed(member.peer.epoch()));
-        self.left.retain(|leave| is_believed(leave.peer().epoch()));
-        self.records.retain(|record| is_believed(record.stamp().epoch));
-        is_believed(self.sender.epoch()).then_some(self)
+    /// Removes the entries whose epoch fails `is_plausible`. Returns `None` if the sender's own epoch fails.
+    pub(crate) fn retain_plausible(mut self, is_plausible: impl Fn(Epoch) -> bool) -> Option<Self> {
+        self.members.retain(|member| is_plausible(member.peer.epoch()));
+        self.left.retain(|leave| is_plausible(leave.peer().epoch()));
+        self.records.retain(|record| is_plausible(record.stamp().epoch));
+        is_plausible(self.sender.epoch()).then_some(self)
     }
 
     /// Limits the metadata records to one batch, which the node `reader` has time to verify. Keeps the sender's and the
@@ -230,8 +230,9 @@ impl SharedState {
         if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
         }
-        let is_of_both = |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
-        let (mut records, mut others): (Vec<_>, Vec<_>) = self.records.into_iter().partition(is_of_both);
+        let is_sender_or_reader = |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
+        let (mut records, mut others): (Vec<_>, Vec<_>) =
+            self.records.into_iter().partition(is_sender_or_reader);
         let first = start_offset(reader).checked_rem(others.len() as u64).unwrap_or_default();
         others.rotate_left(usize::try_from(first).unwrap_or_default());
         records.extend(others);
@@ -278,11 +279,10 @@ impl SharedState {
     ) -> Result<Self, FrameError> {
         let failed = |error: &dyn std::fmt::Display| FrameError::new(error.to_string());
         let sender = get_peer(&mut encoded.sender.as_slice()).map_err(|error| failed(&error))?;
-        let standing = encoded.strength.unwrap_or_default();
+        let strength = encoded.strength.unwrap_or_default();
         let (members, left, records, away) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let is_partial = encoded.is_partial.unwrap_or_default();
-        let mut state =
-            Self { sender, members, left, records, strength: standing, absences: away, is_partial };
+        let mut state = Self { sender, members, left, records, strength, absences: away, is_partial };
         let mut members = encoded.members.as_slice();
         while !members.is_empty() {
             if state.members.len() == MAX_STATE_MEMBERS {
@@ -294,34 +294,32 @@ impl SharedState {
         let away = encoded.absences.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
         state.absences =
             down.map(|member| member.peer.id).zip(away.iter().copied().map(decode_absence)).collect();
-        let accounts = encoded.records.into_encoded();
-        let bytes = accounts.len() + encoded.members.len() + encoded.left.len();
+        let encoded_records = encoded.records.into_encoded();
+        let bytes = encoded_records.len() + encoded.members.len() + encoded.left.len();
         let max = MAX_VERIFIED.saturating_sub(bytes / BYTES_PER_SIGNATURE).max(MAX_VERIFIED / 8);
-        let accounts = metadata_records::read(&accounts, MAX_STATE_MEMBERS, start_offset(me))
+        let encoded_records = metadata_records::read(&encoded_records, MAX_STATE_MEMBERS, start_offset(me))
             .map_err(|error| failed(&error))?;
-        let mut told = accounts.size_hint().0;
+        let mut statements = encoded_records.size_hint().0;
         let mut left = encoded.left.as_slice();
         while !left.is_empty() {
-            let life = get_generation(&mut left).map_err(|error| failed(&error))?;
+            let peer = get_generation(&mut left).map_err(|error| failed(&error))?;
             let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"truncated"))?;
             left = rest;
-            told += 1;
-            if told > MAX_STATE_STATEMENTS {
+            statements += 1;
+            if statements > MAX_STATE_STATEMENTS {
                 return Err(failed(&"more leave messages than the limit allows"));
             }
             if state.left.len() == max / 2 {
                 state.is_partial = true;
-            } else if is_news(&life) {
-                let leave = reader.verify_leave(life, SignatureWithKey::from_bytes(seal));
-                state
-                    .left
-                    .push(leave.ok_or_else(|| failed(&"a leave message that its node has not signed"))?);
+            } else if is_news(&peer) {
+                let leave = reader.verify_leave(peer, SignatureWithKey::from_bytes(seal));
+                state.left.push(leave.ok_or_else(|| failed(&"leave message has an invalid signature"))?);
             }
         }
         let mut verified = state.left.len();
         // Skip an invalid record instead of rejecting the whole state, because another version may have different
         // validation rules.
-        for record in accounts {
+        for record in encoded_records {
             let record = record.map_err(|error| failed(&error))?;
             let Some(claimed) = record.claimed().filter(&is_wanted) else { continue };
             if verified == max {
@@ -404,10 +402,10 @@ mod tests {
         };
         for number in 2..=250 {
             let reader = peer(number).id;
-            let told = state().limit_for(reader);
-            let has = |id| told.records.iter().any(|record| record.owner() == id);
-            assert!(has(peer(1).id) && has(reader) && told.is_partial, "to {number}");
-            assert_eq!(told.records.len(), MAX_BATCH_ENTRIES);
+            let limited = state().limit_for(reader);
+            let has = |id| limited.records.iter().any(|record| record.owner() == id);
+            assert!(has(peer(1).id) && has(reader) && limited.is_partial, "to {number}");
+            assert_eq!(limited.records.len(), MAX_BATCH_ENTRIES);
         }
         let few = SharedState { records: vec![record(2, 1)], ..state() }.limit_for(peer(2).id);
         assert!(few.records.len() == 1 && !few.is_partial);

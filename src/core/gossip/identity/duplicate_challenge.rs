@@ -109,14 +109,14 @@ impl Challenge {
         key: &NodeKey,
         cluster: &ClusterName,
         (nonce, to): ([u8; NONCE_LEN], SocketAddr),
-        (life, instance): (Peer, u64),
+        (peer, instance): (Peer, u64),
     ) -> Self {
-        let (life, dialled) = (encode_identity(&life).into(), socket_bytes(to).into());
+        let (peer, dialled) = (encode_identity(&peer).into(), socket_bytes(to).into());
         let unsigned = Self {
             nonce: nonce.into(),
             instance,
             dialled,
-            identity: life,
+            identity: peer,
             seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
         };
         let seal = key.sign(Domain::Challenge, cluster, &unsigned.signed_bytes());
@@ -170,54 +170,54 @@ impl PendingChallenges {
         let Some(PendingChallenge { challenge, arrived }) = self.pending.remove(&to) else {
             return ChallengeOutcome::Unproven;
         };
-        let twin = proof.and_then(|proof| proof.verify(&challenge, own, cluster));
-        match twin {
+        let duplicate = proof.and_then(|proof| proof.verify(&challenge, own, cluster));
+        match duplicate {
             Some(_) if arrived => ChallengeOutcome::Myself,
-            Some(twin) => ChallengeOutcome::Duplicate(twin),
+            Some(duplicate) => ChallengeOutcome::Duplicate(duplicate),
             None => ChallengeOutcome::Unproven,
         }
     }
 }
 
 impl ChallengeProof {
-    /// Signs the response to a challenge. `duplicate_process` describes the responding process.
+    /// Signs the response to a challenge. `duplicate` describes the responding process.
     pub(crate) fn sign(
         key: &NodeKey,
         cluster: &ClusterName,
         challenge: &Challenge,
-        twin: &DuplicateProcess,
+        duplicate: &DuplicateProcess,
     ) -> Self {
-        let life = encode_identity(&twin.peer);
-        let seal = key.sign(Domain::Proof, cluster, &content(challenge, &life, twin));
-        Self { identity: life.into(), instance: twin.instance, has_stopped: twin.has_stopped, seal }
+        let peer = encode_identity(&duplicate.peer);
+        let seal = key.sign(Domain::Proof, cluster, &content(challenge, &peer, duplicate));
+        Self { identity: peer.into(), instance: duplicate.instance, has_stopped: duplicate.has_stopped, seal }
     }
 
     /// Returns the responding process if the proof is signed with this node's key.
     fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<DuplicateProcess> {
         let Self { identity: bytes, instance, has_stopped, seal } = self;
-        let twin = DuplicateProcess { peer: decode_own_identity(&bytes, own)?, instance, has_stopped };
-        let signer = seal.signer(Domain::Proof, cluster, &content(challenge, &bytes, &twin));
-        (signer == Ok(own.id())).then_some(twin)
+        let duplicate = DuplicateProcess { peer: decode_own_identity(&bytes, own)?, instance, has_stopped };
+        let signer = seal.signer(Domain::Proof, cluster, &content(challenge, &bytes, &duplicate));
+        (signer == Ok(own.id())).then_some(duplicate)
     }
 }
 
-fn encode_identity(life: &Peer) -> Vec<u8> {
+fn encode_identity(peer: &Peer) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put_peer(life, &mut bytes);
+    put_peer(peer, &mut bytes);
     bytes
 }
 
 /// Decodes a peer identity, and returns it only if its node id belongs to the key `own`.
 fn decode_own_identity(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
-    get_peer(&mut bytes).ok().filter(|life| life.id == own.id())
+    get_peer(&mut bytes).ok().filter(|peer| peer.id == own.id())
 }
 
 /// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
 /// flag and responder's identity.
-fn content(challenge: &Challenge, life: &[u8], twin: &DuplicateProcess) -> Vec<u8> {
+fn content(challenge: &Challenge, peer: &[u8], duplicate: &DuplicateProcess) -> Vec<u8> {
     let Challenge { nonce, instance, dialled, .. } = challenge;
-    let numbers = [instance.to_be_bytes(), twin.instance.to_be_bytes()].concat();
-    [&nonce[..], &dialled[..], &numbers, &[u8::from(twin.has_stopped)], life].concat()
+    let numbers = [instance.to_be_bytes(), duplicate.instance.to_be_bytes()].concat();
+    [&nonce[..], &dialled[..], &numbers, &[u8::from(duplicate.has_stopped)], peer].concat()
 }
 
 #[cfg(test)]
@@ -262,13 +262,13 @@ mod tests {
         assert_eq!(answer(1, &|challenge, _| challenge), ChallengeOutcome::Duplicate(duplicate_process(3)));
         assert_eq!(answer(2, &|challenge, _| challenge), ChallengeOutcome::Unproven, "another key");
         let other = |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
-        assert_eq!(answer(1, &other), ChallengeOutcome::Unproven, "an answer to another number");
+        assert_eq!(answer(1, &other), ChallengeOutcome::Unproven, "a proof for another nonce");
         let moved =
             |challenge, _: &mut StdRng| Challenge { dialled: socket_bytes(elsewhere).into(), ..challenge };
         assert_eq!(
             answer(1, &moved),
             ChallengeOutcome::Unproven,
-            "the copy elsewhere, asked through a stranger here"
+            "a proof relayed from a duplicate at another address"
         );
         assert_eq!(challenges.end(to, None, &key(1), &cluster()), ChallengeOutcome::Unproven);
     }

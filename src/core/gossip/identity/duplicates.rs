@@ -89,10 +89,10 @@ impl DuplicateTracker {
 
     /// Records the outcome of a challenge sent to `to`.
     pub(crate) fn record_outcome(&mut self, to: SocketAddr, outcome: ChallengeOutcome) -> DuplicateChange {
-        if let ChallengeOutcome::Duplicate(twin) = outcome {
+        if let ChallengeOutcome::Duplicate(duplicate) = outcome {
             let is_news = self.other.is_none();
-            self.other = Some(KnownDuplicate { at: to, epoch: twin.peer.epoch(), missed: 0 });
-            return DuplicateChange::Found(twin, is_news);
+            self.other = Some(KnownDuplicate { at: to, epoch: duplicate.peer.epoch(), missed: 0 });
+            return DuplicateChange::Found(duplicate, is_news);
         }
         match &mut self.other {
             Some(other) if other.at == to => {
@@ -116,13 +116,16 @@ mod tests {
 
     #[test]
     fn duplicate_is_gone_after_three_missed_challenges() {
-        let twin = DuplicateProcess { peer: peer(3), instance: 2, has_stopped: false };
+        let duplicate = DuplicateProcess { peer: peer(3), instance: 2, has_stopped: false };
         let mut duplicates = DuplicateTracker::default();
         let mut ask = |outcome| duplicates.record_outcome(peer(3).addr(), outcome);
-        let (met, none) = (ChallengeOutcome::Duplicate(twin), ChallengeOutcome::Unproven);
-        assert_eq!(ask(none), DuplicateChange::Unchanged, "a stranger said that there is one");
-        assert_eq!(ask(met), DuplicateChange::Found(twin, true));
-        assert_eq!((ask(none), ask(met)), (DuplicateChange::Unchanged, DuplicateChange::Found(twin, false)));
+        let (met, none) = (ChallengeOutcome::Duplicate(duplicate), ChallengeOutcome::Unproven);
+        assert_eq!(ask(none), DuplicateChange::Unchanged, "an unproven claim is ignored");
+        assert_eq!(ask(met), DuplicateChange::Found(duplicate, true));
+        assert_eq!(
+            (ask(none), ask(met)),
+            (DuplicateChange::Unchanged, DuplicateChange::Found(duplicate, false))
+        );
         assert_eq!(
             [ask(none), ask(ChallengeOutcome::Myself), ask(none)],
             [DuplicateChange::Unchanged, DuplicateChange::Unchanged, DuplicateChange::Gone(peer(3).epoch())]
@@ -135,15 +138,23 @@ mod tests {
         let start = start();
         let quiet = Duration::from_secs(10);
         let mut duplicates = DuplicateTracker::default();
-        let mut weigh = |epoch, seconds| {
+        let mut resolve = |epoch, seconds| {
             duplicates.resolve_conflict(7, Epoch(epoch), quiet, start + Duration::from_secs(seconds))
         };
-        assert_eq!(weigh(10, 0), EpochConflict::Supersede);
-        assert_eq!(weigh(12, 1), EpochConflict::StillRunning(true), "this node has lived as 11 meanwhile");
+        assert_eq!(resolve(10, 0), EpochConflict::Supersede);
         assert_eq!(
-            (weigh(12, 2), weigh(14, 3)),
+            resolve(12, 1),
+            EpochConflict::StillRunning(true),
+            "the other process superseded this node's epoch 11"
+        );
+        assert_eq!(
+            (resolve(12, 2), resolve(14, 3)),
             (EpochConflict::StillRunning(false), EpochConflict::StillRunning(false))
         );
-        assert_eq!(weigh(12, 20), EpochConflict::Supersede, "others only remember it");
+        assert_eq!(
+            resolve(12, 20),
+            EpochConflict::Supersede,
+            "the epoch was not raised again, so the process may be gone"
+        );
     }
 }

@@ -48,11 +48,11 @@ mod tests {
         let epoch_limit = EpochLimit::new(Epoch(MIN_VALID_CLOCK.0 + 1), now);
         let later = |days: u32| Epoch(MIN_VALID_CLOCK.0 + u64::try_from((day * days).as_millis()).unwrap());
         assert!(epoch_limit.allows(later(366), now) && !epoch_limit.allows(later(367), now));
-        assert!(epoch_limit.allows(later(367), now + day), "time goes on");
+        assert!(epoch_limit.allows(later(367), now + day), "the limit advances with time");
         assert!(!epoch_limit.allows(Epoch::LAST, now));
         assert!(
             EpochLimit::new(Epoch(0), now).allows(later(9_999), now),
-            "a clock that is not set judges nobody"
+            "no limit applies if the local clock is unset"
         );
     }
 }

@@ -92,25 +92,25 @@ impl GossipComponents {
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let (life, me) = (proof.peer(), self.swim.me());
-        if !self.epoch_limit.allows(life.epoch(), now) {
+        let (peer, me) = (proof.peer(), self.swim.me());
+        if !self.epoch_limit.allows(peer.epoch(), now) {
             return self.link.count_refused();
         }
         let is_foreign = self.local_key.record_foreign(proof);
         if is_foreign {
             out.push(Action::Emit(Event::ForeignLife(false)));
         }
-        let is_later = life.is_later_than(&me);
+        let is_later = peer.is_later_than(&me);
         if is_later {
             let (instance, quiet) = (proof.claimed().instance, self.timing.probe_period * QUIET_PERIODS);
-            match self.local_key.duplicates.resolve_conflict(instance, life.epoch(), quiet, now) {
-                EpochConflict::Supersede => self.advance_epoch_past(life.epoch()),
+            match self.local_key.duplicates.resolve_conflict(instance, peer.epoch(), quiet, now) {
+                EpochConflict::Supersede => self.advance_epoch_past(peer.epoch()),
                 EpochConflict::StillRunning(true) => out.push(Action::Emit(Event::ForeignLife(true))),
                 EpochConflict::StillRunning(false) => {}
             }
         }
-        if (is_later || is_foreign) && life.addr() != me.addr() {
-            out.push(Action::Challenge(life.addr()));
+        if (is_later || is_foreign) && peer.addr() != me.addr() {
+            out.push(Action::Challenge(peer.addr()));
         }
     }
 
@@ -133,10 +133,10 @@ impl GossipComponents {
     pub(crate) fn renew(&mut self, me: Peer, there: Vec<MemberState>, out: &mut Vec<Action>, now: Instant) {
         let rng = StdRng::seed_from_u64(self.timers.rng().random());
         // A peer's member list is not enough: each generation must be proven by its own node's signature.
-        let may = |member: &MemberState| {
+        let is_acceptable = |member: &MemberState| {
             self.members.is_proven(&member.peer) && !self.members.is_forgotten(&member.peer)
         };
-        let there = there.into_iter().filter(may).collect();
+        let there = there.into_iter().filter(is_acceptable).collect();
         self.timers.cancel_foca_timers();
         self.swim.restart(me, there, &self.timing, rng);
         self.detector.clear_suspicions();
@@ -174,7 +174,7 @@ impl GossipComponents {
         match self.local_key.challenger(challenge)? {
             Challenger::Myself => {}
             Challenger::Duplicate(_) if self.local_key.duplicates.addr().is_some() => {}
-            Challenger::Duplicate(life) => self.challenge(life.addr()),
+            Challenger::Duplicate(peer) => self.challenge(peer.addr()),
         }
         Some(self.local_key.prove(challenge, self.swim.me(), self.phase != GossipPhase::Running))
     }
@@ -195,17 +195,20 @@ impl GossipComponents {
         }
         let (me, mut out) = (self.swim.me(), Vec::new());
         match self.local_key.duplicates.record_outcome(to, outcome) {
-            DuplicateChange::Found(twin, is_news) => {
+            DuplicateChange::Found(duplicate, is_news) => {
                 let stops = self.phase == GossipPhase::Running
-                    && self.local_key.is_later_than(&me, &twin)
-                    && !twin.has_stopped;
+                    && self.local_key.is_later_than(&me, &duplicate)
+                    && !duplicate.has_stopped;
                 if stops {
                     self.phase = GossipPhase::Duplicate;
                     self.timers.clear();
                     self.detector.clear_suspicions();
                 }
-                if twin.has_stopped && self.phase == GossipPhase::Running && twin.peer.epoch() >= me.epoch() {
-                    self.advance_epoch_past(twin.peer.epoch());
+                if duplicate.has_stopped
+                    && self.phase == GossipPhase::Running
+                    && duplicate.peer.epoch() >= me.epoch()
+                {
+                    self.advance_epoch_past(duplicate.peer.epoch());
                 }
                 if is_news || stops {
                     self.timers.schedule_after(
@@ -253,29 +256,29 @@ impl GossipComponents {
 
     /// Removes a generation of another node at an operator's request. If the node is a member in a later generation, it
     /// stays.
-    pub(crate) fn forget(&mut self, life: &Peer) {
-        if life.id == self.swim.me().id {
+    pub(crate) fn forget(&mut self, peer: &Peer) {
+        if peer.id == self.swim.me().id {
             return;
         }
-        self.members.mark_forgotten(life);
-        if let Some(known) = self.members.peer(&life.id).filter(|known| self.members.is_forgotten(known)) {
+        self.members.mark_forgotten(peer);
+        if let Some(known) = self.members.peer(&peer.id).filter(|known| self.members.is_forgotten(known)) {
             self.swim.forget(known);
         }
     }
 
     /// Returns, for a sender whose generation an operator has removed, a message that declares it down so that it
     /// rejoins in a new generation.
-    pub(crate) fn notify_forgotten(&self, life: Peer) -> Option<Action> {
-        let answer = || Action::Send(life, SwimMessage::update(MemberState::down(life)));
-        self.members.is_forgotten(&life).then(answer)
+    pub(crate) fn notify_forgotten(&self, peer: Peer) -> Option<Action> {
+        let answer = || Action::Send(peer, SwimMessage::update(MemberState::down(peer)));
+        self.members.is_forgotten(&peer).then(answer)
     }
 
     /// Filters a peer's state, dropping implausible epochs and removed generations. Returns `None` if the sender itself
     /// fails these checks.
     pub(crate) fn filter_state(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
         let mut state = state.retain_plausible(|epoch| self.epoch_limit.allows(epoch, now))?;
-        if let Some(told) = self.notify_forgotten(state.sender) {
-            self.actions.push_front([told]);
+        if let Some(notification) = self.notify_forgotten(state.sender) {
+            self.actions.push_front([notification]);
             return None;
         }
         state.members.retain(|member| !self.members.is_forgotten(&member.peer));
@@ -296,23 +299,23 @@ impl GossipComponents {
     fn drop_reaped(&self, state: &mut SharedState) {
         let reaped = self.timing.reap_failed.max(self.timing.reap_left);
         let is_news = |id: &NodeId| !self.members.contains(id) && !self.partition.is_voter(id);
-        let over = state.absences.iter().filter(|(id, away)| *away >= reaped && is_news(id));
-        let over: BTreeSet<_> = over.map(|(id, _)| *id).collect();
-        state.members.retain(|member| !over.contains(&member.peer.id));
+        let expired = state.absences.iter().filter(|(id, away)| *away >= reaped && is_news(id));
+        let expired: BTreeSet<_> = expired.map(|(id, _)| *id).collect();
+        state.members.retain(|member| !expired.contains(&member.peer.id));
     }
 
     /// Records how long members have been absent according to a peer, and checks whether they can be reaped.
     pub(crate) fn record_absence(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
         for (id, away) in away {
-            let life = now.checked_sub(away).and_then(|since| self.members.backdate_absence(id, since));
-            life.into_iter().for_each(|life| self.timers.schedule(now, TimerEvent::Reap(life)));
+            let peer = now.checked_sub(away).and_then(|since| self.members.backdate_absence(id, since));
+            peer.into_iter().for_each(|peer| self.timers.schedule(now, TimerEvent::Reap(peer)));
         }
     }
 
     /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
     /// as long as it is a voter, so that it shows as missing.
-    pub(crate) fn reap(&mut self, life: Peer, out: &mut Vec<Action>, now: Instant) {
-        let after = match self.members.liveness(&life) {
+    pub(crate) fn reap(&mut self, peer: Peer, out: &mut Vec<Action>, now: Instant) {
+        let after = match self.members.liveness(&peer) {
             MemberLiveness::Failed => self.timing.reap_failed,
             MemberLiveness::Left => self.timing.reap_left,
             MemberLiveness::Unknown
@@ -320,22 +323,22 @@ impl GossipComponents {
             | MemberLiveness::Alive { .. }
             | MemberLiveness::Suspect { .. } => return,
         };
-        let away = self.members.absent_for(&life, now);
+        let away = self.members.absent_for(&peer, now);
         if away < after {
-            self.timers.schedule(now + (after - away), TimerEvent::Reap(life));
-        } else if self.partition.is_voter(&life.id) {
-            self.timers.schedule(now + self.timing.min_reap_delay() / 24, TimerEvent::Reap(life));
+            self.timers.schedule(now + (after - away), TimerEvent::Reap(peer));
+        } else if self.partition.is_voter(&peer.id) {
+            self.timers.schedule(now + self.timing.min_reap_delay() / 24, TimerEvent::Reap(peer));
         } else {
-            out.push(Action::RemoveDown(life));
+            out.push(Action::RemoveDown(peer));
         }
     }
 
     /// Verifies and processes a leave message sent directly to this node.
-    pub(crate) fn handle_leave(&mut self, life: Peer, seal: SignatureWithKey, now: Instant) {
-        if self.members.has_left(&life) {
+    pub(crate) fn handle_leave(&mut self, peer: Peer, seal: SignatureWithKey, now: Instant) {
+        if self.members.has_left(&peer) {
             return;
         }
-        match self.swim.verifier().verify_leave(life, seal) {
+        match self.swim.verifier().verify_leave(peer, seal) {
             Some(leave) => self.handle_rumour(Rumour::Left(leave.into()), now),
             None => self.link.count_refused(),
         }
@@ -348,8 +351,8 @@ impl GossipComponents {
         self.dispatch(now);
         let mut state = self.shared_state();
         let is_former = |before: &Arc<Record>| {
-            let now = self.members.record(&before.owner());
-            now.is_some_and(|now| now.stamp().epoch != before.stamp().epoch)
+            let current = self.members.record(&before.owner());
+            current.is_some_and(|current| current.stamp().epoch != before.stamp().epoch)
         };
         state.records.extend(before.filter(is_former));
         state
@@ -377,11 +380,11 @@ impl GossipComponents {
         }
     }
 
-    /// Merges a peer's state and returns what kind of sender it came from. The caller must then run `pump`.
+    /// Merges a peer's state and returns what kind of sender it came from. The caller must then run `dispatch`.
     pub(crate) fn merge_state(
         &mut self,
         state: SharedState,
-        telling: Dissemination,
+        dissemination: Dissemination,
         now: Instant,
     ) -> StateSender {
         let (me, sender) = (self.swim.me(), state.sender);
@@ -402,7 +405,7 @@ impl GossipComponents {
             return StateSender::Peer;
         }
         let Some(mut state) = self.filter_state(state, now) else { return StateSender::Peer };
-        let tells_of_itself = state.records.iter().any(|record| record.owner() == sender.id);
+        let has_own_record = state.records.iter().any(|record| record.owner() == sender.id);
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
@@ -418,14 +421,14 @@ impl GossipComponents {
         let SharedState { members, left, absences: away, .. } = state;
         self.members.record_contact(sender, now);
         out.extend(left.into_iter().filter(|left| left.peer().id != me.id).map(Action::RecordLeave));
-        if tells_of_itself && spare_rumour_capacity(self.swim.backlog()) > 0 {
+        if has_own_record && spare_rumour_capacity(self.swim.backlog()) > 0 {
             out.push(Action::BroadcastMetadata(sender));
         }
         out.push(Action::AddMember(MemberState::new(sender, 0, SwimStatus::Alive)));
         let (mine, others): (Vec<_>, Vec<_>) =
             members.into_iter().partition(|member| member.peer.id == me.id);
         let others = others.into_iter().filter(|member| self.members.is_proven(&member.peer)).collect();
-        out.extend([Action::MergeMembers(others, telling), Action::RecordAbsence(away)]);
+        out.extend([Action::MergeMembers(others, dissemination), Action::RecordAbsence(away)]);
         out.extend(mine.into_iter().take(1).map(Action::HandleOwnEntry));
         self.actions.push_front(out);
         StateSender::Peer

@@ -36,12 +36,17 @@ pub(crate) struct LocalKey {
 }
 
 impl LocalKey {
-    pub(crate) fn new(key: NodeKey, cluster: ClusterName, instance: u64, former: Option<Epoch>) -> Self {
+    pub(crate) fn new(
+        key: NodeKey,
+        cluster: ClusterName,
+        instance: u64,
+        previous_epoch: Option<Epoch>,
+    ) -> Self {
         Self {
             key,
             cluster,
             instance,
-            previous_epoch: former,
+            previous_epoch,
             has_seen_foreign: false,
             challenges: PendingChallenges::default(),
             duplicates: DuplicateTracker::default(),
@@ -62,8 +67,8 @@ impl LocalKey {
     }
 
     /// Signs a leave message for the given generation of this node.
-    pub(crate) fn sign_leave(&self, life: Peer) -> LeaveMessage {
-        LeaveMessage::sign(&self.key, &self.cluster, life)
+    pub(crate) fn sign_leave(&self, peer: Peer) -> LeaveMessage {
+        LeaveMessage::sign(&self.key, &self.cluster, peer)
     }
 
     /// Signs a message, binding it to the recipient `to`.
@@ -82,7 +87,8 @@ impl LocalKey {
     /// Checks a generation that another process signed with this node's key. Returns true for the first one that is
     /// unknown to the persistent state, which means that the state directory was copied or rolled back.
     pub(crate) fn record_foreign(&mut self, generation: &GenerationProof) -> bool {
-        let is_known = self.previous_epoch.is_some_and(|former| generation.stamp().epoch <= former);
+        let is_known =
+            self.previous_epoch.is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
         !is_known && !std::mem::replace(&mut self.has_seen_foreign, true)
     }
 
@@ -101,12 +107,12 @@ impl LocalKey {
     }
 
     /// Signs this process's response to a challenge.
-    pub(crate) fn prove(&self, challenge: &Challenge, life: Peer, has_stopped: bool) -> ChallengeProof {
+    pub(crate) fn prove(&self, challenge: &Challenge, peer: Peer, has_stopped: bool) -> ChallengeProof {
         ChallengeProof::sign(
             &self.key,
             &self.cluster,
             challenge,
-            &DuplicateProcess { peer: life, instance: self.instance, has_stopped },
+            &DuplicateProcess { peer, instance: self.instance, has_stopped },
         )
     }
 
@@ -121,13 +127,14 @@ impl LocalKey {
 
     /// Returns true if this process must yield to a duplicate because it started later. Address and instance id break
     /// ties.
-    pub(crate) fn is_later_than(&self, me: &Peer, twin: &DuplicateProcess) -> bool {
-        (me.epoch(), me.addr(), self.instance) > (twin.peer.epoch(), twin.peer.addr(), twin.instance)
+    pub(crate) fn is_later_than(&self, me: &Peer, duplicate: &DuplicateProcess) -> bool {
+        (me.epoch(), me.addr(), self.instance)
+            > (duplicate.peer.epoch(), duplicate.peer.addr(), duplicate.instance)
     }
 
     /// Returns true if a record has this node's id but was written by another process.
-    pub(crate) fn is_from_other_process(&self, account: &UnverifiedProof) -> bool {
-        account.owner == self.key.id() && account.instance != self.instance
+    pub(crate) fn is_from_other_process(&self, proof: &UnverifiedProof) -> bool {
+        proof.owner == self.key.id() && proof.instance != self.instance
     }
 }
 

@@ -6,9 +6,10 @@ use bytes::{Buf, BufMut};
 
 use crate::node::{Epoch, NodeId};
 
-/// One generation of a node, as the SWIM engine identifies it. Equality compares id, epoch and renewal count (`bump`),
-/// but not the address, because a node can only move by restarting. The struct is 43 bytes with no padding, because
-/// each of 10,000 nodes may hold 10,000 peers.
+/// One generation of a node, as the SWIM engine identifies it. A node starts a new generation when it restarts, or
+/// rejoins after being declared failed. Equality compares id, epoch and renewal count (`bump`), but not the address,
+/// because a node can only move by restarting. The struct is 43 bytes with no padding, because each of 10,000 nodes may
+/// hold 10,000 peers.
 #[derive(Clone, Copy)]
 pub struct Peer {
     /// Id of the node.
@@ -94,7 +95,7 @@ impl Peer {
 
 impl std::fmt::Debug for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} at {}, life {}.{}", self.id, self.addr(), self.epoch(), self.bump())
+        write!(f, "{} at {}, generation {}.{}", self.id, self.addr(), self.epoch(), self.bump())
     }
 }
 
@@ -178,7 +179,7 @@ pub(crate) const MAX_PEER_LEN: usize = 24 + 1 + 16 + 2;
 
 /// Decodes the output of `put_peer`, rejecting addresses that cannot be sent to.
 pub(crate) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
-    let Peer { id, slot: place } = get_generation(bytes)?;
+    let Peer { id, slot } = get_generation(bytes)?;
     let ip: IpAddr = match bytes.try_get_u8()? {
         4 => Ipv4Addr::from_bits(bytes.try_get_u32()?).into(),
         6 => Ipv6Addr::from_bits(bytes.try_get_u128()?).into(),
@@ -188,7 +189,7 @@ pub(crate) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     if ip.is_unspecified() || ip.is_multicast() || port == 0 {
         return Err(PeerError::Invalid("address that cannot be sent to"));
     }
-    Ok(PeerSlot { ip, port: port.to_be_bytes(), ..place }.with_id(id))
+    Ok(PeerSlot { ip, port: port.to_be_bytes(), ..slot }.with_id(id))
 }
 
 #[cfg(test)]

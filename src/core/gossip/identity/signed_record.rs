@@ -100,8 +100,8 @@ impl GenerationProof {
     }
 
     /// Returns true if this proof matches the peer's id, epoch and address.
-    pub(crate) fn proves(&self, life: &Peer) -> bool {
-        self.0.owner == life.id && self.0.stamp.epoch == life.epoch() && self.0.addr == life.addr()
+    pub(crate) fn proves(&self, peer: &Peer) -> bool {
+        self.0.owner == peer.id && self.0.stamp.epoch == peer.epoch() && self.0.addr == peer.addr()
     }
 }
 
@@ -209,9 +209,9 @@ impl RecordVerifier {
     }
 
     /// Verifies a leave message. Returns `None` unless the leaving node signed it.
-    pub(crate) fn verify_leave(&self, life: Peer, seal: SignatureWithKey) -> Option<LeaveMessage> {
-        let signer = seal.signer(Domain::Goodbye, &self.cluster, &leave_signed_bytes(&life));
-        (signer == Ok(life.id)).then_some(LeaveMessage { peer: life, seal })
+    pub(crate) fn verify_leave(&self, peer: Peer, seal: SignatureWithKey) -> Option<LeaveMessage> {
+        let signer = seal.signer(Domain::Goodbye, &self.cluster, &leave_signed_bytes(&peer));
+        (signer == Ok(peer.id)).then_some(LeaveMessage { peer, seal })
     }
 }
 
@@ -224,8 +224,8 @@ pub(crate) struct LeaveMessage {
 
 impl LeaveMessage {
     /// Signs a leave message for a generation of the node that owns `key`.
-    pub(crate) fn sign(key: &NodeKey, cluster: &ClusterName, life: Peer) -> Self {
-        Self { peer: life, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&life)) }
+    pub(crate) fn sign(key: &NodeKey, cluster: &ClusterName, peer: Peer) -> Self {
+        Self { peer, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&peer)) }
     }
 
     /// Returns the generation that has left.
@@ -239,8 +239,8 @@ impl LeaveMessage {
     }
 }
 
-fn leave_signed_bytes(life: &Peer) -> Vec<u8> {
+fn leave_signed_bytes(peer: &Peer) -> Vec<u8> {
     let mut content = Vec::new();
-    put_generation(life, &mut content);
+    put_generation(peer, &mut content);
     content
 }

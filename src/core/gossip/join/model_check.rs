@@ -1,6 +1,7 @@
 //! Model check of which seeds count as possible servers, over every pair of successive occupants of one address.
 //!
-//! Invariant: a seed that has never been a member stops counting exactly while its latest response proves another cluster name.
+//! Invariant: a seed that has never been a member stops counting exactly while its latest response proves another
+//! cluster name.
 
 use std::time::Instant;
 

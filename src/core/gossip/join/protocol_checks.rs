@@ -8,7 +8,8 @@ use std::{
 
 use crate::{bootstrap::incompatible_peers::PeerProtocolMismatch, gossip::context::GossipContext};
 
-/// Time for which an incompatible peer that is not a seed is remembered after its last contact. It covers a restart of that agent.
+/// Time for which an incompatible peer that is not a seed is remembered after its last contact. It covers a restart of
+/// that agent.
 const NON_SEED_TTL: Duration = Duration::from_secs(60);
 /// Number of recorded incompatible peers at which only seeds are still added. One is enough to prevent a bootstrap.
 const MAX_NON_SEEDS: usize = 64;
@@ -16,8 +17,8 @@ const MAX_NON_SEEDS: usize = 64;
 /// The results of protocol checks.
 #[derive(Debug, Default)]
 pub(super) struct ProtocolChecks {
-    /// Incompatible peers and the time of their last contact. A seed stays here while it is down, because upgrading it means
-    /// stopping it, and its cluster keeps running meanwhile.
+    /// Incompatible peers and the time of their last contact. A seed stays here while it is down, because upgrading it
+    /// means stopping it, and its cluster keeps running meanwhile.
     incompatible: BTreeMap<SocketAddr, (PeerProtocolMismatch, Instant)>,
     /// Time at which the latest dial of each seed ended, with or without a response.
     dialled: BTreeMap<SocketAddr, Instant>,
@@ -46,7 +47,7 @@ impl ProtocolChecks {
         }
     }
 
-    /// Withdraws the finding about `addr`, if there is one.
+    /// Stops treating the agent at `addr` as incompatible.
     pub(super) fn clear(&mut self, addr: SocketAddr) {
         self.has_changed |= self.incompatible.remove(&addr).is_some();
     }
@@ -57,7 +58,7 @@ impl ProtocolChecks {
         self.dialled.remove(&addr);
     }
 
-    /// Withdraws the findings about peers that have since become members, and those that have expired.
+    /// Forgets incompatible peers that have since become members, and non-seeds not heard from within `NON_SEED_TTL`.
     pub(super) fn expire(&mut self, seeds: &BTreeSet<SocketAddr>, context: &GossipContext<'_>) {
         let before = self.incompatible.len();
         if before == 0 {
@@ -84,7 +85,7 @@ impl ProtocolChecks {
         self.dialled.contains_key(&seed)
     }
 
-    /// Returns the seeds of which no dial has ended since the given time, and waits for those.
+    /// Returns the seeds in `due` with no completed dial since their given time, and marks them as awaited.
     pub(super) fn await_dials(&mut self, due: &[(SocketAddr, Instant)]) -> BTreeSet<SocketAddr> {
         let is_due =
             |(seed, since): &&(SocketAddr, Instant)| self.dialled.get(seed).is_none_or(|at| at < since);

@@ -55,7 +55,7 @@ pub(crate) struct MemberTransition {
     pub(crate) after: MemberSnapshot,
 }
 
-/// The result of synchronising the roster with foca.
+/// The result of synchronising the member table with foca.
 #[derive(Debug, Default)]
 pub(crate) struct RefreshResult {
     /// Changes to members that were already known.
@@ -77,14 +77,14 @@ pub(crate) struct MemberSnapshot {
 }
 
 impl MemberTableEntry {
-    fn new(sight: &MemberSnapshot) -> Self {
-        let MemberSnapshot { peer: Peer { slot: place, .. }, status, incarnation, since } = *sight;
-        Self { slot: place, status, incarnation, degraded: false, since, hash: 0 }
+    fn new(snapshot: &MemberSnapshot) -> Self {
+        let MemberSnapshot { peer: Peer { slot, .. }, status, incarnation, since } = *snapshot;
+        Self { slot, status, incarnation, degraded: false, since, hash: 0 }
     }
 
     pub(super) fn snapshot(&self, id: NodeId) -> MemberSnapshot {
-        let Self { slot: place, status, incarnation, since, .. } = *self;
-        MemberSnapshot { peer: place.with_id(id), status, incarnation, since }
+        let Self { slot, status, incarnation, since, .. } = *self;
+        MemberSnapshot { peer: slot.with_id(id), status, incarnation, since }
     }
 }
 
@@ -96,7 +96,10 @@ impl MemberEntries {
 
     /// Inserts entries for members that are not in the table yet.
     pub(super) fn insert_new(&mut self, new: &[&MemberSnapshot]) {
-        insert_all(&mut self.table, new.iter().map(|sight| (sight.peer.id, MemberTableEntry::new(sight))));
+        insert_all(
+            &mut self.table,
+            new.iter().map(|snapshot| (snapshot.peer.id, MemberTableEntry::new(snapshot))),
+        );
     }
 
     /// Updates an existing entry. Returns the change and whether the generation or status differs (rather than just the
@@ -118,9 +121,9 @@ impl MemberEntries {
     }
 
     /// Returns when this generation of a member failed or left, or `None` if it is active or not in the table.
-    pub(super) fn absent_since(&self, life: &Peer) -> Option<Instant> {
-        let entry = self.table.get(&life.id).filter(|entry| !entry.status.is_active());
-        entry.filter(|entry| entry.slot.with_id(life.id) == *life).map(|entry| entry.since)
+    pub(super) fn absent_since(&self, peer: &Peer) -> Option<Instant> {
+        let entry = self.table.get(&peer.id).filter(|entry| !entry.status.is_active());
+        entry.filter(|entry| entry.slot.with_id(peer.id) == *peer).map(|entry| entry.since)
     }
 
     /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's

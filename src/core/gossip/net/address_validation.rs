@@ -92,8 +92,8 @@ impl AddressValidator {
     }
 
     /// Restores the reply budget that `pause` suspended.
-    pub(crate) fn resume(&mut self, answering: Option<ReplyBudget>) {
-        self.budget = answering;
+    pub(crate) fn resume(&mut self, budget: Option<ReplyBudget>) {
+        self.budget = budget;
     }
 
     /// Marks an address as validated.
@@ -147,14 +147,14 @@ impl AddressValidator {
         let echo = self.pending_echoes.get(&to).map(|cookie| (ECHO, *cookie));
         let mut fitted = match self.budget {
             _ if is_known => copy_with_update_list(message),
-            Some(answering) => self.limit_reply(answering, to, message)?,
+            Some(budget) => self.limit_reply(budget, to, message)?,
             None => self.limit_unsolicited(to, message),
         };
-        let allowance = self.budget.filter(|_| !is_known).map_or(usize::MAX, |answering| answering.allowance);
+        let allowance = self.budget.filter(|_| !is_known).map_or(usize::MAX, |budget| budget.allowance);
         // Pings always carry a cookie, because they get a reply that can echo it.
-        let asks =
+        let needs_cookie =
             is_ping(message) || self.unsolicited.get(&to).is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
-        let cookie = (!is_known && asks).then(|| (COOKIE, self.cookie(to)));
+        let cookie = (!is_known && needs_cookie).then(|| (COOKIE, self.cookie(to)));
         for (kind, bytes) in echo.into_iter().chain(cookie) {
             let length = fitted.len() + ITEM_LEN;
             if length <= MAX_PAYLOAD && self.cost(length) <= allowance {
@@ -165,16 +165,16 @@ impl AddressValidator {
             }
         }
         let cost = self.cost(fitted.len());
-        if let Some(answering) = self.budget.as_mut().filter(|_| !is_known) {
-            answering.allowance = answering.allowance.saturating_sub(cost);
+        if let Some(budget) = self.budget.as_mut().filter(|_| !is_known) {
+            budget.allowance = budget.allowance.saturating_sub(cost);
         }
         Some(fitted)
     }
 
-    fn limit_reply(&mut self, answering: ReplyBudget, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
-        let ReplyBudget { from, allowance } = answering;
-        let may = from == to || is_relayed(message);
-        let fits = |message: &Vec<u8>| may && self.cost(message.len()) <= allowance;
+    fn limit_reply(&mut self, budget: ReplyBudget, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+        let ReplyBudget { from, allowance } = budget;
+        let is_allowed = from == to || is_relayed(message);
+        let fits = |message: &Vec<u8>| is_allowed && self.cost(message.len()) <= allowance;
         let fitted = Some(copy_with_update_list(message)).filter(fits);
         let is_whole = fitted.is_some();
         let fitted = fitted.or_else(|| strip_to_header(message).filter(fits));
@@ -265,49 +265,53 @@ mod tests {
 
     #[test]
     fn reply_is_no_larger_than_request_and_goes_only_to_its_source() {
-        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+        let (mut validator, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
         for received in 0..400 {
             for more in [0, 30, 300] {
-                let mut echoes = AddressValidator::new(1, ENVELOPE);
-                echoes.begin(to, received);
-                let sent = echoes.limit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
+                let mut validator = AddressValidator::new(1, ENVELOPE);
+                validator.begin(to, received);
+                let sent = validator.limit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
                 assert!(sent <= received, "{sent} for {received}");
             }
         }
-        echoes.begin(peer(3).addr(), 1_200);
-        assert_eq!(echoes.limit(to, &message(0)), None, "another's address");
-        echoes.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
-        assert!(echoes.limit(to, &message(0)).is_some());
-        assert_eq!(echoes.limit(to, &message(0)), None, "one answer has used it up");
+        validator.begin(peer(3).addr(), 1_200);
+        assert_eq!(validator.limit(to, &message(0)), None, "the destination is not the request's source");
+        validator.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
+        assert!(validator.limit(to, &message(0)).is_some());
+        assert_eq!(validator.limit(to, &message(0)), None, "the first reply used up the budget");
     }
 
     #[test]
     fn echoed_cookie_lifts_amplification_limits() {
-        let (mut echoes, mut other) =
+        let (mut validator, mut other) =
             (AddressValidator::new(1, ENVELOPE), AddressValidator::new(2, ENVELOPE));
         let (me, to) = (peer(1).addr(), peer(2).addr());
-        let asked = echoes.limit(to, &message(0)).unwrap();
+        let asked = validator.limit(to, &message(0)).unwrap();
         items(&asked).iter().for_each(|item| other.handle_item(me, item));
         other.begin(me, asked.len() + OVERHEAD);
         let answer = other.limit(me, &message(0)).unwrap();
         assert!(answer.len() <= asked.len());
-        for (addr, is_there) in [(peer(3).addr(), false), (to, true)] {
-            items(&answer).iter().for_each(|item| echoes.handle_item(addr, item));
-            assert_eq!(echoes.validated.contains(&addr), is_there, "a cookie is of one address");
+        for (addr, is_validated) in [(peer(3).addr(), false), (to, true)] {
+            items(&answer).iter().for_each(|item| validator.handle_item(addr, item));
+            assert_eq!(
+                validator.validated.contains(&addr),
+                is_validated,
+                "a cookie validates only its own address"
+            );
         }
-        echoes.begin(to, 0);
-        assert_eq!(echoes.limit(to, &message(300)).unwrap(), message(300));
+        validator.begin(to, 0);
+        assert_eq!(validator.limit(to, &message(300)).unwrap(), message(300));
     }
 
     #[test]
     fn unvalidated_address_eventually_gets_only_headers() {
-        let (mut echoes, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+        let (mut validator, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
         let lengths: Vec<_> =
-            (0..=MAX_FULL_MESSAGES).map(|_| echoes.limit(to, &message(300)).unwrap().len()).collect();
+            (0..=MAX_FULL_MESSAGES).map(|_| validator.limit(to, &message(300)).unwrap().len()).collect();
         assert_eq!(lengths[0], message(300).len() + ITEM_LEN);
         assert_eq!(lengths[usize::from(MAX_FULL_MESSAGES)], message(0).len() + ITEM_LEN);
-        assert_eq!(echoes.withheld(), 1);
-        echoes.mark_validated(to);
-        assert_eq!(echoes.limit(to, &message(300)).unwrap().len(), message(300).len());
+        assert_eq!(validator.withheld(), 1);
+        validator.mark_validated(to);
+        assert_eq!(validator.limit(to, &message(300)).unwrap().len(), message(300).len());
     }
 }

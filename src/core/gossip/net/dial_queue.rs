@@ -158,40 +158,41 @@ impl DialQueue {
         if self.in_flight.len() >= MAX_IN_FLIGHT || self.count_waiting() == 0 || self.bytes() >= MAX_BYTES {
             return None;
         }
-        let mut errands =
-            DialCategory::ALL.map(|errand| (errand != DialCategory::Member, self.count(errand), errand));
-        errands.sort_unstable();
-        let next = errands.into_iter().find_map(|(.., errand)| {
-            let may = self.has_slot(errand);
-            let queue = &mut self.waiting[errand as usize];
+        let mut categories = DialCategory::ALL
+            .map(|category| (category != DialCategory::Member, self.count(category), category));
+        categories.sort_unstable();
+        let next = categories.into_iter().find_map(|(.., category)| {
+            let is_allowed = self.has_slot(category);
+            let queue = &mut self.waiting[category as usize];
             let at = queue.iter().position(|it| {
                 let is_busy = |flight: &ActiveDial| flight.to == it.to && flight.is_exclusive;
-                may && !(brings_state(it.purpose) && self.in_flight.values().any(is_busy))
+                is_allowed && !(brings_state(it.purpose) && self.in_flight.values().any(is_busy))
             })?;
             queue.remove(at)
         })?;
-        let (brings_state, errand) = (brings_state(next.purpose), DialCategory::of(next.purpose));
+        let (brings_state, category) = (brings_state(next.purpose), DialCategory::of(next.purpose));
         self.in_flight.insert(
             next.exchange,
-            ActiveDial { to: next.to, is_exclusive: brings_state, category: errand, bytes: 0 },
+            ActiveDial { to: next.to, is_exclusive: brings_state, category, bytes: 0 },
         );
         Some(next)
     }
 
-    fn has_slot(&self, errand: DialCategory) -> bool {
-        let of_others =
+    fn has_slot(&self, category: DialCategory) -> bool {
+        let non_member_dials =
             self.in_flight.values().filter(|flight| flight.category != DialCategory::Member).count();
-        match errand {
+        match category {
             DialCategory::Member => true,
-            DialCategory::Seed | DialCategory::Operator => of_others < MAX_NON_MEMBER_DIALS,
+            DialCategory::Seed | DialCategory::Operator => non_member_dials < MAX_NON_MEMBER_DIALS,
             DialCategory::Untrusted => {
-                of_others < MAX_NON_MEMBER_DIALS && self.count(DialCategory::Untrusted) < MAX_UNTRUSTED_DIALS
+                non_member_dials < MAX_NON_MEMBER_DIALS
+                    && self.count(DialCategory::Untrusted) < MAX_UNTRUSTED_DIALS
             }
         }
     }
 
-    fn count(&self, errand: DialCategory) -> usize {
-        self.in_flight.values().filter(|flight| flight.category == errand).count()
+    fn count(&self, category: DialCategory) -> usize {
+        self.in_flight.values().filter(|flight| flight.category == category).count()
     }
 
     fn bytes(&self) -> usize {
@@ -246,14 +247,14 @@ impl DialRateLimiter {
     fn try_take(&mut self, now: Instant) -> bool {
         let since = self.since.unwrap_or(now);
         let passed = now.saturating_duration_since(since);
-        let back =
+        let refilled =
             u32::try_from(passed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-        self.granted = self.granted.saturating_sub(back);
-        self.since = Some(if self.granted == 0 { now } else { since + UNTRUSTED_REFILL_INTERVAL * back });
-        let may = self.granted < UNTRUSTED_BURST;
-        self.granted += u32::from(may);
-        self.refused += u64::from(!may);
-        may
+        self.granted = self.granted.saturating_sub(refilled);
+        self.since = Some(if self.granted == 0 { now } else { since + UNTRUSTED_REFILL_INTERVAL * refilled });
+        let is_allowed = self.granted < UNTRUSTED_BURST;
+        self.granted += u32::from(is_allowed);
+        self.refused += u64::from(!is_allowed);
+        is_allowed
     }
 }
 
@@ -279,13 +280,17 @@ mod tests {
         let (in_flight, waiting_now) = (MAX_NON_MEMBER_DIALS, MAX_WAITING);
         let given_up = 10_000 - (in_flight + waiting_now) as u64;
         assert_eq!(dials.stats(), DialStats { in_flight, waiting: waiting_now, given_up });
-        assert_eq!(dials.poll_dropped(), Some(ExchangeId(56)), "the oldest that waited");
+        assert_eq!(dials.poll_dropped(), Some(ExchangeId(56)), "the oldest queued dial is dropped");
         dials.push(waiting(10_001, 1, DialPurpose::Ping(peer(2))));
         assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_001));
         assert!(dials.next().is_none());
         dials.end(ExchangeId(0));
         dials.push(waiting(10_002, 20_000, DialPurpose::JoinRound));
-        assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_002), "seeds have none under way");
+        assert_eq!(
+            dials.next().unwrap().exchange,
+            ExchangeId(10_002),
+            "seeds have the fewest dials in flight"
+        );
     }
 
     #[test]
@@ -320,9 +325,9 @@ mod tests {
 
     #[test]
     fn untrusted_dials_get_burst_then_four_per_second() {
-        let (mut favours, begin) = (DialRateLimiter::default(), start());
-        let granted = (0..1_000).filter(|_| favours.try_take(begin)).count();
-        let more = (1..=10_000).filter(|ms| favours.try_take(begin + Duration::from_millis(*ms))).count();
+        let (mut limiter, begin) = (DialRateLimiter::default(), start());
+        let granted = (0..1_000).filter(|_| limiter.try_take(begin)).count();
+        let more = (1..=10_000).filter(|ms| limiter.try_take(begin + Duration::from_millis(*ms))).count();
         assert_eq!((granted, more), (UNTRUSTED_BURST as usize, 40));
     }
 }

@@ -102,10 +102,10 @@ pub(crate) struct Datagram<'a> {
 impl Link {
     /// Creates the link. `secret` must be random; address validation cookies are derived from it.
     pub(crate) fn new(wire: Wire, secret: u64) -> Self {
-        let echoes = AddressValidator::new(secret, wire.plain_overhead());
+        let validator = AddressValidator::new(secret, wire.plain_overhead());
         Self {
             wire,
-            validator: echoes,
+            validator,
             exchanges: BTreeMap::new(),
             next_exchange: 0,
             transmits: VecDeque::new(),
@@ -227,7 +227,7 @@ impl Link {
         reply: Result<&'a mut [u8], DialError>,
         now: Instant,
     ) -> Option<FinishedDial<'a>> {
-        let PendingExchange { to, purpose, packet_id: stamp, retries: again, .. } =
+        let PendingExchange { to, purpose, packet_id: stamp, retries, .. } =
             self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
         let failure = reply.as_ref().err().cloned();
@@ -235,7 +235,7 @@ impl Link {
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
         let mismatch = match &reply {
             Ok(Ok(opened)) => {
-                protocol_version::mismatch(opened, again.as_ref().is_some_and(RequestRetries::is_probe))
+                protocol_version::mismatch(opened, retries.as_ref().is_some_and(RequestRetries::is_probe))
             }
             Ok(Err(error)) => self.is_later_envelope(error).then_some(PeerProtocolMismatch::Newer),
             Err(_) => None,
@@ -246,12 +246,12 @@ impl Link {
             Err(DialError::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        let unanswered = match &answer {
+        let outcome = match &answer {
             Ok(opened) if opened.kind == Kind::Challenge => AttemptOutcome::Challenged,
             _ if failure == Some(DialError::Closed) => AttemptOutcome::Closed,
             Ok(_) | Err(_) => AttemptOutcome::Final,
         };
-        if let Some(next) = again.and_then(|again| again.next(unanswered)) {
+        if let Some(next) = retries.and_then(|retries| retries.next(outcome)) {
             self.queue_retry(to, purpose, next);
             return None;
         }
@@ -292,7 +292,7 @@ impl Link {
 
     /// Returns true if messages to `to` are currently being collected for a TCP response.
     fn is_replying_over_tcp(&self, to: SocketAddr) -> bool {
-        self.tcp_reply.as_ref().is_some_and(|answering| answering.to == to)
+        self.tcp_reply.as_ref().is_some_and(|current| current.to == to)
     }
 
     /// Returns true if messages to `to` are exempt from amplification limits.
@@ -320,9 +320,9 @@ impl Link {
     /// Sends a SWIM message as unsolicited, outside the reply budget, even if a datagram triggered it. Used to notify a
     /// suspect and for rare replies.
     pub(crate) fn send_unsolicited(&mut self, to: SocketAddr, message: &[u8]) {
-        let answering = self.validator.pause();
+        let current = self.validator.pause();
         self.send_swim(to, message);
-        self.validator.resume(answering);
+        self.validator.resume(current);
     }
 
     /// Returns the address validation state.
@@ -336,7 +336,7 @@ impl Link {
         self.counters.datagrams_out += 1;
         self.counters.bytes_out += payload.len() as u64;
         match &mut self.tcp_reply {
-            Some(answering) if answering.to == to => answering.datagrams.push(payload),
+            Some(current) if current.to == to => current.datagrams.push(payload),
             Some(_) | None => self.transmits.push_back(Transmit { to, payload }),
         }
     }
@@ -348,7 +348,7 @@ impl Link {
 
     /// Stops collecting datagrams for a TCP response and returns them. Later ones are sent over UDP again.
     pub(crate) fn end_tcp_reply(&mut self) -> Vec<Bytes> {
-        self.tcp_reply.take().map(|answering| answering.datagrams).unwrap_or_default()
+        self.tcp_reply.take().map(|current| current.datagrams).unwrap_or_default()
     }
 
     /// Queues an outbound request.
@@ -397,9 +397,9 @@ impl Link {
     }
 
     /// Builds the dial for the current attempt of a retryable request.
-    pub(crate) fn open_retry(&mut self, waiting: &QueuedDial, again: RequestRetries) -> Dial {
-        let (frame, stamp) = again.seal(&mut self.wire, waiting.to);
-        self.build_dial(waiting, frame, stamp, Some(again))
+    pub(crate) fn open_retry(&mut self, waiting: &QueuedDial, retries: RequestRetries) -> Dial {
+        let (frame, stamp) = retries.seal(&mut self.wire, waiting.to);
+        self.build_dial(waiting, frame, stamp, Some(retries))
     }
 
     fn build_dial(
@@ -407,14 +407,14 @@ impl Link {
         waiting: &QueuedDial,
         frame: Bytes,
         stamp: Option<PacketId>,
-        again: Option<RequestRetries>,
+        retries: Option<RequestRetries>,
     ) -> Dial {
         let QueuedDial { exchange, to, .. } = *waiting;
         self.counters.exchanges_out += 1;
-        let kept = again.as_ref().map_or(0, RequestRetries::kept_bytes);
+        let kept = retries.as_ref().map_or(0, RequestRetries::kept_bytes);
         self.dials.set_frame_bytes(exchange, frame.len() + kept);
         if let Some(opened) = self.exchanges.get_mut(&exchange) {
-            (opened.packet_id, opened.retries) = (stamp, again);
+            (opened.packet_id, opened.retries) = (stamp, retries);
         }
         Dial { exchange, to, frame, stamp, connect_within: CONNECT_TIMEOUT }
     }
@@ -431,10 +431,10 @@ impl Link {
 
     /// Returns true if an anti-entropy sync with any node is in progress.
     pub(crate) fn is_syncing(&self) -> bool {
-        let comparing = |exchange: &PendingExchange| {
+        let is_sync = |exchange: &PendingExchange| {
             matches!(exchange.purpose, DialPurpose::SyncDigest | DialPurpose::SyncEntries)
         };
-        self.exchanges.values().any(comparing)
+        self.exchanges.values().any(is_sync)
     }
 
     /// Counts a packet whose envelope was valid but whose content was rejected.
@@ -446,7 +446,7 @@ impl Link {
     /// Nothing is sent to the sender.
     fn refuse(&mut self, from: SocketAddr, error: &WireError, now: Instant) {
         self.count_refused();
-        let is_unread = match error {
+        let is_undecryptable = match error {
             WireError::OtherCluster(_) => {
                 self.counters.foreign += 1;
                 false
@@ -458,10 +458,10 @@ impl Link {
             | WireError::Version(_) => true,
             WireError::Foreign | WireError::Damaged => false,
         };
-        if is_unread {
+        if is_undecryptable {
             self.counters.undecryptable += 1;
         }
-        if is_unread && self.record_foreign_sender(from, error, now) {
+        if is_undecryptable && self.record_foreign_sender(from, error, now) {
             tracing::warn!(%from, %error, "packet refused (logged at most once a minute)");
         } else {
             tracing::debug!(%from, %error, "packet refused");
@@ -529,7 +529,7 @@ mod tests {
         let (waiting, content) = link.next_dial()?;
         Some(match content {
             DialContent::Payload(payload) => link.open_stream(&waiting, payload),
-            DialContent::Retry(again) => link.open_retry(&waiting, again),
+            DialContent::Retry(retries) => link.open_retry(&waiting, retries),
             DialContent::State | DialContent::Digest => panic!("{waiting:?}"),
         })
     }
@@ -568,7 +568,10 @@ mod tests {
         );
         assert!(link.is_pending(to, DialPurpose::SyncDigest) && link.is_syncing());
         let first = poll_dial(&mut link).unwrap();
-        assert!(link.end(first.exchange, Err(DialError::Closed), now).is_none(), "there is another key");
+        assert!(
+            link.end(first.exchange, Err(DialError::Closed), now).is_none(),
+            "the request is retried with the other key"
+        );
         let second = poll_dial(&mut link).unwrap();
         let ended = link.end(second.exchange, Err(DialError::Closed), now).unwrap();
         assert_eq!(
@@ -586,7 +589,7 @@ mod tests {
         assert!(
             link.end(refused.exchange, Err(DialError::Refused), now).unwrap().failure
                 == Some(DialError::Refused),
-            "no key would help"
+            "a refused connection is not retried"
         );
     }
 
@@ -595,15 +598,16 @@ mod tests {
         let (mut link, now) = (link_with(None), start());
         let foreign = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(2).addr(), &foreign, now).is_none());
-        let mut stranger = link_with(Some(&[1]));
-        let sealed = stranger.wire.seal(peer(2).addr(), Kind::Swim, b"");
+        let mut foreign_sender = link_with(Some(&[1]));
+        let sealed = foreign_sender.wire.seal(peer(2).addr(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
         let Counters { datagrams_in, refused, foreign, undecryptable, .. } = link.counters();
         assert_eq!([datagrams_in, refused, foreign, undecryptable], [2, 2, 1, 1]);
-        assert_eq!(link.foreign_sender().map(|stranger| stranger.from), Some(peer(3).addr()));
-        let mut told = |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
+        assert_eq!(link.foreign_sender().map(|foreign_sender| foreign_sender.from), Some(peer(3).addr()));
+        let mut should_warn =
+            |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
         assert_eq!(
-            [WARNING_INTERVAL / 2, WARNING_INTERVAL, WARNING_INTERVAL].map(&mut told),
+            [WARNING_INTERVAL / 2, WARNING_INTERVAL, WARNING_INTERVAL].map(&mut should_warn),
             [false, true, false]
         );
     }

@@ -1,5 +1,5 @@
-//! Retries of a request: with a freshness proof, under another key, as a probe for an older protocol, or as a query for the peer's
-//! cluster name.
+//! Retries of a request: with a freshness proof, under another key, as a probe for an older protocol, or as a query for
+//! the peer's cluster name.
 
 use std::net::SocketAddr;
 
@@ -42,7 +42,7 @@ pub(crate) enum AttemptOutcome {
 }
 
 impl RequestRetries {
-    /// Plans the attempts under `key` and then under `others`, last first.
+    /// Plans the attempts for an encrypted request: first with `key`, then with each of `others` in reverse order.
     pub(crate) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: DialPurpose) -> Self {
         let keys = others.iter().copied().chain([key]).filter(|_| may_be_seed(purpose));
         let queries = keys.clone().map(RequestAttempt::NameQuery);

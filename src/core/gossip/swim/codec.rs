@@ -126,8 +126,8 @@ fn destination_offset(message: &[u8]) -> Option<usize> {
     (message.len() >= source + 2 + 24).then_some(source + 2)
 }
 
-fn fingerprint(life: &[u8]) -> [u8; 4] {
-    crc32fast::hash(life).to_be_bytes()
+fn fingerprint(destination: &[u8]) -> [u8; 4] {
+    crc32fast::hash(destination).to_be_bytes()
 }
 
 /// Number of bytes that `shorten` removes from a message.
@@ -136,7 +136,7 @@ pub(crate) const SHORTENED_BY: usize = 20;
 /// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
 /// that the message is addressed to its current generation.
 pub(crate) fn shorten(message: &[u8]) -> Vec<u8> {
-    let at = destination_offset(message).expect("the codec wrote it");
+    let at = destination_offset(message).expect("the codec produced a valid header");
     let (before, rest) = message.split_at(at);
     let (destination, after) = rest.split_at(24);
     [before, &fingerprint(destination), after].concat()
@@ -206,7 +206,7 @@ mod tests {
             assert_eq!(
                 restore(&short, &peer(2).with_generation(peer(2).epoch(), 4)),
                 Some(vec![]),
-                "another life of it"
+                "another generation of the destination"
             );
             for length in 0..short.len() - 2 {
                 assert_eq!(restore(&short[..length], &peer(2)), None);

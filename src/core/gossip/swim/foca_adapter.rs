@@ -169,17 +169,19 @@ impl FocaAdapter {
         }
     }
 
-    /// Applies member states, and gossips them if `telling` says so.
-    pub(crate) fn apply_all(&mut self, members: Vec<MemberState>, telling: Dissemination) {
+    /// Applies member states, and gossips them unless `dissemination` is `LocalOnly`.
+    pub(crate) fn apply_all(&mut self, members: Vec<MemberState>, dissemination: Dissemination) {
         self.touched.ids.extend(members.iter().map(|member| member.peer.id));
         self.needs_shrink |= members.len() > SHRINK_THRESHOLD;
-        let tell = telling == Dissemination::Gossiped;
-        self.call(|foca, runtime| foca.apply_many(members.into_iter().map(Member::from), tell, runtime));
+        let should_gossip = dissemination == Dissemination::Gossiped;
+        self.call(|foca, runtime| {
+            foca.apply_many(members.into_iter().map(Member::from), should_gossip, runtime)
+        });
     }
 
     /// Applies one member state.
-    pub(crate) fn apply(&mut self, member: MemberState, telling: Dissemination) {
-        self.apply_all(vec![member], telling);
+    pub(crate) fn apply(&mut self, member: MemberState, dissemination: Dissemination) {
+        self.apply_all(vec![member], dissemination);
     }
 
     /// Processes a filtered incoming SWIM message.
@@ -189,17 +191,17 @@ impl FocaAdapter {
     }
 
     /// Sets the target of the next probe.
-    pub(crate) fn set_probe_target(&mut self, turn: Option<Peer>) {
-        self.probe_target = turn;
+    pub(crate) fn set_probe_target(&mut self, target: Option<Peer>) {
+        self.probe_target = target;
     }
 
     /// Feeds foca a fake ack from the member that it chose to probe. The failure detector tracks the real probe, so
     /// foca must not time it out.
-    fn fake_ack(&mut self, drawn: Peer, number: u8) {
-        let known = self.foca.iter_members().find(|member| *member.id() == drawn);
+    fn fake_ack(&mut self, chosen: Peer, number: u8) {
+        let known = self.foca.iter_members().find(|member| *member.id() == chosen);
         let src_incarnation = known.map_or(0, Member::incarnation);
         let header =
-            SwimHeader { src: drawn, src_incarnation, dst: self.me(), message: MessageType::Ack(number) };
+            SwimHeader { src: chosen, src_incarnation, dst: self.me(), message: MessageType::Ack(number) };
         let mut bytes = Vec::new();
         put_header(&header, &mut bytes);
         bytes.put_u16(0);
@@ -330,17 +332,17 @@ impl FocaAdapter {
     /// incarnation, which foca does not expose.
     fn prepare_outgoing(&mut self, mut to: Peer, mut bytes: Vec<u8>) -> OutgoingMessage {
         let mut body = bytes.as_slice();
-        let mut header = get_header(&mut body).expect("the codec wrote it");
+        let mut header = get_header(&mut body).expect("the codec produced a valid header");
         if let MessageType::Ping(number) = header.message {
-            let drawn = to;
-            if let Some(turn) = self.probe_target.take().filter(|turn| *turn != drawn) {
-                (to, header.dst) = (turn, turn);
+            let chosen = to;
+            if let Some(target) = self.probe_target.take().filter(|target| *target != chosen) {
+                (to, header.dst) = (target, target);
                 let mut ping = Vec::with_capacity(bytes.len());
                 put_header(&header, &mut ping);
                 ping.extend(body);
                 bytes = ping;
             }
-            self.fake_ack(drawn, number);
+            self.fake_ack(chosen, number);
         }
         let refutes =
             header.src == self.last_sent.peer && header.src_incarnation > self.last_sent.incarnation;
@@ -384,17 +386,17 @@ impl FocaAdapter {
     }
 
     /// Encodes a SWIM message that was built outside the engine.
-    pub(crate) fn encode(&self, to: &Peer, draft: &SwimMessage) -> Vec<u8> {
+    pub(crate) fn encode(&self, to: &Peer, swim_message: &SwimMessage) -> Vec<u8> {
         let me = self.me();
         let src_incarnation = if self.last_sent.peer == me { self.last_sent.incarnation } else { 0 };
-        let header = SwimHeader { src: me, src_incarnation, dst: *to, message: draft.message };
+        let header = SwimHeader { src: me, src_incarnation, dst: *to, message: swim_message.message };
         let mut out = Vec::new();
         put_header(&header, &mut out);
-        out.put_u16(u16::try_from(draft.updates.len()).unwrap_or(0));
-        for update in &draft.updates {
+        out.put_u16(u16::try_from(swim_message.updates.len()).unwrap_or(0));
+        for update in &swim_message.updates {
             put_member(update, &mut out);
         }
-        for item in &draft.items {
+        for item in &swim_message.items {
             put_item(item, &mut out);
         }
         out
@@ -460,15 +462,15 @@ pub struct Backlog {
     pub items: usize,
 }
 
-/// Returns foca's configuration for a cluster of `size` nodes. Its periodic announcements are disabled, because the join
-/// and heal loop replaces them.
+/// Returns foca's configuration for a cluster of `size` nodes. Its periodic announcements are disabled, because the
+/// join and heal loop replaces them.
 fn foca_config(timing: &Timing, size: usize) -> foca::Config {
     let mut config = foca::Config::new_lan(NonZeroU32::MIN);
     config.probe_period = timing.probe_period;
     config.probe_rtt = timing.probe_rtt;
     config.max_transmissions = transmissions(size);
     config.suspect_to_down_after = timing.suspicion;
-    config.max_packet_size = NonZeroUsize::new(MAX_PAYLOAD).expect("a datagram holds something");
+    config.max_packet_size = NonZeroUsize::new(MAX_PAYLOAD).expect("the payload limit is not zero");
     config.remove_down_after = Some(timing.min_reap_delay());
     config.notify_down_members = true;
     config.periodic_announce = None;
@@ -511,7 +513,7 @@ mod tests {
         drain(&mut swim);
         swim.take_touched();
         swim.gossip();
-        assert!(swim.take_touched().is_none(), "gossip changes nobody");
+        assert!(swim.take_touched().is_none(), "a gossip round changes no member");
     }
 
     #[test]
@@ -519,15 +521,15 @@ mod tests {
         let mut swim = ClusterFixture::of([2, 3, 4]).swim;
         let timer = || SwimTimer::NextProbe { token: swim.token };
         let timers = [timer(), timer(), timer()];
-        for (turn, timer) in [2, 3, 4].into_iter().zip(timers) {
+        for (target, timer) in [2, 3, 4].into_iter().zip(timers) {
             assert_eq!(swim.stage(&timer), Some(ProbeStage::Next));
-            swim.set_probe_target(Some(peer(turn)));
+            swim.set_probe_target(Some(peer(target)));
             swim.run_timer(timer);
             let indirect = drain(&mut swim).into_iter().find_map(|output| match output {
                 FocaOutput::Send(sent) => {
                     assert!(matches!(sent.header.message, MessageType::Ping(_)), "{sent:?}");
                     let written = get_header(&mut &sent.bytes[..]).unwrap();
-                    assert_eq!((sent.to, written.dst), (peer(turn), peer(turn)));
+                    assert_eq!((sent.to, written.dst), (peer(target), peer(target)));
                     None
                 }
                 FocaOutput::Timer(timer, _) => {
@@ -540,7 +542,7 @@ mod tests {
                 | FocaOutput::Renewed(_) => None,
             });
             swim.run_timer(indirect.unwrap());
-            assert!(drain(&mut swim).is_empty(), "it has its answer");
+            assert!(drain(&mut swim).is_empty(), "foca has received the fake ack");
         }
         assert!(swim.states().all(|member| member.status == SwimStatus::Alive));
     }

@@ -37,7 +37,7 @@ pub(crate) struct AntiEntropy {
     interval: Duration,
     /// Sequence number of the current schedule. Timers of earlier schedules are ignored.
     schedule_id: SyncScheduleId,
-    /// Set while the rumour queue is full; new members are then announced by state comparison only.
+    /// Set while the rumour queue is full; new members are then spread only by anti-entropy sync.
     is_backlog_full: bool,
     missing: MissingRecords,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
@@ -113,16 +113,16 @@ impl AntiEntropy {
         ScheduledSync { after: timing.gossip_period, schedule_id: self.schedule_id }
     }
 
-    /// Returns true if `chain` is the current schedule.
-    pub(crate) fn is_current(&self, chain: SyncScheduleId) -> bool {
-        chain == self.schedule_id
+    /// Returns true if `schedule_id` is the current schedule.
+    pub(crate) fn is_current(&self, schedule_id: SyncScheduleId) -> bool {
+        schedule_id == self.schedule_id
     }
 
     /// Checks the rumour queue. When it becomes full, new members are no longer gossiped, so an early sync is
     /// scheduled.
     pub(crate) fn check_backlog(&mut self, backlog: Backlog, out: &mut Vec<Action>) {
-        let crowded = spare_rumour_capacity(backlog) == 0;
-        if crowded != std::mem::replace(&mut self.is_backlog_full, crowded) && crowded {
+        let is_full = spare_rumour_capacity(backlog) == 0;
+        if is_full != std::mem::replace(&mut self.is_backlog_full, is_full) && is_full {
             out.push(Action::SyncSoon);
         }
     }
@@ -132,14 +132,14 @@ impl AntiEntropy {
         self.schedule_fetch(timing.gossip_period, out);
     }
 
-    /// Records that `speaker` mentioned a generation with no signed proof, and schedules a request for the proof.
+    /// Records that `sender` mentioned a generation with no signed proof, and schedules a request for the proof.
     pub(crate) fn on_unproven_generation(
         &mut self,
-        speaker: SocketAddr,
+        sender: SocketAddr,
         timing: &Timing,
         out: &mut Vec<Action>,
     ) {
-        self.missing.mentioned_by = Some(speaker);
+        self.missing.mentioned_by = Some(sender);
         self.schedule_fetch(timing.gossip_period, out);
     }
 
@@ -154,9 +154,8 @@ impl AntiEntropy {
     /// Returns the next step of the sync with `to` after it has responded, or `None` if the sync is finished. The sync
     /// also ends if the last exchange changed nothing, because two nodes may keep different generations of the same
     /// members.
-    pub(crate) fn next_step(&mut self, to: SocketAddr, brought_news: bool) -> Option<SyncStep> {
-        let (_, mut wanted) =
-            self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| brought_news)?;
+    pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
+        let (_, mut wanted) = self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| has_changed)?;
         if wanted.is_empty() {
             return Some(SyncStep::CompareAgain);
         }
@@ -266,13 +265,13 @@ mod tests {
 
     #[test]
     fn peer_that_mentions_unproven_generation_is_queried_once() {
-        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let (view, mut rng) = (ClusterFixture::of([]), StdRng::seed_from_u64(1));
-        let (speaker, mut out) = (([10, 0, 0, 2], 7946).into(), vec![]);
-        (0..3).for_each(|_| comparing.on_unproven_generation(speaker, &Timing::LAN, &mut out));
+        let (sender, mut out) = (([10, 0, 0, 2], 7946).into(), vec![]);
+        (0..3).for_each(|_| anti_entropy.on_unproven_generation(sender, &Timing::LAN, &mut out));
         assert_eq!(out.len(), 1);
-        assert_eq!(comparing.choose_fetch_peer(&view.context(), &mut rng, &mut out), Some(speaker));
-        assert_eq!(comparing.choose_fetch_peer(&view.context(), &mut rng, &mut out), None);
+        assert_eq!(anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out), Some(sender));
+        assert_eq!(anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out), None);
         assert_eq!(out.len(), 2);
     }
 
@@ -295,28 +294,28 @@ mod tests {
 
     #[test]
     fn large_difference_is_fetched_in_batches_then_compared_again() {
-        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let [to, other] = [2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 7946)));
         let all: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES + 5).collect();
         let (first, second) = all.split_at(MAX_BATCH_ENTRIES);
-        assert_eq!(comparing.first_batch(to, all.clone()), first);
-        let rests = [other, to, to, to].map(|from| comparing.next_step(from, true));
-        assert_eq!(rests, [None, Some(SyncStep::Fetch(second.into())), Some(SyncStep::CompareAgain), None]);
-        comparing.first_batch(to, all.clone());
-        assert_eq!([false, true].map(|news| comparing.next_step(to, news)), [None, None]);
-        comparing.first_batch(to, first.into());
-        assert_eq!(comparing.next_step(to, true), None, "one trade was enough");
+        assert_eq!(anti_entropy.first_batch(to, all.clone()), first);
+        let steps = [other, to, to, to].map(|from| anti_entropy.next_step(from, true));
+        assert_eq!(steps, [None, Some(SyncStep::Fetch(second.into())), Some(SyncStep::CompareAgain), None]);
+        anti_entropy.first_batch(to, all.clone());
+        assert_eq!([false, true].map(|news| anti_entropy.next_step(to, news)), [None, None]);
+        anti_entropy.first_batch(to, first.into());
+        assert_eq!(anti_entropy.next_step(to, true), None, "one exchange was enough");
     }
 
     #[test]
     fn restarted_sync_schedule_backs_off_and_supersedes_old_one() {
         let timing = Timing::LAN;
-        let mut comparing = AntiEntropy::new(&timing);
-        let former = comparing.next(&timing);
+        let mut anti_entropy = AntiEntropy::new(&timing);
+        let former = anti_entropy.next(&timing);
         assert_eq!(former.after, timing.compare_period);
-        let first = comparing.restart_schedule(&timing);
-        assert!(comparing.is_current(first.schedule_id) && !comparing.is_current(former.schedule_id));
-        let waits: Vec<_> = (0..9).map(|_| comparing.next(&timing).after.as_millis()).collect();
+        let first = anti_entropy.restart_schedule(&timing);
+        assert!(anti_entropy.is_current(first.schedule_id) && !anti_entropy.is_current(former.schedule_id));
+        let waits: Vec<_> = (0..9).map(|_| anti_entropy.next(&timing).after.as_millis()).collect();
         assert_eq!(
             (first.after, waits),
             (Duration::from_millis(100), vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000])
@@ -325,10 +324,10 @@ mod tests {
 
     #[test]
     fn full_rumour_queue_triggers_sync() {
-        let mut comparing = AntiEntropy::new(&Timing::LAN);
+        let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let mut begins = |items| {
             let mut out = vec![];
-            comparing.check_backlog(Backlog { updates: 0, items }, &mut out);
+            anti_entropy.check_backlog(Backlog { updates: 0, items }, &mut out);
             out.len()
         };
         let full = FULL_BACKLOG.items;

@@ -18,11 +18,11 @@ const MAX_UPDATES_PER_MERGE: usize = 512;
 /// messages.
 const MAX_SUSPICIONS_PER_MERGE: usize = 32;
 
-/// Merges the members from a peer's state. If `telling` allows it, gossips as many updates as the rumour queue has room
-/// for.
+/// Merges the members from a peer's state. If `dissemination` allows it, gossips as many updates as the rumour queue
+/// has room for.
 pub(crate) fn merge_members(
     theirs: Vec<MemberState>,
-    telling: Dissemination,
+    dissemination: Dissemination,
     context: &GossipContext<'_>,
     out: &mut Vec<Action>,
 ) {
@@ -50,14 +50,14 @@ pub(crate) fn merge_members(
             MergeDecision::Ignore => {}
         }
     }
-    let told = match telling {
+    let gossip_limit = match dissemination {
         Dissemination::Gossiped => spare_rumour_capacity(context.swim.backlog()),
         Dissemination::LocalOnly => 0,
     };
-    let quiet = updates.split_off(told.min(updates.len()));
+    let local_only = updates.split_off(gossip_limit.min(updates.len()));
     out.extend([
         Action::Apply(updates, Dissemination::Gossiped),
-        Action::Apply(quiet, Dissemination::LocalOnly),
+        Action::Apply(local_only, Dissemination::LocalOnly),
     ]);
     out.extend(suspects.into_iter().take(MAX_SUSPICIONS_PER_MERGE).map(Action::SuspectDeclared));
     let reach =
@@ -89,14 +89,16 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
             SwimStatus::Alive | SwimStatus::Down => MergeDecision::Apply(*theirs),
         };
     };
-    let same_life = theirs.peer == ours.peer;
+    let same_generation = theirs.peer == ours.peer;
     match (theirs.status, ours.status) {
-        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) if same_life => MergeDecision::Contact,
-        (SwimStatus::Down, SwimStatus::Alive) if same_life => {
+        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) if same_generation => {
+            MergeDecision::Contact
+        }
+        (SwimStatus::Down, SwimStatus::Alive) if same_generation => {
             let incarnation = theirs.incarnation.max(ours.incarnation);
             MergeDecision::Suspect(MemberState::new(ours.peer, incarnation, SwimStatus::Suspect))
         }
-        (SwimStatus::Down, SwimStatus::Suspect) if same_life => MergeDecision::Ignore,
+        (SwimStatus::Down, SwimStatus::Suspect) if same_generation => MergeDecision::Ignore,
         _ => MergeDecision::Apply(*theirs),
     }
 }
@@ -117,23 +119,23 @@ mod tests {
         let mut out = vec![];
         merge_members(theirs, Dissemination::Gossiped, &view.context(), &mut out);
         let [
-            Action::Apply(aloud, Dissemination::Gossiped),
-            Action::Apply(quiet, Dissemination::LocalOnly),
+            Action::Apply(gossiped, Dissemination::Gossiped),
+            Action::Apply(local_only, Dissemination::LocalOnly),
             rest @ ..,
         ] = &out[..]
         else {
             panic!("{out:?}")
         };
         assert_eq!(
-            (&aloud[..], &quiet[..]),
+            (&gossiped[..], &local_only[..]),
             (&[MemberState::alive(next), MemberState::alive(peer(6))][..], &[][..])
         );
-        let [Action::SuspectDeclared(doubted), Action::ScheduleAfter(_, TimerEvent::Exchange(reached))] =
+        let [Action::SuspectDeclared(suspect), Action::ScheduleAfter(_, TimerEvent::Exchange(reached))] =
             rest
         else {
             panic!("{rest:?}")
         };
-        assert_eq!((doubted.peer, *reached), (peer(3), peer(4).addr()));
+        assert_eq!((suspect.peer, *reached), (peer(3), peer(4).addr()));
     }
 
     #[test]

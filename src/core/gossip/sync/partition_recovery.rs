@@ -85,9 +85,9 @@ pub(crate) enum PartitionCheck {
 /// If just two members consider each other failed, all others are on both sides, and the smaller of those two ids wins.
 type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
 
-fn weight(standing: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
+fn weight(strength: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
     let least = alive.chain([sender]).min().unwrap_or(sender);
-    (standing, Reverse(least), Reverse(sender))
+    (strength, Reverse(least), Reverse(sender))
 }
 
 impl PartitionHealer {
@@ -142,8 +142,8 @@ impl PartitionHealer {
         let is_alive = |id: &NodeId| *id == me.id || members.status(id) == Some(MemberStatus::Alive);
         let is_majority = |there: usize| there > 0 && there >= self.required;
         let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
-        let perhaps = self.voters.iter().filter(|voter| is_alive(voter)).count();
-        let majority = match (is_majority(certain), is_majority(perhaps)) {
+        let possible = self.voters.iter().filter(|voter| is_alive(voter)).count();
+        let majority = match (is_majority(certain), is_majority(possible)) {
             // This node was isolated when it declared failures, so its view of the others is unreliable.
             _ if self.declared_while_isolated => QuorumConfidence::No,
             (true, _) => QuorumConfidence::Certain,
@@ -170,15 +170,15 @@ impl PartitionHealer {
             GenerationStatus::of(&theirs.sender, context.members.member_state(&theirs.sender.id).as_ref());
         let is_me = |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
         let mine = GenerationStatus::of(&me, theirs.members.iter().find(is_me));
-        let standing =
+        let strength =
             || self.side_strength(&me, context.members, context.timing.isolation_timeout(), context.now);
         let lighter = || {
             let there = theirs.members.iter().filter(|member| member.status == SwimStatus::Alive);
             let there = weight(theirs.strength, there.map(|member| member.peer.id), theirs.sender.id);
             let here = context.swim.active_states().filter(|member| member.status == SwimStatus::Alive);
-            weight(standing(), here.map(|member| member.peer.id), me.id) < there
+            weight(strength(), here.map(|member| member.peer.id), me.id) < there
         };
-        let here = || standing().majority != QuorumConfidence::No;
+        let here = || strength().majority != QuorumConfidence::No;
         let there = theirs.strength.majority != QuorumConfidence::No;
         let yields = match (mine, ours) {
             // Each node declared the other failed, although one may have since learnt this and started a new
@@ -276,8 +276,8 @@ mod tests {
     }
 
     /// Applies a member state to a node without gossiping it.
-    fn apply(node: &mut Gossip, belief: MemberState, now: Instant) {
-        node.parts.actions.push_front([Action::Apply(vec![belief], Dissemination::LocalOnly)]);
+    fn apply(node: &mut Gossip, state: MemberState, now: Instant) {
+        node.parts.actions.push_front([Action::Apply(vec![state], Dissemination::LocalOnly)]);
         node.parts.dispatch(now);
         while node.poll_transmit().is_some() {}
     }
@@ -316,7 +316,7 @@ mod tests {
             .partition
             .side_strength(b.me(), &b.parts.members, Timing::LAN.isolation_timeout(), now)
             .recent_contacts;
-        assert_eq!(heard, 1, "the third that it has heard is of the other side");
+        assert_eq!(heard, 1, "contacts since the isolation belong to the other side");
         assert_eq!(meet(a, b, now), (0, 1));
     }
 
@@ -341,7 +341,7 @@ mod tests {
             partition.handle_healed(&peer(2), &view.context(), &mut StdRng::seed_from_u64(1), &mut out);
             out
         };
-        assert!(hear(&view).is_empty(), "it is a member here");
+        assert!(hear(&view).is_empty(), "the member is active here");
         view.apply(MemberState::down(peer(2)));
         let reached = hear(&view);
         assert!(
@@ -375,13 +375,13 @@ mod tests {
         let majority = |partition: &PartitionHealer, view: &ClusterFixture| {
             partition.side_strength(&peer(1), &view.members, Duration::from_secs(2), view.now).majority
         };
-        assert_eq!(majority(&partition, &view), QuorumConfidence::No, "nothing is founded");
+        assert_eq!(majority(&partition, &view), QuorumConfidence::No, "no cluster has been bootstrapped");
         partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), 2);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Possible);
         view.record_contact(2);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Certain);
         view.advance(Duration::from_secs(3));
-        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "it hears nobody any more");
+        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "no recent contact");
         view.record_contact(2);
         view.suspect(2, 0);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "a suspect does not count");

@@ -93,7 +93,7 @@ impl Rumour {
             Self::Announced(owner, generation) => owner.epoch().max(generation.stamp().epoch),
             Self::Left(leave) => leave.peer().epoch(),
             Self::Coordinate(peer, _) => peer.epoch(),
-            Self::Accused(said) => said.accused.epoch(),
+            Self::Accused(accusation) => accusation.accused.epoch(),
             Self::Healed { who, there } => who.epoch().max(there.epoch()),
             Self::Check { asker, accused, .. } => asker.epoch().max(accused.epoch()),
             Self::Nack(_) => Epoch(0),
@@ -209,8 +209,8 @@ pub(crate) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> 
             Ok(Rumour::Announced(owner, reader.verify_proof(claimed)?.into()))
         }
         LEFT => {
-            let life = get_generation(&mut bytes)?;
-            let leave = reader.verify_leave(life, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
+            let peer = get_generation(&mut bytes)?;
+            let leave = reader.verify_leave(peer, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
             Ok(Rumour::Left(leave.into()))
         }
         ACCUSED => Ok(Rumour::Accused(read_accusation(bytes)?)),
@@ -248,8 +248,8 @@ fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
             topic(owner.id, RumourSubject::Metadata, stamp)
         }
         LEFT => {
-            let life = get_generation(&mut bytes)?;
-            topic(life.id, RumourSubject::Leave, Stamp { epoch: life.epoch(), version: life.bump().into() })
+            let peer = get_generation(&mut bytes)?;
+            topic(peer.id, RumourSubject::Leave, Stamp { epoch: peer.epoch(), version: peer.bump().into() })
         }
         ACCUSED => {
             let Accusation { from, accused, incarnation, evidence } = read_accusation(bytes)?;
@@ -283,7 +283,7 @@ pub(crate) enum RumourError {
     #[error(transparent)]
     Metadata(#[from] crate::gossip::encoding::metadata::MetadataError),
     /// The leave message is not signed by the leaving node.
-    #[error("a leave message that its node has not signed")]
+    #[error("leave message has an invalid signature")]
     Forged,
     /// The network coordinate is out of range.
     #[error(transparent)]
@@ -389,8 +389,8 @@ impl RumourHandler {
             return Ok(None);
         }
         // If the queue is full, drop the rumour, as the network might have done.
-        let is_heard = self.received.try_send(read(bytes, sender, &self.reader)?).is_ok();
-        topic.iter().filter(|_| is_heard).for_each(|topic| self.remember(topic.about, topic.stamp));
+        let is_queued = self.received.try_send(read(bytes, sender, &self.reader)?).is_ok();
+        topic.iter().filter(|_| is_queued).for_each(|topic| self.remember(topic.about, topic.stamp));
         Ok(None)
     }
 }

@@ -26,7 +26,7 @@ impl LazyRecords {
     pub(super) fn into_encoded(self) -> Vec<u8> {
         match self {
             Self::Decoded(_) => minicbor::to_vec(&self).expect("writing to a vector cannot fail"),
-            Self::Encoded(told) => told,
+            Self::Encoded(encoded) => encoded,
         }
     }
 }
@@ -42,7 +42,7 @@ impl<C> Encode<C> for LazyRecords {
                 e.array(records.len() as u64)?;
                 records.iter().try_for_each(|record| EncodedRecord::write(record, e, context))
             }
-            Self::Encoded(told) => e.writer_mut().write_all(told).map_err(encode::Error::write),
+            Self::Encoded(encoded) => e.writer_mut().write_all(encoded).map_err(encode::Error::write),
         }
     }
 }
@@ -61,12 +61,13 @@ impl<'b, C> Decode<'b, C> for LazyRecords {
 /// # Errors
 /// Fails if the list header is malformed or the list has more than `max` records.
 pub(super) fn read(
-    told: &[u8],
+    encoded: &[u8],
     max: usize,
     from: u64,
 ) -> Result<impl Iterator<Item = Result<EncodedRecord<'_>, decode::Error>>, decode::Error> {
-    let mut list = Decoder::new(told);
-    let count = list.array()?.ok_or_else(|| decode::Error::message("a list without its length"))?;
+    let mut list = Decoder::new(encoded);
+    let count =
+        list.array()?.ok_or_else(|| decode::Error::message("the record list has no definite length"))?;
     if count > max as u64 {
         return Err(decode::Error::message("more member records than the limit allows"));
     }
