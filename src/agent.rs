@@ -82,9 +82,9 @@ const CHANNEL_CAPACITY: usize = 256;
 pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
     let mut signals = Signals::catch()?;
     fd_limit::raise();
-    let (mut keeper, configuration) = ConfigReloader::new(config, sources, levels)?;
+    let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
     loop {
-        match Box::pin(run_until_restart(configuration.clone(), &mut keeper, log, &mut signals)).await? {
+        match Box::pin(run_until_restart(configuration.clone(), &mut reloader, log, &mut signals)).await? {
             AgentExit::Left => return Ok(()),
             AgentExit::StartOver => tracing::info!("starting over as a new node"),
             AgentExit::Moved => tracing::info!("restarting at this host's new address"),
@@ -94,7 +94,7 @@ pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)
 
 async fn run_until_restart(
     configuration: LiveConfig,
-    keeper: &mut ConfigReloader,
+    reloader: &mut ConfigReloader,
     log: &Log,
     signals: &mut Signals,
 ) -> Result<AgentExit, AgentError> {
@@ -113,7 +113,7 @@ async fn run_until_restart(
         }
     });
     tokio::pin!(running);
-    let moves = async {
+    let address_change = async {
         let next = address_watch::wait_for_address_change(&config, at).await;
         tracing::info!(
             was = %at, now = %next.addr, because = next.because,
@@ -125,8 +125,8 @@ async fn run_until_restart(
     tokio::select! {
         ended = &mut running => return ended,
         () = signals.next() => stop.send_replace(true),
-        () = moves => return Ok(AgentExit::Moved),
-        () = keeper.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
+        () = address_change => return Ok(AgentExit::Moved),
+        () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
     tokio::select! {
         ended = running => ended,
@@ -184,14 +184,14 @@ impl Agent {
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = settings::metadata(&config, advertised.addr);
         state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
-        let StartupState { node, previous_epoch: former, fault } = load_startup_state(&state, started)?;
+        let StartupState { node, previous_epoch, fault } = load_startup_state(&state, started)?;
         let settings = Settings {
             cluster: config.cluster.clone(),
             timing: settings::timing(&config),
             key: node.founding.key.clone(),
             addr: advertised.addr,
             epoch: node.epoch,
-            former,
+            former: previous_epoch,
             metadata,
             cached: state.peers(),
             encryption: key_reload::load_at_startup(&config, addr, &mut system_rng())?,
@@ -215,12 +215,12 @@ impl Agent {
         }
         let sources = provider_tasks::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
-        let (commands, asked) = mpsc::channel(CHANNEL_CAPACITY);
+        let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let inputs =
-            EventLoopInputs { datagrams, commands: asked, requests: requested, provider_updates: updated };
+            EventLoopInputs { datagrams, commands: queued, requests: requested, provider_updates: updated };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
         let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
@@ -252,28 +252,28 @@ impl Agent {
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
     pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<AgentExit, AgentError> {
-        let (api_ends, api_stops) = watch::channel(false);
+        let (api_stop_tx, api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let keyring = self.event_loop.keyring().cloned();
         let config = self.configuration.now().config.clone();
-        let followed = config.encrypt_key_file.clone().zip(keyring);
+        let key_file = config.encrypt_key_file.clone().zip(keyring);
         let mut core = self.event_loop;
         let quotas = core.quotas();
         tasks.spawn(async move {
-            let how = Box::pin(core.run(stop)).await;
-            FinishedTask::EventLoop(core, how)
+            let exit = Box::pin(core.run(stop)).await;
+            FinishedTask::EventLoop(core, exit)
         });
         let (configuration, handle, requests) =
             (self.configuration.clone(), self.handle.clone(), self.change_requests);
         let policy = settings::policy(&config);
-        let reporter = self
+        let reconciler = self
             .driver
             .map(|driver| Reconciler::new(driver, config.cluster.clone(), policy, handle.clone(), requests));
         tasks.spawn(async move {
-            let mut api_stops = api_stops;
+            let mut api_stop_rx = api_stop_rx;
             let stop = async move {
                 // An error means that the agent is gone, which ends the API as well.
-                api_stops.wait_for(|ended| *ended).await.ok();
+                api_stop_rx.wait_for(|ended| *ended).await.ok();
             };
             http::serve(self.listeners, handle, configuration, stop).await;
             FinishedTask::Other("API")
@@ -287,13 +287,13 @@ impl Agent {
             provider_tasks::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
             FinishedTask::Other("retry-join")
         });
-        let reacting = event_hooks::run_hooks(config.reactions.clone(), self.handle.clone());
+        let hooks = event_hooks::run_hooks(config.reactions.clone(), self.handle.clone());
         tasks.spawn(async move {
-            reacting.await;
+            hooks.await;
             FinishedTask::Other("reactions")
         });
-        tasks.spawn(monitor_servers(reporter, self.handle.clone()));
-        if let Some((path, keyring)) = followed {
+        tasks.spawn(monitor_servers(reconciler, self.handle.clone()));
+        if let Some((path, keyring)) = key_file {
             let (handle, changes) = (self.handle.clone(), self.changed_keys);
             tasks.spawn(async move {
                 key_reload::watch_key_file(path, keyring, changes, handle).await;
@@ -301,13 +301,13 @@ impl Agent {
             });
         }
         let first = tasks.join_next().await.transpose()?;
-        api_ends.send_replace(true);
-        let how = match first {
-            Some(FinishedTask::EventLoop(core, how)) => {
+        api_stop_tx.send_replace(true);
+        let exit = match first {
+            Some(FinishedTask::EventLoop(core, exit)) => {
                 // Drop the core only now. Dropping it ends the other tasks, and one of them could appear to have exited
                 // first.
                 drop(core);
-                how
+                exit
             }
             Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
             None => return Err(AgentError::TaskEnded("only")),
@@ -320,14 +320,14 @@ impl Agent {
         }
         // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
         tasks.shutdown().await;
-        Ok(how)
+        Ok(exit)
     }
 }
 
-/// Runs the reporter or, on an agent without a driver, only its check for data loss.
-async fn monitor_servers(reporter: Option<Reconciler>, handle: Handle) -> FinishedTask {
-    match reporter {
-        Some(reporter) => reporter.run().await,
+/// Runs the reconciler or, on an agent without a driver, only its check for data loss.
+async fn monitor_servers(reconciler: Option<Reconciler>, handle: Handle) -> FinishedTask {
+    match reconciler {
+        Some(reconciler) => reconciler.run().await,
         None => data_loss::watch(handle).await.unwrap_or_default(),
     }
     FinishedTask::Other("server")
@@ -368,16 +368,18 @@ fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, 
     let known = match state.node() {
         Ok(known) => known,
         Err(error) => {
-            let passing =
+            let temporary =
                 NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
-            return Ok(StartupState { node: passing, previous_epoch: None, fault: Some(error) });
+            return Ok(StartupState { node: temporary, previous_epoch: None, fault: Some(error) });
         }
     };
-    let former = known.as_ref().map(|known| known.epoch);
-    let epoch = Epoch::next(former, unix_ms);
-    let place = state.locations();
+    let previous_epoch = known.as_ref().map(|known| known.epoch);
+    let epoch = Epoch::next(previous_epoch, unix_ms);
+    let locations = state.locations();
     let mut record = known.map(|known| known.founding);
-    if let Some(renewed) = record.as_ref().filter(|_| place.has_moved()).and_then(|it| it.afresh(new_key())) {
+    if let Some(renewed) =
+        record.as_ref().filter(|_| locations.has_moved()).and_then(|it| it.afresh(new_key()))
+    {
         // Copies of one state directory, for example from a machine image, would otherwise share a node id.
         tracing::info!("the state directory was copied; this is a new node");
         record = Some(renewed);
@@ -385,8 +387,8 @@ fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, 
     let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
     let node = NodeRecord { epoch, founding: record };
     state.keep_node(&node)?;
-    state.record_location(place);
-    Ok(StartupState { node, previous_epoch: former, fault: None })
+    state.record_location(locations);
+    Ok(StartupState { node, previous_epoch, fault: None })
 }
 
 /// Logs the startup message and returns the facts that stay fixed for this run.
@@ -425,7 +427,7 @@ fn clock() -> Clock {
     Clock { instant: Instant::now(), wall: SystemTime::now() }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one place where chance comes in")]
+#[expect(clippy::disallowed_methods, reason = "the only source of randomness")]
 fn system_rng() -> rand::rngs::ThreadRng {
     rand::rng()
 }

@@ -234,9 +234,9 @@ impl Handle {
             if !matches!(decision, Decision::Bootstrap(_)) {
                 return Ok(decision);
             }
-            let told = self.ask_decision(None).await?;
-            if !waits(&told) {
-                return Ok(told);
+            let recorded = self.ask_decision(None).await?;
+            if !waits(&recorded) {
+                return Ok(recorded);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Runs the reporter task, which polls the local server through its driver every few seconds and reports the result to
-//! the agent, as the server could itself do through the API. It also applies membership changes.
+//! Runs the reconciler, the task that polls the local server through its driver every few seconds and reports the
+//! result to the agent, as the server could itself do through the API. It also applies membership changes.
 
 mod apply;
 mod change_requests;
@@ -88,7 +88,7 @@ struct ReportedVoterList {
 }
 
 impl Reconciler {
-    /// Creates a reporter that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
+    /// Creates a reconciler that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
     /// name.
     pub(crate) fn new(
         (driver, own): (Box<dyn Driver>, Endpoints),
@@ -123,9 +123,9 @@ impl Reconciler {
             let pause = if self.applier.is_in_progress { FAST_POLL_INTERVAL } else { POLL_INTERVAL };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                Some(wished) = self.change_requests.recv() => {
+                Some(request) = self.change_requests.recv() => {
                     let ready = self.confirm_leader().await;
-                    if self.applier.handle_change_request(wished, ready).await.is_err() {
+                    if self.applier.handle_change_request(request, ready).await.is_err() {
                         return;
                     }
                 }
@@ -136,21 +136,21 @@ impl Reconciler {
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
         let late = |_| Err(self.error(Fault::Silent(POLL_TIMEOUT)));
         let known: Vec<_> = self.handle.snapshot().founding.holders.keys().cloned().collect();
-        let mut answer =
+        let mut response =
             tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
-        self.driver.recognise(&mut answer, &mut snapshot.founding.holders.keys());
-        Ok(voter_map::with_addresses(self.driver.kind(), answer, &snapshot))
+        self.driver.recognise(&mut response, &mut snapshot.founding.holders.keys());
+        Ok(voter_map::with_addresses(self.driver.kind(), response, &snapshot))
     }
 
     async fn poll_server(&mut self) -> Result<(), Stopped> {
-        let asked = self.query_server().await;
+        let polled = self.query_server().await;
         let snapshot = self.handle.snapshot();
         let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
-        match asked {
-            Ok(answer) => match self.verifier(&answer, &snapshot).rejection() {
+        match polled {
+            Ok(response) => match self.verifier(&response, &snapshot).rejection() {
                 Some((state, problem)) => self.handle_failed_poll(state, problem, true).await,
-                None => self.handle_response(answer, &snapshot).await,
+                None => self.handle_response(response, &snapshot).await,
             },
             Err(error) if error.fault.is_inconclusive() => {
                 let problem =
@@ -168,11 +168,11 @@ impl Reconciler {
                 let is_established =
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
                 let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
-                let is_news = is_expected || !matches!(error.fault, Fault::Unreachable(_));
+                let should_warn = is_expected || !matches!(error.fault, Fault::Unreachable(_));
                 self.handle_failed_poll(
                     LocalServerState::Down,
                     format!("{} at {error}", self.driver.kind().word()),
-                    is_news,
+                    should_warn,
                 )
                 .await
             }
@@ -188,12 +188,12 @@ impl Reconciler {
         &mut self,
         state: LocalServerState,
         problem: String,
-        is_news: bool,
+        should_warn: bool,
     ) -> Result<(), Stopped> {
         self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
         self.mismatches = 0;
         self.applier.is_in_progress = false;
-        self.error_log.record(&problem, is_news, now());
+        self.error_log.record(&problem, should_warn, now());
         let seen = PolledServerStatus {
             answers: false,
             leader: None,
@@ -218,25 +218,25 @@ impl Reconciler {
         self.handle.see(self.status.clone(), is_silent, list).await
     }
 
-    fn verifier<'a>(&'a self, answer: &'a ServerPollResult, snapshot: &'a Snapshot) -> Verifier<'a> {
-        Verifier { driver: &*self.driver, own_endpoints: &self.own_endpoints, response: answer, snapshot }
+    fn verifier<'a>(&'a self, response: &'a ServerPollResult, snapshot: &'a Snapshot) -> Verifier<'a> {
+        Verifier { driver: &*self.driver, own_endpoints: &self.own_endpoints, response, snapshot }
     }
 
     async fn handle_response(
         &mut self,
-        answer: ServerPollResult,
+        response: ServerPollResult,
         snapshot: &Arc<Snapshot>,
     ) -> Result<(), Stopped> {
         self.failures = 0;
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
-        let belonging = ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster);
-        self.report_server(&answer, belonging, snapshot).await?;
-        let mut problems = answer.troubles.clone();
-        let list = VoterMap::from_response(kind, &answer, snapshot);
+        let cluster_match = ClusterMatch::of(&*self.driver, &self.cluster_name, &response.identity, cluster);
+        self.report_server(&response, cluster_match, snapshot).await?;
+        let mut problems = response.troubles.clone();
+        let list = VoterMap::from_response(kind, &response, snapshot);
         let mut differing = None;
         let mut members = ReconcileStatus::default();
-        match (belonging, cluster) {
+        match (cluster_match, cluster) {
             (ClusterMatch::Same(_), Some(cluster)) => {
                 if snapshot.founding.decision.group().is_some_and(|group| group.recovers)
                     && let Err(error) = self.driver.go_alone().await
@@ -246,22 +246,22 @@ impl Reconciler {
                         kind.word()
                     ));
                 }
-                let report = list.committed_report(cluster, &answer, snapshot);
+                let report = list.committed_report(cluster, &response, snapshot);
                 if let Some(report) = report.filter(|_| self.should_report_voters(&list, cluster)) {
                     problems.extend(self.report_voters(report, list.clone(), cluster).await?);
                 }
-                differing = self.persistent_mismatch(&list, cluster.id, &answer);
-                members = self.applier.reconcile(&answer, cluster).await?;
+                differing = self.persistent_mismatch(&list, cluster.id, &response);
+                members = self.applier.reconcile(&response, cluster).await?;
                 problems.extend(self.applier.problem());
             }
-            _ => problems.extend(self.verifier(&answer, snapshot).cluster_mismatch()),
+            _ => problems.extend(self.verifier(&response, snapshot).cluster_mismatch()),
         }
         match problems.first() {
             Some(problem) => self.error_log.record(problem, true, now()),
             None => self.error_log.record_recovery(now()),
         }
-        let leader = answer.leader.as_ref().map(|member| {
-            let agent = list.agent(member, &answer, snapshot);
+        let leader = response.leader.as_ref().map(|member| {
+            let agent = list.agent(member, &response, snapshot);
             Leader {
                 member: member.clone(),
                 id: agent.map(|agent| agent.id),
@@ -270,17 +270,17 @@ impl Reconciler {
         });
         let seen = PolledServerStatus {
             answers: true,
-            version: answer.version.or_else(|| self.status.version.clone()),
-            group: Some(answer.identity.group),
+            version: response.version.or_else(|| self.status.version.clone()),
+            group: Some(response.identity.group),
             leader,
-            voters: answer.members.iter().filter(|member| member.votes).count(),
-            applied: answer.index,
+            voters: response.members.iter().filter(|member| member.votes).count(),
+            applied: response.index,
             members: members.listed,
             waits: members.waits,
             troubles: problems,
             ..self.status.clone()
         };
-        let is_foreign = matches!(belonging, ClusterMatch::Other(_));
+        let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
         let ReconcileStatus { unknown, replication_pending, .. } = members;
         self.publish_status(seen, ServerHealth { state, unknown, replication_pending }, differing).await
@@ -289,23 +289,24 @@ impl Reconciler {
     /// Reports the server's identity and progress to the bootstrap state machine.
     async fn report_server(
         &self,
-        answer: &ServerPollResult,
-        belonging: ClusterMatch,
+        response: &ServerPollResult,
+        cluster_match: ClusterMatch,
         snapshot: &Snapshot,
     ) -> Result<(), Stopped> {
         let kind = self.driver.kind();
         let last = snapshot.founding.server.as_ref();
-        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+        let me = response.members.iter().find(|member| member.member == response.identity.member);
         let is_numbered = me.is_some_and(|me| me.number.is_some());
         // A member number does not identify the data, so keep the id that `exec` stores with the data.
         let kept = last.map(|last| &last.report).filter(|_| kind.facts().data.is_none() && is_numbered);
-        let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| answer.identity.server_id(kind));
+        let server_id = kept.map(|kept| kept.server_id.clone()).or_else(|| response.identity.server_id(kind));
         if let Some(server_id) = server_id {
-            let cluster_id = belonging.proven();
-            // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the quorum.
+            let cluster_id = cluster_match.proven();
+            // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the
+            // quorum.
             let is_reported =
                 last.is_some_and(|it| it.report.server_id == server_id && it.report.cluster_id == cluster_id);
-            if is_reported && matches!(belonging, ClusterMatch::Other(_)) {
+            if is_reported && matches!(cluster_match, ClusterMatch::Other(_)) {
                 return Ok(());
             }
             if last.is_some_and(|last| last.excludes(&server_id)) {
@@ -313,7 +314,7 @@ impl Reconciler {
                 self.handle.see(self.status.clone(), true, None).await?;
             }
             // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
-            let applied = answer.index.filter(|_| kind.facts().data.is_some());
+            let applied = response.index.filter(|_| kind.facts().data.is_some());
             let starts = kept.and_then(|kept| kept.starts).or(applied);
             let report = ServerReport::running(server_id, cluster_id, starts);
             self.handle.attest(report).await?;
@@ -325,12 +326,12 @@ impl Reconciler {
     /// reported this list, or a different list has been accepted since. In this way, agents correct a wrong list when
     /// they learn of it.
     fn should_report_voters(&self, list: &VoterMap, cluster: &Cluster) -> bool {
-        let is_told = self.last_reported.as_ref().is_some_and(|told| {
-            told.cluster_id == cluster.id
-                && told.list == *list
-                && (list.matches_cluster(cluster) || told.config_index == cluster.config_index)
+        let is_reported = self.last_reported.as_ref().is_some_and(|last| {
+            last.cluster_id == cluster.id
+                && last.list == *list
+                && (list.matches_cluster(cluster) || last.config_index == cluster.config_index)
         });
-        !cluster.established || !is_told
+        !cluster.established || !is_reported
     }
 
     /// Polls the server and returns its status and cluster, if it is the leader of the cluster that this agent knows.
@@ -339,19 +340,19 @@ impl Reconciler {
         let (waits, refused) =
             (ChangeResult::of(ChangeResultKind::Waits), ChangeResult::of(ChangeResultKind::Refused));
         let kind = self.driver.kind().word();
-        let answer = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
+        let response = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
         let snapshot = self.handle.snapshot();
-        if let Some((_, problem)) = self.verifier(&answer, &snapshot).rejection() {
+        if let Some((_, problem)) = self.verifier(&response, &snapshot).rejection() {
             return Err(refused(problem));
         }
-        if answer.leader.as_ref() != Some(&answer.identity.member) {
+        if response.leader.as_ref() != Some(&response.identity.member) {
             return Err(waits("the server is no longer the leader".to_owned()));
         }
         let cluster = snapshot.founding.cluster.clone();
-        let belonging =
-            ClusterMatch::of(&*self.driver, &self.cluster_name, &answer.identity, cluster.as_ref());
-        match (belonging, cluster) {
-            (ClusterMatch::Same(_), Some(cluster)) => Ok((answer, cluster)),
+        let cluster_match =
+            ClusterMatch::of(&*self.driver, &self.cluster_name, &response.identity, cluster.as_ref());
+        match (cluster_match, cluster) {
+            (ClusterMatch::Same(_), Some(cluster)) => Ok((response, cluster)),
             _ => Err(refused(format!(
                 "cannot verify that {kind} at {} is in this agent's cluster: see `chronik-agent self`",
                 self.driver.place()
@@ -387,19 +388,19 @@ impl Reconciler {
         &mut self,
         list: &VoterMap,
         id: ClusterId,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
     ) -> Option<EstablishedReport> {
         let snapshot = self.handle.snapshot();
-        let counting = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.id == id)?;
+        let accepted = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.id == id)?;
         // A server without a leader may have a stale list.
-        let report = list.to_report(counting, answer).filter(|_| answer.leader.is_some());
-        let differs = report.is_some() && !list.matches_cluster(counting);
+        let report = list.to_report(accepted, response).filter(|_| response.leader.is_some());
+        let differs = report.is_some() && !list.matches_cluster(accepted);
         self.mismatches = if differs { self.mismatches.saturating_add(1) } else { 0 };
         report.filter(|_| self.mismatches >= MISMATCH_THRESHOLD)
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the shell's own pace")]
+#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
 fn now() -> Instant {
     Instant::now()
 }

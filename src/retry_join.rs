@@ -114,8 +114,8 @@ impl ProviderPoller {
         loop {
             let began = now();
             let answer = self.provider.discover().await;
-            let need = PollConditions::of(&handle.snapshot());
-            let wait = self.record_poll(answer, began, now(), need);
+            let conditions = PollConditions::of(&handle.snapshot());
+            let wait = self.record_poll(answer, began, now(), conditions);
             let update = Update { position: self.position, report: self.report.clone() };
             if updates.send(update).await.is_err() {
                 return;
@@ -123,7 +123,7 @@ impl ProviderPoller {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 // Poll early if a healthy node becomes isolated or sees too few servers.
-                lost = handle.wait_for(|snapshot| PollConditions::of(snapshot).forming), if !need.forming => {
+                lost = handle.wait_for(|snapshot| PollConditions::of(snapshot).forming), if !conditions.forming => {
                     if lost.is_err() {
                         return;
                     }
@@ -140,7 +140,7 @@ impl ProviderPoller {
         answer: Result<Seeds, DiscoverError>,
         began: Instant,
         now: Instant,
-        need: PollConditions,
+        conditions: PollConditions,
     ) -> Duration {
         self.report.polls += 1;
         self.report.took = Some(now.duration_since(began));
@@ -157,7 +157,7 @@ impl ProviderPoller {
                     failures: 0,
                     ..self.report.clone()
                 };
-                self.delay_after_success(cadence, need, valid_for)
+                self.delay_after_success(cadence, conditions, valid_for)
             }
             Err(error) => {
                 self.log_failure(&error);
@@ -181,11 +181,11 @@ impl ProviderPoller {
     fn delay_after_success(
         &mut self,
         cadence: Cadence,
-        need: PollConditions,
+        conditions: PollConditions,
         valid_for: Option<Duration>,
     ) -> Duration {
-        let settled = self.steady_state_delay(cadence, need, valid_for);
-        if !need.forming {
+        let settled = self.steady_state_delay(cadence, conditions, valid_for);
+        if !conditions.forming {
             self.forming_polls = 0;
             return settled;
         }
@@ -197,12 +197,12 @@ impl ProviderPoller {
     fn steady_state_delay(
         &mut self,
         cadence: Cadence,
-        need: PollConditions,
+        conditions: PollConditions,
         valid_for: Option<Duration>,
     ) -> Duration {
         // Each of N members polls once per N intervals on average, so the cluster polls about once per interval.
         let interval = if cadence.rationed {
-            cadence.settled.saturating_mul(need.active_members)
+            cadence.settled.saturating_mul(conditions.active_members)
         } else {
             cadence.settled
         };
@@ -255,19 +255,19 @@ fn now() -> Instant {
 mod tests {
     use super::*;
 
-    fn waits(spec: &str, valid_for: Option<Duration>, need: PollConditions) -> Vec<Duration> {
+    fn waits(spec: &str, valid_for: Option<Duration>, conditions: PollConditions) -> Vec<Duration> {
         let spec: chronik_providers::Spec = chronik_providers::Spec::parse(spec).unwrap();
         let provider = spec.connect(7946).unwrap();
         let cadence = provider.cadence();
-        let mut source = ProviderPoller::new(0, spec.provider(), spec.to_string(), provider, 1);
-        (0..1_000).map(|_| source.delay_after_success(cadence, need, valid_for)).collect()
+        let mut poller = ProviderPoller::new(0, spec.provider(), spec.to_string(), provider, 1);
+        (0..1_000).map(|_| poller.delay_after_success(cadence, conditions, valid_for)).collect()
     }
 
     #[test]
     fn polls_at_least_as_often_while_forming_as_in_steady_state() {
-        let need = PollConditions { forming: true, active_members: 3 };
+        let conditions = PollConditions { forming: true, active_members: 3 };
         // A static list's steady-state interval is 15 to 45 s, capped by the result's TTL.
-        let waits = |valid_for| waits("10.0.0.1", valid_for, need);
+        let waits = |valid_for| waits("10.0.0.1", valid_for, conditions);
         assert!(waits(None).iter().all(|wait| *wait <= Duration::from_secs(45)));
         let valid = Duration::from_secs(7);
         assert!(waits(Some(valid)).iter().all(|wait| (Duration::from_secs(1)..=valid).contains(wait)));

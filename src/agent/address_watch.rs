@@ -25,19 +25,21 @@ const NETLINK_GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
 /// Waits until two consecutive checks find the same replacement for the advertised address `now`, and returns it.
 pub(super) async fn wait_for_address_change(config: &Config, now: SocketAddr) -> Advertised {
-    let news = open_netlink_socket().ok();
-    let mut seen = None;
+    let netlink = open_netlink_socket().ok();
+    let mut candidate = None;
     loop {
         // Listing the interfaces worked at startup, so treat a failure as transient.
         let interfaces = advertise::interfaces().unwrap_or_default();
         let next = advertise::moved(config.advertise.as_ref(), config.bind, now, &interfaces);
         match next {
-            Some(next) if seen.as_ref() == Some(&next) => return next,
-            next => seen = next,
+            Some(next) if candidate.as_ref() == Some(&next) => return next,
+            next => candidate = next,
         }
-        match (&seen, &news) {
+        match (&candidate, &netlink) {
             (Some(_), _) | (None, None) => sleep(CONFIRM_INTERVAL).await,
-            (None, Some(news)) => _ = timeout(FALLBACK_POLL_INTERVAL, wait_for_notification(news)).await,
+            (None, Some(netlink)) => {
+                _ = timeout(FALLBACK_POLL_INTERVAL, wait_for_notification(netlink)).await
+            }
         }
     }
 }
@@ -52,11 +54,11 @@ fn open_netlink_socket() -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Waits for a netlink notification, then drains the socket. The content is not needed.
-async fn wait_for_notification(news: &AsyncFd<OwnedFd>) {
-    if news.readable().await.is_err() {
+async fn wait_for_notification(netlink: &AsyncFd<OwnedFd>) {
+    if netlink.readable().await.is_err() {
         // An error means that the runtime is being shut down.
         std::future::pending::<()>().await;
     }
     let take = |socket: &OwnedFd| Ok(recv(socket, &mut [0; 64], RecvFlags::TRUNC)?);
-    while news.try_io(Interest::READABLE, take).is_ok() {}
+    while netlink.try_io(Interest::READABLE, take).is_ok() {}
 }

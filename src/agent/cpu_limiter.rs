@@ -53,12 +53,12 @@ impl SourceCpuUsage {
 impl CpuLimiter {
     /// Returns true if the source is within its allowance, so that its request should be handled.
     pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
-        let debt = self.sources.get(&source_key(from)).map(|debt| debt.remaining(now));
-        if debt.is_none_or(|debt| debt < BURST_ALLOWANCE) {
+        let usage = self.sources.get(&source_key(from)).map(|usage| usage.remaining(now));
+        if usage.is_none_or(|usage| usage < BURST_ALLOWANCE) {
             return true;
         }
         self.refused += 1;
-        if self.last_logged.is_none_or(|told| now.saturating_duration_since(told) >= LOG_INTERVAL) {
+        if self.last_logged.is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL) {
             self.last_logged = Some(now);
             tracing::warn!(
                 budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
@@ -76,13 +76,13 @@ impl CpuLimiter {
         if self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&from) {
             self.evict(now);
         }
-        let debt = self.sources.entry(from).or_insert(SourceCpuUsage { used: Duration::ZERO, at: now });
-        *debt = SourceCpuUsage { used: debt.remaining(now) + took, at: now };
+        let usage = self.sources.entry(from).or_insert(SourceCpuUsage { used: Duration::ZERO, at: now });
+        *usage = SourceCpuUsage { used: usage.remaining(now) + took, at: now };
     }
 
     fn evict(&mut self, now: Instant) {
-        self.sources.retain(|_, debt| !debt.remaining(now).is_zero());
-        let least = self.sources.iter().min_by_key(|(_, debt)| debt.remaining(now)).map(|(from, _)| *from);
+        self.sources.retain(|_, usage| !usage.remaining(now).is_zero());
+        let least = self.sources.iter().min_by_key(|(_, usage)| usage.remaining(now)).map(|(from, _)| *from);
         if self.sources.len() >= MAX_SOURCES
             && let Some(least) = least
         {
@@ -98,7 +98,7 @@ impl CpuLimiter {
 
     /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
     pub(super) fn usage(&self, now: Instant) -> [QuotaUsage; 2] {
-        let max = self.sources.values().map(|debt| debt.remaining(now)).max().unwrap_or_default();
+        let max = self.sources.values().map(|usage| usage.remaining(now)).max().unwrap_or_default();
         let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
         [
             QuotaUsage {
@@ -143,37 +143,39 @@ mod tests {
 
     #[test]
     fn throttles_only_the_source_that_exceeded_its_share() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let begin = Instant::now();
         let (greedy, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let mut tolls = CpuLimiter::default();
-        let owes = |tolls: &mut CpuLimiter, owed, at| {
-            tolls.sources.insert(greedy, SourceCpuUsage { used: owed, at })
-        };
-        assert!(tolls.allow(greedy, begin));
-        owes(&mut tolls, BURST_ALLOWANCE, begin);
-        assert!(!tolls.allow(greedy, begin) && tolls.allow(other, begin));
-        assert_eq!(tolls.usage(begin)[0].refused, 1);
-        assert!(tolls.allow(greedy, begin + Duration::from_millis(1)), "it pays as time passes");
-        owes(&mut tolls, 2 * BURST_ALLOWANCE, begin);
+        let mut limiter = CpuLimiter::default();
+        let set_usage =
+            |limiter: &mut CpuLimiter, used, at| limiter.sources.insert(greedy, SourceCpuUsage { used, at });
+        assert!(limiter.allow(greedy, begin));
+        set_usage(&mut limiter, BURST_ALLOWANCE, begin);
+        assert!(!limiter.allow(greedy, begin) && limiter.allow(other, begin));
+        assert_eq!(limiter.usage(begin)[0].refused, 1);
+        assert!(limiter.allow(greedy, begin + Duration::from_millis(1)), "the allowance refills over time");
+        set_usage(&mut limiter, 2 * BURST_ALLOWANCE, begin);
         assert!(
-            !tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
-                && tolls.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR * 2)
+            !limiter.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
+                && limiter.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR * 2)
         );
     }
 
     #[test]
     fn source_table_is_bounded_and_keeps_heaviest_source() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let begin = Instant::now();
-        let mut tolls = CpuLimiter::default();
-        tolls
+        let mut limiter = CpuLimiter::default();
+        limiter
             .sources
             .insert(IpAddr::from([9, 9, 9, 9]), SourceCpuUsage { used: BURST_ALLOWANCE * 9, at: begin });
         for number in 0..10_000_u32 {
-            tolls.charge(IpAddr::from(number.to_be_bytes()), CpuStopwatch(Duration::ZERO), begin);
+            limiter.charge(IpAddr::from(number.to_be_bytes()), CpuStopwatch(Duration::ZERO), begin);
         }
-        assert_eq!(tolls.sources.len(), MAX_SOURCES);
-        assert!(tolls.sources.contains_key(&IpAddr::from([9, 9, 9, 9])), "whoever owes most is remembered");
+        assert_eq!(limiter.sources.len(), MAX_SOURCES);
+        assert!(
+            limiter.sources.contains_key(&IpAddr::from([9, 9, 9, 9])),
+            "the heaviest source is not evicted"
+        );
     }
 }

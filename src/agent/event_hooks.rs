@@ -17,32 +17,32 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
 /// Runs each hook command on its events, until the agent stops.
-pub(crate) async fn run_hooks(reactions: Vec<EventHook>, handle: Handle) {
-    if reactions.is_empty() {
+pub(crate) async fn run_hooks(hooks: Vec<EventHook>, handle: Handle) {
+    if hooks.is_empty() {
         std::future::pending::<()>().await;
     }
-    join_all(reactions.into_iter().map(|reaction| run_hook(reaction, handle.clone()))).await;
+    join_all(hooks.into_iter().map(|hook| run_hook(hook, handle.clone()))).await;
 }
 
 /// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
 /// run are passed together, in order, to the next run.
-async fn run_hook(reaction: EventHook, handle: Handle) {
+async fn run_hook(hook: EventHook, handle: Handle) {
     let mut last = 0;
-    let is_meant = |notice: &Notice| notice.event == reaction.event;
+    let is_match = |notice: &Notice| notice.event == hook.event;
     while let Ok(snapshot) =
-        handle.wait_for(|snapshot| snapshot.notices.after(last).any(|notice| is_meant(notice))).await
+        handle.wait_for(|snapshot| snapshot.notices.after(last).any(|notice| is_match(notice))).await
     {
-        let news = snapshot.notices.after(last).filter(|notice| is_meant(notice));
-        let lines = news.map(|notice| {
+        let events = snapshot.notices.after(last).filter(|notice| is_match(notice));
+        let lines = events.map(|notice| {
             let notice = notices::Notice::of(notice, &snapshot.about);
             serde_json::to_string(&notice).expect("texts and numbers serialise infallibly") + "\n"
         });
         let input: String = lines.collect();
         last = snapshot.notices.last();
         let mut shell = Command::new("sh");
-        shell.args(["-c", &reaction.command]);
+        shell.args(["-c", &hook.command]);
         if let Err(failure) = run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await {
-            tracing::warn!(event = reaction.event.word(), "the command of --on {reaction} failed: {failure}");
+            tracing::warn!(event = hook.event.word(), "the command of --on {hook} failed: {failure}");
         }
     }
 }

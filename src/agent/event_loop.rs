@@ -1,5 +1,5 @@
 //! Runs the event loop: the one task that owns the state machine, the sockets and the clock. Each iteration of its
-//! `select!` (a turn) has the same order: handle input, fire due timers, persist, send, publish.
+//! `select!` has the same order: handle input, fire due timers, persist, send, publish.
 
 mod commands;
 
@@ -162,23 +162,23 @@ impl EventLoop {
         inputs: EventLoopInputs,
         about: Arc<AgentStartupInfo>,
         reports: Vec<ProviderReport>,
-        EventLoopOutputs { key_changes, change_requests: reporter }: EventLoopOutputs,
+        EventLoopOutputs { key_changes, change_requests }: EventLoopOutputs,
         new_key: fn() -> NodeKey,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let state = Arc::new(state);
-        let (publisher, seen) = Publisher::new(&machine, about.clone(), reports);
-        let budgets = TransportQuotas::new(machine.gossip().gate());
+        let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports);
+        let quotas = TransportQuotas::new(machine.gossip().gate());
         let core = Self {
             machine,
             inputs,
             dials: OutgoingDials::default(),
-            quotas: budgets,
+            quotas,
             cpu_limiter: CpuLimiter::default(),
             publisher,
             persister: StatePersister::new(state.clone()),
             peer_cache: PeerAddressCache::new(state, about.started.instant),
             replies: PendingReplies::default(),
-            rpc_router: MembershipRpcRouter::new(reporter),
+            rpc_router: MembershipRpcRouter::new(change_requests),
             about,
             key_changes,
             leaving: LeaveProgress::default(),
@@ -186,7 +186,7 @@ impl EventLoop {
             timer: DeadlineTimer::new(),
             liveness: LivenessSignals::default(),
         };
-        (core, seen)
+        (core, snapshots)
     }
 
     /// Sets the service manager (such as systemd) to which the agent reports its status.
@@ -214,7 +214,7 @@ impl EventLoop {
         tokio::pin!(stop);
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut stopped = false;
-        let (mut unjudged, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
+        let (mut since_timers, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
         while !self.leaving.is_done {
             let due = self.next_deadline();
             let wake = tokio::select! {
@@ -243,10 +243,10 @@ impl EventLoop {
             self.handle_frames(now);
             let others = now.elapsed().saturating_sub(datagrams);
             share = others.clamp(DATAGRAM_TIME_PER_ITERATION.0, DATAGRAM_TIME_PER_ITERATION.1);
-            unjudged += more.unwrap_or_default();
+            since_timers += more.unwrap_or_default();
             // Run timers only after the queued datagrams, which may prove that a member is alive.
-            if more.is_none() || unjudged >= MAX_DATAGRAMS_BEFORE_TIMERS {
-                unjudged = 0;
+            if more.is_none() || since_timers >= MAX_DATAGRAMS_BEFORE_TIMERS {
+                since_timers = 0;
                 self.machine.handle_timeout(now);
             }
             self.machine.finish_input(now);
@@ -270,9 +270,9 @@ impl EventLoop {
     }
 
     fn next_deadline(&self) -> Instant {
-        let dues = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
+        let deadlines = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
         let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
-        dues.into_iter().chain([at_once]).flatten().fold(self.publisher.next_deadline(), Instant::min)
+        deadlines.into_iter().chain([at_once]).flatten().fold(self.publisher.next_deadline(), Instant::min)
     }
 
     fn handle_wake(&mut self, wake: WakeReason, now: Instant) {
@@ -282,14 +282,14 @@ impl EventLoop {
                 self.leave(now);
             }
             WakeReason::Command(command) => self.handle_command(command, now),
-            WakeReason::Request(Request { from, mut frame, reply, reservation: held }) => {
+            WakeReason::Request(Request { from, mut frame, reply, reservation }) => {
                 if !self.cpu_limiter.allow(from.ip(), now) {
                     return;
                 }
                 let began = CpuStopwatch::start();
                 let answer = self.machine.handle_request(from, frame.bytes(), now);
                 self.cpu_limiter.charge(from.ip(), began, now);
-                drop(held);
+                drop(reservation);
                 // Like a datagram, the response may depend on state that must be persisted first.
                 if let Some(response) =
                     answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame))
@@ -297,10 +297,10 @@ impl EventLoop {
                     self.replies.reply_after_iteration(reply, response);
                 }
             }
-            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation: held }) => {
+            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation }) => {
                 let answer = answer.as_mut().map(Frame::bytes).map_err(|error| error.clone());
                 self.machine.handle_reply(exchange, answer, now);
-                drop(held);
+                drop(reservation);
             }
             WakeReason::Update(update) => {
                 self.publisher.update_provider(update);

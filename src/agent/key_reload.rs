@@ -56,16 +56,16 @@ pub(super) async fn watch_key_file(
     mut changes: mpsc::Receiver<KeyChange>,
     handle: Handle,
 ) {
-    let mut hangups = SighupListener::catch("a new --encrypt-key-file is still noticed");
-    let mut looks = tokio::time::interval(POLL_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut sighup = SighupListener::catch("a new --encrypt-key-file is still noticed");
+    let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
+    poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The file may have changed since it was read at the start.
     let mut seen = None;
     loop {
         let change = tokio::select! {
-            () = hangups.next() => None,
+            () = sighup.next() => None,
             Some(change) = changes.recv() => Some(change),
-            _ = looks.tick() => {
+            _ = poll_timer.tick() => {
                 let version = key_file::version(&path);
                 if version == seen || version.is_none() {
                     continue;

@@ -1,4 +1,4 @@
-//! Routes membership RPCs between the state machine, the API and the reporter (the task that manages the local server).
+//! Routes membership RPCs between the state machine, the API and the reconciler, which manages the local server.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -21,15 +21,15 @@ pub(super) const MAX_QUEUED_REQUESTS: usize = 8;
 
 /// The in-flight membership RPCs, with the clients that are waiting for other nodes to respond.
 pub(super) struct MembershipRpcRouter {
-    /// The channel to the reporter task, which handles membership change requests if the local server is the leader.
+    /// The channel to the reconciler, which handles membership change requests if the local server is the leader.
     reconciler: mpsc::Sender<QueuedChangeRequest>,
     surveys: BTreeMap<u64, oneshot::Sender<BTreeMap<NodeId, AgentStatusReport>>>,
     forwarded_requests: BTreeMap<u64, oneshot::Sender<ChangeResponse>>,
 }
 
 impl MembershipRpcRouter {
-    pub(super) fn new(reporter: mpsc::Sender<QueuedChangeRequest>) -> Self {
-        Self { reconciler: reporter, surveys: BTreeMap::new(), forwarded_requests: BTreeMap::new() }
+    pub(super) fn new(reconciler: mpsc::Sender<QueuedChangeRequest>) -> Self {
+        Self { reconciler, surveys: BTreeMap::new(), forwarded_requests: BTreeMap::new() }
     }
 
     /// Handles a membership command from a local client.
@@ -52,17 +52,17 @@ impl MembershipRpcRouter {
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
-            MembershipRpcCommand::Tell(words) => {
-                words.into_iter().for_each(|(to, word)| machine.council().tell(to, word));
+            MembershipRpcCommand::Tell(statuses) => {
+                statuses.into_iter().for_each(|(to, status)| machine.council().tell(to, status));
             }
             MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } if leader == machine.me().id => {
-                let wished = QueuedChangeRequest {
+                let queued = QueuedChangeRequest {
                     operation: verb,
                     node,
                     execute: ticket.is_some(),
                     requester: ChangeRequester::Local(reply),
                 };
-                self.send_to_reconciler(wished, machine, now);
+                self.send_to_reconciler(queued, machine, now);
             }
             MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } => {
                 let number = machine.council().wish(leader, verb, node, ticket);
@@ -85,7 +85,7 @@ impl MembershipRpcRouter {
             Event::Surveyed(number, mut reports) => {
                 if let Some(reply) = self.surveys.remove(&number) {
                     reports.insert(machine.me().id, machine.account(now));
-                    // The reporter may have ended.
+                    // The reconciler may have ended.
                     reply.send(reports).ok();
                 }
             }
@@ -97,14 +97,9 @@ impl MembershipRpcRouter {
             }
             Event::Wished(from, request) => {
                 let ChangeRequest { verb, node, ticket, .. } = request.clone();
-                let answering = ChangeRequester::Remote(from, request);
+                let requester = ChangeRequester::Remote(from, request);
                 self.send_to_reconciler(
-                    QueuedChangeRequest {
-                        operation: verb,
-                        node,
-                        execute: ticket.is_some(),
-                        requester: answering,
-                    },
+                    QueuedChangeRequest { operation: verb, node, execute: ticket.is_some(), requester },
                     machine,
                     now,
                 );
@@ -112,8 +107,8 @@ impl MembershipRpcRouter {
         }
     }
 
-    fn send_to_reconciler(&mut self, wished: QueuedChangeRequest, machine: &mut Machine, now: Instant) {
-        let Err(refused) = self.reconciler.try_send(wished) else { return };
+    fn send_to_reconciler(&mut self, queued: QueuedChangeRequest, machine: &mut Machine, now: Instant) {
+        let Err(refused) = self.reconciler.try_send(queued) else { return };
         let text = match refused {
             mpsc::error::TrySendError::Full(_) => {
                 "too many membership change requests are queued: retry in a moment"

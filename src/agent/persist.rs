@@ -214,7 +214,7 @@ impl StatePersister {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long the disk takes is no matter of the core")]
+#[expect(clippy::disallowed_methods, reason = "write latency is measured outside the core")]
 fn now() -> Instant {
     Instant::now()
 }

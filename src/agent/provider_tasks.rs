@@ -12,16 +12,16 @@ use crate::{
 
 /// Creates a poller for each configured seed provider.
 pub(super) fn create_pollers(config: &Config, rng: &mut StdRng) -> Result<Vec<ProviderPoller>, SpecError> {
-    let source = |(position, spec): (usize, &chronik_providers::Spec)| {
+    let poller = |(position, spec): (usize, &chronik_providers::Spec)| {
         let provider = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT)?;
         Ok(ProviderPoller::new(position, spec.provider(), spec.to_string(), provider, rng.next_u64()))
     };
-    config.retry_join.iter().enumerate().map(source).collect()
+    config.retry_join.iter().enumerate().map(poller).collect()
 }
 
 /// Polls all seed providers until the agent stops.
 pub(super) async fn poll_providers(
-    mut asked: Vec<ProviderPoller>,
+    mut pollers: Vec<ProviderPoller>,
     mut rng: StdRng,
     mut configuration: LiveConfig,
     handle: Handle,
@@ -30,8 +30,8 @@ pub(super) async fn poll_providers(
     let mut readings = configuration.now().readings;
     loop {
         let mut tasks = JoinSet::new();
-        for source in asked.drain(..) {
-            tasks.spawn(source.run(handle.clone(), updates.clone()));
+        for poller in pollers.drain(..) {
+            tasks.spawn(poller.run(handle.clone(), updates.clone()));
         }
         let mut next = loop {
             tokio::select! {
@@ -50,10 +50,10 @@ pub(super) async fn poll_providers(
         };
         tasks.shutdown().await;
         let known = handle.snapshot().discovery.clone();
-        next.iter_mut().for_each(|source| source.restore_report(&known.providers));
+        next.iter_mut().for_each(|poller| poller.restore_report(&known.providers));
         if handle.set_providers(next.iter().map(ProviderPoller::report).collect()).await.is_err() {
             return;
         }
-        asked = next;
+        pollers = next;
     }
 }

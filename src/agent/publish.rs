@@ -55,9 +55,9 @@ impl Publisher {
         let refresh_at = about.started.instant;
         let discovery = Arc::new(Discovery { index: 1, providers: reports });
         let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
-        let noticing = SnapshotDiffer::new(&first);
-        let (snapshots, seen) = watch::channel(first);
-        let lasting = ReasonLog::default();
+        let differ = SnapshotDiffer::new(&first);
+        let (snapshots, latest) = watch::channel(first);
+        let reason_log = ReasonLog::default();
         let server_health = watch::Sender::default();
         let versions = watch::Sender::new(versions(machine));
         (
@@ -69,11 +69,11 @@ impl Publisher {
                 versions,
                 data_loss: watch::Sender::default(),
                 snapshots,
-                differ: noticing,
-                reason_log: lasting,
+                differ,
+                reason_log,
                 refresh_at,
             },
-            seen,
+            latest,
         )
     }
 
@@ -119,11 +119,11 @@ impl Publisher {
     }
 
     /// Stores the latest observation of the local server.
-    pub(super) fn update_server(&mut self, seen: PolledServerStatus, now: Instant) {
-        if self.server.as_ref().is_none_or(|last| last.index != seen.index) {
+    pub(super) fn update_server(&mut self, latest: PolledServerStatus, now: Instant) {
+        if self.server.as_ref().is_none_or(|last| last.index != latest.index) {
             self.refresh(now);
         }
-        self.server = Some(Arc::new(seen));
+        self.server = Some(Arc::new(latest));
     }
 
     /// Returns true if any provider has not yet had a successful poll.
@@ -174,7 +174,7 @@ impl Publisher {
             log_changes(&last.membership, &next.membership);
         }
         self.reason_log.update(&next.founding, &self.about, now);
-        let has_news = last.membership.index != next.membership.index
+        let has_changed = last.membership.index != next.membership.index
             || last.quorum.index != next.quorum.index
             || last.founding.index != next.founding.index
             || last.discovery.index != next.discovery.index
@@ -185,7 +185,7 @@ impl Publisher {
         // A reader that waits for a change is not woken for a refresh.
         self.snapshots.send_if_modified(|current| {
             *current = next;
-            has_news
+            has_changed
         });
     }
 }

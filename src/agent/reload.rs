@@ -46,31 +46,31 @@ impl ConfigReloader {
         levels: Levels,
     ) -> Result<(Self, LiveConfig), AgentError> {
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
-        let (configuration, in_use, requests) = LiveConfig::new(Arc::new(config), token);
-        let hangups = SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
-        Ok((Self { sources, levels, active: in_use, requests, sighup: hangups }, configuration))
+        let (configuration, active, requests) = LiveConfig::new(Arc::new(config), token);
+        let sighup = SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
+        Ok((Self { sources, levels, active, requests, sighup }, configuration))
     }
 
     /// Applies each reload or override request to the agent behind `handle`.
     pub(super) async fn serve(&mut self, handle: &Handle) {
         loop {
-            let (wanted, reply) = tokio::select! {
+            let (update, reply) = tokio::select! {
                 () = self.sighup.next() => (ConfigUpdate::Reading, None),
-                Some((wanted, reply)) = self.requests.recv() => (wanted, Some(reply)),
+                Some((update, reply)) = self.requests.recv() => (update, Some(reply)),
             };
-            let changed = self.change(wanted, handle).await;
+            let changed = self.change(update, handle).await;
             log_result(&changed);
             // The client may have gone.
             reply.map(|reply: oneshot::Sender<ConfigUpdateResult>| reply.send(changed).ok());
         }
     }
 
-    async fn change(&mut self, wanted: ConfigUpdate, handle: &Handle) -> ConfigUpdateResult {
+    async fn change(&mut self, update: ConfigUpdate, handle: &Handle) -> ConfigUpdateResult {
         let (sources, before) = (self.sources.clone(), self.active.borrow().clone());
-        let reads = matches!(wanted, ConfigUpdate::Reading);
+        let is_reload = matches!(update, ConfigUpdate::Reading);
         let used = before.config.clone();
         // Disk I/O may be slow, so it runs on a blocking thread.
-        let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, wanted));
+        let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, update));
         let checked = checked.await.map_err(|error| error.to_string())??;
         let ValidatedConfigChange { sources, config, token, mut changes } = checked;
         let announced = settings::metadata(&config, handle.snapshot().about.advertised);
@@ -79,7 +79,7 @@ impl ConfigReloader {
         self.levels.set(&config.log_level);
         self.sources = sources;
         let waiting = changes.iter().filter(|change| change.waits).cloned().collect();
-        let readings = before.readings + u64::from(reads);
+        let readings = before.readings + u64::from(is_reload);
         self.active.send_replace(Arc::new(ActiveConfig {
             config: Arc::new(config),
             token,
@@ -87,7 +87,7 @@ impl ConfigReloader {
             readings,
         }));
         // Report changes that need a restart only for a reload, not for a run-time override.
-        changes.retain(|change| reads || !change.waits);
+        changes.retain(|change| is_reload || !change.waits);
         Ok(changes)
     }
 }
@@ -96,9 +96,9 @@ impl ConfigReloader {
 fn validate_change(
     used: &Config,
     sources: &Sources,
-    wanted: ConfigUpdate,
+    update: ConfigUpdate,
 ) -> Result<ValidatedConfigChange, String> {
-    let sources = match wanted {
+    let sources = match update {
         ConfigUpdate::Reading => sources.reread(),
         ConfigUpdate::Saying { tags, log_level } => sources.say(tags, log_level.as_deref()),
     };

@@ -94,9 +94,9 @@ impl SnapshotDiffer {
         if last.discovery.index != next.discovery.index {
             notices.extend(self.provider_notices(&next.discovery, now));
         }
-        let moves = last.membership.index != next.membership.index
+        let changed = last.membership.index != next.membership.index
             && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id).is_empty();
-        if moves || quorum_differs(&last.quorum, &next.quorum) {
+        if changed || quorum_differs(&last.quorum, &next.quorum) {
             let first = self.changes.map_or(now, |(first, _)| first);
             self.changes = Some((first, now));
         }
@@ -122,10 +122,10 @@ impl SnapshotDiffer {
         let MemberStatusChanges { joined, left, failed, since: moved } =
             MemberStatusChanges::between(&before, &next.membership, next.about.id);
         let moved = (now, moved.unwrap_or(since));
-        let votes = self.quorum_notice(next, since);
+        let quorum_notice = self.quorum_notice(next, since);
         // If the quorum notice already names all failed members, their own notice is logged only at debug level.
         let is_named = |subject: &Subject| {
-            votes.iter().any(|notice| notice.subjects.iter().any(|named| named.id == subject.id))
+            quorum_notice.iter().any(|notice| notice.subjects.iter().any(|named| named.id == subject.id))
         };
         let is_covered = !failed.is_empty() && failed.iter().all(is_named);
         let about = |row, subjects: Vec<Subject>| {
@@ -136,7 +136,7 @@ impl SnapshotDiffer {
             ..notice
         });
         let members = [about(&notice::JOINED, joined), about(&notice::LEFT, left), failed];
-        members.into_iter().flatten().chain(votes).collect()
+        members.into_iter().flatten().chain(quorum_notice).collect()
     }
 
     /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
@@ -144,7 +144,7 @@ impl SnapshotDiffer {
         let (now, quorum) = (next.taken, &next.quorum);
         let before = std::mem::replace(&mut self.missing, missing_voters(quorum));
         let tally = Tally { voters: quorum.voters, alive: quorum.voters_alive, required: quorum.required };
-        let tell = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
+        let build_notice = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
             let subjects =
                 missing.iter().map(|missing| missing_voter_subject(missing, quorum, &next.membership));
             Notice::new(row, (now, since), subjects.collect(), Some(tally), more)
@@ -164,11 +164,16 @@ impl SnapshotDiffer {
                     (false, false) if all.iter().all(has_agent) => &notice::QUORUM_LOST_SERVERS_UNRESPONSIVE,
                     (false, false) => &notice::QUORUM_LOST,
                 };
-                Some(tell(row, &all, since, &[("reason", quorum.reasons.join("; "))]))
+                Some(build_notice(row, &all, since, &[("reason", quorum.reasons.join("; "))]))
             }
             (QuorumStatus::Quorate, Some(lost)) => {
                 self.quorum_lost_since = None;
-                Some(tell(&notice::QUORUM_RESTORED, &[], now, &[("lasted", format_elapsed(lost, now))]))
+                Some(build_notice(
+                    &notice::QUORUM_RESTORED,
+                    &[],
+                    now,
+                    &[("lasted", format_elapsed(lost, now))],
+                ))
             }
             (QuorumStatus::Quorate, None) => {
                 let is_new = |missing: &&Missing| !before.iter().any(|known| known.name == missing.name);
@@ -182,7 +187,7 @@ impl SnapshotDiffer {
                 } else {
                     &notice::VOTER_FAILED
                 };
-                (!new.is_empty()).then(|| tell(row, &new, since, &[]))
+                (!new.is_empty()).then(|| build_notice(row, &new, since, &[]))
             }
             (QuorumStatus::Forming | QuorumStatus::Conflict | QuorumStatus::Lost, _) => None,
         }
@@ -222,7 +227,7 @@ fn is_established(snapshot: &Snapshot) -> bool {
 impl MemberStatusChanges {
     /// Returns the members, other than `me`, that joined, restarted, left or failed. Becoming suspect does not count.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
-        let mut moves = Self::default();
+        let mut changed = Self::default();
         for member in after.members.values().filter(|member| member.id != me) {
             let known = before.members.get(&member.id);
             let was = known.map(|known| (known.status.is_active(), known.status, known.epoch));
@@ -235,14 +240,14 @@ impl MemberStatusChanges {
                 (Some((_, status, _)), now) if status == now && !now.is_active() => continue,
                 // Ignore a member that had already failed or left when this node first learned of it.
                 (None, MemberStatus::Failed | MemberStatus::Left) => continue,
-                (_, MemberStatus::Alive | MemberStatus::Suspect) => &mut moves.joined,
-                (_, MemberStatus::Failed) => &mut moves.failed,
-                (_, MemberStatus::Left) => &mut moves.left,
+                (_, MemberStatus::Alive | MemberStatus::Suspect) => &mut changed.joined,
+                (_, MemberStatus::Failed) => &mut changed.failed,
+                (_, MemberStatus::Left) => &mut changed.left,
             };
             list.push(subject(member));
-            moves.since = moves.since.into_iter().chain([member.since]).min();
+            changed.since = changed.since.into_iter().chain([member.since]).min();
         }
-        moves
+        changed
     }
 
     fn is_empty(&self) -> bool {
@@ -294,10 +299,10 @@ fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<No
         return Vec::new();
     }
     let mut notices = Vec::new();
-    let (word, cluster) = summarize_decision(after);
-    if summarize_decision(before) != (word, cluster) {
+    let (name, cluster) = summarize_decision(after);
+    if summarize_decision(before) != (name, cluster) {
         let cluster = cluster.map(|id| format!(", cluster {id}")).unwrap_or_default();
-        let more = [("decision", word.to_owned()), ("cluster", cluster)];
+        let more = [("decision", name.to_owned()), ("cluster", cluster)];
         notices.push(Notice::new(&notice::DECISION, (now, now), vec![], None, &more));
     }
     if let Decision::Conflict(conflict) = after {

@@ -45,7 +45,7 @@ impl DeadlineTimer {
         self.set = Some(at);
         match timer.readable().await {
             // The timer is set again before the next wait, so its expiry count does not need to be read.
-            Ok(mut rung) => rung.clear_ready(),
+            Ok(mut guard) => guard.clear_ready(),
             // The runtime is being shut down.
             Err(_) => pending().await,
         }
@@ -72,32 +72,32 @@ fn timespec(wait: Duration) -> io::Result<Timespec> {
 mod tests {
     use super::*;
 
-    #[expect(clippy::disallowed_methods, reason = "the kernel's timer knows no other time")]
+    #[expect(clippy::disallowed_methods, reason = "a timerfd uses the real clock")]
     fn now() -> Instant {
         Instant::now()
     }
 
-    /// Sets the alarm to `start + after`, and returns the time from `start` until it fires.
-    async fn time_until_wake(alarm: &mut DeadlineTimer, start: Instant, after: Duration) -> Duration {
-        alarm.wait(start + after, now()).await;
+    /// Sets the timer to `start + after`, and returns the time from `start` until it fires.
+    async fn time_until_wake(timer: &mut DeadlineTimer, start: Instant, after: Duration) -> Duration {
+        timer.wait(start + after, now()).await;
         start.elapsed()
     }
 
     #[tokio::test]
     async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
-        for mut alarm in [DeadlineTimer::new(), DeadlineTimer { timer: None, set: None }] {
+        for mut timer in [DeadlineTimer::new(), DeadlineTimer { timer: None, set: None }] {
             let start = now();
-            assert!(time_until_wake(&mut alarm, start, 20 * MS).await >= 20 * MS);
+            assert!(time_until_wake(&mut timer, start, 20 * MS).await >= 20 * MS);
             let start = now();
-            let given_up =
-                tokio::time::timeout(20 * MS, time_until_wake(&mut alarm, start, 10_000 * MS)).await;
-            given_up.expect_err("it wakes early");
-            let sooner = time_until_wake(&mut alarm, start, 40 * MS).await;
+            let cancelled =
+                tokio::time::timeout(20 * MS, time_until_wake(&mut timer, start, 10_000 * MS)).await;
+            cancelled.expect_err("the timer fired early");
+            let sooner = time_until_wake(&mut timer, start, 40 * MS).await;
             assert!(sooner >= 40 * MS && sooner < 9_000 * MS, "{sooner:?}");
             assert!(
-                time_until_wake(&mut alarm, start, 10 * MS).await < 9_000 * MS,
-                "a moment that has passed"
+                time_until_wake(&mut timer, start, 10 * MS).await < 9_000 * MS,
+                "a past deadline returns immediately"
             );
         }
     }

@@ -34,14 +34,14 @@ impl ReasonLog {
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
         };
         let all = || waits.iter().chain(&bootstrap.remarks).map(|reason| (reason.code(), reason));
-        self.0.retain(|held, _| all().any(|(code, _)| code == *held));
+        self.0.retain(|key, _| all().any(|(code, _)| code == *key));
         for (code, reason) in all() {
-            let held = self.0.entry(code).or_insert(TrackedReason { since: now, is_logged: false });
-            if held.is_logged || now < held.since + LOG_DELAY {
+            let tracked = self.0.entry(code).or_insert(TrackedReason { since: now, is_logged: false });
+            if tracked.is_logged || now < tracked.since + LOG_DELAY {
                 continue;
             }
-            held.is_logged = true;
-            let since = humantime::format_rfc3339_seconds(about.started.wall_at(held.since));
+            tracked.is_logged = true;
+            let since = humantime::format_rfc3339_seconds(about.started.wall_at(tracked.since));
             if waits.contains(reason) {
                 tracing::info!(decision = "wait", code, %since, "{reason}");
             } else {

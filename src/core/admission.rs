@@ -9,18 +9,18 @@
 //! The agent of each member owns one [`Admission`]. Every few seconds, and after each change, it must do the following:
 //!
 //! 1. Read the leader's member list, **then** check which servers are up and collect the agents' status reports, and
-//!    build a new [`ClusterObservation`] (an observation) from them. Nothing in it may be older than the member list: stale liveness
+//!    build a new [`ClusterObservation`] from them. Nothing in it may be older than the member list: stale liveness
 //!    data would remove a voter that has recovered.
-//! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted ([`PersistedOrdinals`]).
-//!    Do this after reading the member list, and omit agents that do not respond.
+//! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted
+//!    ([`PersistedOrdinals`]). Do this after reading the member list, and omit agents that do not respond.
 //! 3. Pass the observation to [`Admission::handle_look`], even if the local server is not the leader. This keeps the
 //!    failure timers running on every agent, so they survive a change of leader.
 //! 4. **On the leader's agent only**: apply the resulting [`Step`] at the leader, with its precondition
 //!    ([`Step::on_version`]), and observe again. If the server rejects the step or does not respond, discard the step
 //!    and observe again. Steps are never stored or retried.
-//! 5. Send each agent in [`PolicyOutcome::waits`] its reason for waiting. Send a joining server its ordinal only after it has
-//!    been added. Every agent then persists the ordinals, because the agents' reports of the member list are replicated
-//!    to all.
+//! 5. Send each agent in [`PolicyOutcome::waits`] its reason for waiting. Send a joining server its ordinal only after
+//!    it has been added. Every agent then persists the ordinals, because the agents' reports of the member list are
+//!    replicated to all.
 //!
 //! Other agents forward their requests to the leader's agent. The server's own validation (etcd's strict
 //! reconfiguration check) stays enabled. Pass an operator's request to [`Admission::ask`] with a fresh observation. The
@@ -40,7 +40,7 @@
 //!   learner that is unreachable for that long.
 //! - While the leader cannot reach some voter, no voter is added if that would make the voter count even. A change that
 //!   makes the count odd does not raise the quorum size, so it need not wait.
-//! - A voter is *dead* (`is_gone`) if the leader cannot reach it and all live voters' agents see its agent as failed,
+//! - A voter is *dead* if the leader cannot reach it and all live voters' agents see its agent as failed,
 //!   left, retired or forgotten. It is replaced once it has been dead for `--replace-failed`, provided that a majority
 //!   of the other voters is up. With learners, the removal waits for a caught-up learner, which is promoted
 //!   immediately. Without learners, it waits for a joining server. If the voter count is even, the dead voter is
@@ -73,12 +73,12 @@
 //!   until it starts, if permanent departures have left an odd voter count below `--voters`. The default limit (the
 //!   number of founders) does not prevent that growth; lowering `--voters` before the departures does.
 //!
-//! The model checks record the counterexamples (module `exceptions` in `checker/instances`).
+//! The model checks record the counterexamples (module `exceptions` in `model_check/cases`).
 //!
-//! # Names
+//! # See also
 //!
-//! For ordinals, see [`PersistedOrdinals`]. The `rule` module names each rule, so that tests can disable one at a time and show
-//! what breaks.
+//! For ordinals, see [`PersistedOrdinals`]. The `mutants` module names each rule, so that tests can disable one at a
+//! time and show what breaks.
 
 mod absence_timers;
 mod majority;
@@ -206,10 +206,10 @@ impl Admission {
         observation: &ClusterObservation,
         now: Instant,
     ) -> BTreeSet<ServerId> {
-        let judge = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
-        let is_asked = matches!(change, Change::Remove(_, Removal::Asked));
+        let policy = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
+        let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
         let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
-            judge.is_due_for_replacement(id, voter) || is_asked && observation.is_dead(voter)
+            policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter)
         };
         observation.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
     }

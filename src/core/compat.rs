@@ -52,7 +52,8 @@ pub(crate) mod bootstrap {
     pub use crate::bootstrap::{BallotTiming as Timing, BootstrapRecord as Record, PeerView as View};
     use crate::bootstrap::{ClusterId, ServerId};
 
-    /// A note that a server was told to initialise a cluster. Superseded by [`StartHistory`](crate::bootstrap::StartHistory).
+    /// A note that a server was told to initialise a cluster. Superseded by
+    /// [`StartHistory`](crate::bootstrap::StartHistory).
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub struct Claim {

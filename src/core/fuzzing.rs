@@ -32,7 +32,7 @@ pub const TARGETS: [(&str, Target); 8] = [
 ];
 
 /// Returns an arbitrary instant to use as the start of simulated time.
-#[expect(clippy::disallowed_methods, reason = "nothing depends on which time it is")]
+#[expect(clippy::disallowed_methods, reason = "fuzzing needs an arbitrary start time")]
 fn start() -> Instant {
     Instant::now()
 }
@@ -45,8 +45,9 @@ pub fn envelope(data: &[u8]) {
         match wire::open(name, data) {
             Ok((kind, payload)) => assert_eq!(wire::seal(name, kind, payload), data),
             Err(WireError::OtherCluster(other)) => {
-                let other: ClusterName = other.parse().expect("a name was read");
-                let (kind, payload) = wire::open(&other, data).expect("it is the other cluster's");
+                let other: ClusterName = other.parse().expect("the decoded cluster name is valid");
+                let (kind, payload) =
+                    wire::open(&other, data).expect("the packet decodes in its own cluster");
                 assert_eq!(wire::seal(&other, kind, payload), data);
             }
             Err(_) => {}

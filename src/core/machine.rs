@@ -95,7 +95,8 @@ impl Machine {
             .terms
             .as_ref()
             .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?));
-        let awaited = SeedWaitPolicy { seed_timeout: founding.timing.patience, ..SeedWaitPolicy::default() };
+        let seed_wait =
+            SeedWaitPolicy { seed_timeout: founding.timing.patience, ..SeedWaitPolicy::default() };
         let former_id = record.founding.former_id();
         let NodeRecord { epoch, founding: record } = record;
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
@@ -110,7 +111,7 @@ impl Machine {
             epoch_state: EpochSaveState::saved(epoch),
             server: LocalServerTracker::default(),
             seeds: Seeds::new(),
-            seed_wait: awaited,
+            seed_wait,
             former_id,
             duplicate: None,
             expect,
@@ -307,16 +308,16 @@ impl Machine {
             self.handle_gossip_event(event, now);
         }
         self.sync_membership();
-        while let Some((to, talk)) = self.council.poll_talk() {
-            self.gossip.send_founding(to, talk, now);
+        while let Some((to, message)) = self.council.poll_talk() {
+            self.gossip.send_founding(to, message, now);
         }
         if self.gossip.take_protocol_news()
             || self.peer_view_builder().has_new_direct_contact(&self.bootstrap, now)
         {
             self.refresh_tracker.force_refresh();
         }
-        let look = self.refresh_tracker.poll_refresh(self.membership.index, now);
-        if look == RefreshReason::Changed || look == RefreshReason::Aged && self.has_aged(now) {
+        let reason = self.refresh_tracker.poll_refresh(self.membership.index, now);
+        if reason == RefreshReason::Changed || reason == RefreshReason::Aged && self.has_aged(now) {
             self.update_peer_view(now);
         }
         // Only gossip detects that the process was paused.
@@ -351,9 +352,9 @@ impl Machine {
     }
 
     fn peer_view_builder(&self) -> PeerViewBuilder<'_> {
-        let Self { gossip, membership, seeds, forgotten, seed_wait: awaited, duplicate, .. } = self;
-        let (awaited, duplicate) = (*awaited, *duplicate);
-        PeerViewBuilder { gossip, membership, seeds, forgotten, seed_wait: awaited, duplicate }
+        let Self { gossip, membership, seeds, forgotten, seed_wait, duplicate, .. } = self;
+        let (seed_wait, duplicate) = (*seed_wait, *duplicate);
+        PeerViewBuilder { gossip, membership, seeds, forgotten, seed_wait, duplicate }
     }
 
     /// Returns true if the passage of time alone may have changed bootstrap's inputs. Always true until a cluster is
@@ -395,7 +396,7 @@ impl Machine {
         let known = (&self.gossip, &self.membership, &self.bootstrap);
         match rpc_dispatch::handle_rpc_message(&mut self.council, known, (from, bytes), now) {
             RpcDispatch::Here => {}
-            RpcDispatch::Word(word) => self.bootstrap().hear_admittance(from, *word, now),
+            RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
                 Ok(message) => self.bootstrap().handle_message(from, &message, now),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),

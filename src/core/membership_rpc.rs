@@ -4,10 +4,10 @@
 //! the membership change requests that operators submit at other agents. No consensus is involved: the responses are
 //! used for one membership change and then discarded.
 //!
-//! Drive it with [`MembershipRpc::survey`], [`MembershipRpc::tell`], [`MembershipRpc::wish`] and [`MembershipRpc::answer_wish`], and pass
-//! incoming messages to [`MembershipRpc::handle`]. After each call, send the messages from [`MembershipRpc::poll_talk`] and process
-//! the events from [`MembershipRpc::poll_event`]. Call [`MembershipRpc::handle_timeout`] at the time given by
-//! [`MembershipRpc::poll_timeout`].
+//! Drive it with [`MembershipRpc::survey`], [`MembershipRpc::tell`], [`MembershipRpc::wish`] and
+//! [`MembershipRpc::answer_wish`], and pass incoming messages to [`MembershipRpc::handle`]. After each call, send the
+//! messages from [`MembershipRpc::poll_talk`] and process the events from [`MembershipRpc::poll_event`]. Call
+//! [`MembershipRpc::handle_timeout`] at the time given by [`MembershipRpc::poll_timeout`].
 
 mod message;
 
@@ -152,8 +152,8 @@ impl MembershipRpc {
     }
 
     /// Sends an agent the membership status of its server.
-    pub fn tell(&mut self, to: NodeId, word: AdmissionStatus) {
-        self.outbox.push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(word))));
+    pub fn tell(&mut self, to: NodeId, status: AdmissionStatus) {
+        self.outbox.push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(status))));
     }
 
     /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
@@ -178,8 +178,8 @@ impl MembershipRpc {
 
     /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a ticket
     /// for applying it.
-    pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, granted: ChangeResult, now: Instant) {
-        let ChangeResult { verdict, text, newcomer: joiner } = granted;
+    pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, result: ChangeResult, now: Instant) {
+        let ChangeResult { verdict, text, newcomer: joiner } = result;
         let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
         if let Some(ticket) = ticket {
             self.tickets.retain(|_, ticket| ticket.expires_at > now);
@@ -198,14 +198,14 @@ impl MembershipRpc {
         let Some(message) = MembershipRpcMessage::from_bytes(bytes) else { return RpcDispatch::Foreign };
         match message {
             MembershipRpcMessage::SurveyRequest(request) => {
-                let account = self.status_report(&request, view);
-                let response = SurveyResponse { request_id: request.request_id, report: account };
+                let report = self.status_report(&request, view);
+                let response = SurveyResponse { request_id: request.request_id, report };
                 self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
             }
-            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report: account }) => {
-                self.handle_status_report(from, number, account)
+            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report }) => {
+                self.handle_status_report(from, number, report)
             }
-            MembershipRpcMessage::AdmissionStatus(word) => return RpcDispatch::Word(word),
+            MembershipRpcMessage::AdmissionStatus(status) => return RpcDispatch::Word(status),
             MembershipRpcMessage::ChangeRequest(change_request) => {
                 self.handle_change_request(from, change_request, view, now)
             }
@@ -249,8 +249,8 @@ impl MembershipRpc {
     }
 
     fn send_status_requests(&mut self, survey: &Survey) {
-        let question = |to: &NodeId| (*to, MembershipRpcMessage::SurveyRequest(survey.request.clone()));
-        self.outbox.extend(survey.missing.iter().map(question));
+        let request = |to: &NodeId| (*to, MembershipRpcMessage::SurveyRequest(survey.request.clone()));
+        self.outbox.extend(survey.missing.iter().map(request));
     }
 
     fn status_report(&self, request: &SurveyRequest, view: &RpcContext<'_>) -> AgentStatusReport {
@@ -277,8 +277,8 @@ impl MembershipRpc {
     }
 
     fn end_survey(&mut self) {
-        if let Some(Survey { request: question, reports: accounts, .. }) = self.survey.take() {
-            self.events.push_back(Event::Surveyed(question.request_id, accounts));
+        if let Some(Survey { request, reports, .. }) = self.survey.take() {
+            self.events.push_back(Event::Surveyed(request.request_id, reports));
         }
     }
 
@@ -334,7 +334,7 @@ mod tests {
     }
 
     fn now() -> Instant {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         Instant::now()
     }
 
@@ -354,52 +354,60 @@ mod tests {
 
     #[test]
     fn survey_retries_once_and_returns_received_reports() {
-        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
-        answers.note_applied(Some(7));
-        let number = asks.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
-        let (to, question) = asks.poll_talk().unwrap();
+        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
+        responder.note_applied(Some(7));
+        let number = requester.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
+        let (to, request) = requester.poll_talk().unwrap();
         assert_eq!(to, id(2));
-        assert_eq!(answers.handle(id(1), &question, &view(), now), RpcDispatch::Here);
-        let (to, answer) = answers.poll_talk().unwrap();
+        assert_eq!(responder.handle(id(1), &request, &view(), now), RpcDispatch::Here);
+        let (to, answer) = responder.poll_talk().unwrap();
         assert_eq!(to, id(1));
-        asks.handle(id(4), &answer, &view(), now);
-        asks.handle(id(2), &answer, &view(), now);
-        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)));
-        assert_eq!((asks.poll_event(), asks.poll_talk()), (None, None));
-        asks.handle_timeout(now + RESEND_DELAY);
-        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "who has answered is not asked again");
-        asks.handle_timeout(now + SURVEY_TIMEOUT);
-        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        requester.handle(id(4), &answer, &view(), now);
+        requester.handle(id(2), &answer, &view(), now);
+        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(3)));
+        assert_eq!((requester.poll_event(), requester.poll_talk()), (None, None));
+        requester.handle_timeout(now + RESEND_DELAY);
+        assert_eq!(
+            requester.poll_talk().map(|(to, _)| to),
+            Some(id(3)),
+            "only the unresponsive agent is retried"
+        );
+        requester.handle_timeout(now + SURVEY_TIMEOUT);
+        let Some(Event::Surveyed(of, reports)) = requester.poll_event() else {
+            panic!("the survey did not finish")
+        };
         assert_eq!((of, reports.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
     }
 
     #[test]
     fn survey_omits_unresponsive_agent() {
-        let (mut asks, now) = (new_rpc(1), now());
-        let number = asks.survey([id(3)].into(), &BTreeSet::new(), now);
-        assert!(asks.poll_talk().is_some());
-        asks.handle_timeout(now + RESEND_DELAY);
-        assert_eq!(asks.poll_talk().map(|(to, _)| to), Some(id(3)), "once more");
-        asks.handle_timeout(now + SURVEY_TIMEOUT);
-        assert_eq!(asks.poll_event(), Some(Event::Surveyed(number, BTreeMap::new())));
-        assert_eq!(asks.poll_timeout(), None);
+        let (mut requester, now) = (new_rpc(1), now());
+        let number = requester.survey([id(3)].into(), &BTreeSet::new(), now);
+        assert!(requester.poll_talk().is_some());
+        requester.handle_timeout(now + RESEND_DELAY);
+        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(3)), "the request is resent");
+        requester.handle_timeout(now + SURVEY_TIMEOUT);
+        assert_eq!(requester.poll_event(), Some(Event::Surveyed(number, BTreeMap::new())));
+        assert_eq!(requester.poll_timeout(), None);
         assert_eq!(
-            asks.handle(id(3), &[0xa0], &view(), now),
+            requester.handle(id(3), &[0xa0], &view(), now),
             RpcDispatch::Foreign,
-            "a map is of the founding"
+            "a top-level CBOR map is a bootstrap message"
         );
     }
 
     #[test]
     fn status_report_has_server_state_and_inactive_nodes() {
-        let (mut asks, mut answers, now) = (new_rpc(1), new_rpc(2), now());
-        answers.note_applied(Some(7));
-        let number = asks.survey([id(2)].into(), &[id(5), id(9)].into(), now);
-        let (_, question) = asks.poll_talk().unwrap();
-        answers.handle(id(1), &question, &view(), now);
-        let (_, answer) = answers.poll_talk().unwrap();
-        asks.handle(id(2), &answer, &view(), now);
-        let Some(Event::Surveyed(of, reports)) = asks.poll_event() else { panic!("no end") };
+        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
+        responder.note_applied(Some(7));
+        let number = requester.survey([id(2)].into(), &[id(5), id(9)].into(), now);
+        let (_, request) = requester.poll_talk().unwrap();
+        responder.handle(id(1), &request, &view(), now);
+        let (_, answer) = responder.poll_talk().unwrap();
+        requester.handle(id(2), &answer, &view(), now);
+        let Some(Event::Surveyed(of, reports)) = requester.poll_event() else {
+            panic!("the survey did not finish")
+        };
         let report = &reports[&id(2)];
         assert_eq!((of, report.server, report.applied), (number, ReportedServerState::Waiting, Some(7)));
         assert_eq!(report.number, Some(3));
@@ -409,40 +417,40 @@ mod tests {
 
     #[test]
     fn applying_plan_requires_its_single_use_ticket() {
-        let (mut requests, mut grants, now) = (new_rpc(1), new_rpc(2), now());
-        let mut say = |ticket, at| {
+        let (mut requests, mut leader, now) = (new_rpc(1), new_rpc(2), now());
+        let mut round_trip = |ticket, at| {
             requests.wish(id(2), ChangeOperation::Remove, "c".to_owned(), ticket);
             let (_, request) = requests.poll_talk().unwrap();
-            grants.handle(id(1), &request, &view(), at);
+            leader.handle(id(1), &request, &view(), at);
             let verdict = if ticket.is_some() { ChangeResultKind::Made } else { ChangeResultKind::Plan };
-            if let Some(Event::Wished(from, request)) = grants.poll_event() {
+            if let Some(Event::Wished(from, request)) = leader.poll_event() {
                 assert_eq!(
                     (from, request.verb, request.node.as_str()),
                     (id(1), ChangeOperation::Remove, "c")
                 );
-                let granted = ChangeResult { verdict, text: "first".to_owned(), newcomer: None };
-                grants.answer_wish(from, &request, granted, at);
+                let result = ChangeResult { verdict, text: "first".to_owned(), newcomer: None };
+                leader.answer_wish(from, &request, result, at);
             }
-            let (_, outcome) = grants.poll_talk().unwrap();
+            let (_, outcome) = leader.poll_talk().unwrap();
             requests.handle(id(3), &outcome, &view(), at);
-            assert_eq!(requests.poll_event(), None, "it was asked of another");
+            assert_eq!(requests.poll_event(), None, "a response from the wrong node is ignored");
             requests.handle(id(2), &outcome, &view(), at);
-            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else { panic!("no outcome") };
+            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else { panic!("no response") };
             outcome
         };
-        let plan = say(None, now);
+        let plan = round_trip(None, now);
         assert_eq!((plan.verdict, plan.text.as_str()), (ChangeResultKind::Plan, "first"));
-        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Made);
-        assert_eq!(say(plan.ticket, now).verdict, ChangeResultKind::Refused, "it was used");
-        let late = say(None, now);
+        assert_eq!(round_trip(plan.ticket, now).verdict, ChangeResultKind::Made);
+        assert_eq!(round_trip(plan.ticket, now).verdict, ChangeResultKind::Refused, "a ticket is single-use");
+        let late = round_trip(None, now);
         assert_eq!(
-            say(late.ticket, now + TICKET_LIFETIME).verdict,
+            round_trip(late.ticket, now + TICKET_LIFETIME).verdict,
             ChangeResultKind::Refused,
-            "it is too old"
+            "the ticket has expired"
         );
         requests.wish(id(2), ChangeOperation::Add, "d".to_owned(), None);
         let (_, request) = requests.poll_talk().unwrap();
-        grants.handle(id(8), &request, &view(), now);
-        assert_eq!(grants.poll_event(), None, "a stranger");
+        leader.handle(id(8), &request, &view(), now);
+        assert_eq!(leader.poll_event(), None, "an unauthorised node is refused");
     }
 }

@@ -156,13 +156,13 @@ impl Quorum {
         silent: &BTreeSet<NodeId>,
     ) -> Self {
         let is_silent = |member: &Member| member.status.is_active() && silent.contains(&member.id);
-        let is_there = |member: &Member| {
+        let is_available = |member: &Member| {
             member.status.is_active() && member.founding.server_up != Some(false) && !is_silent(member)
         };
         let (mut alive, mut starting, mut missing, mut reasons) = (0, 0, Vec::new(), Vec::new());
         for voter in &cluster.voters {
             match member_of(voter, membership) {
-                Some(member) if is_there(member) => alive += 1,
+                Some(member) if is_available(member) => alive += 1,
                 Some(member) => {
                     starting +=
                         usize::from(!cluster.established && member.status.is_active() && !is_silent(member));
@@ -229,10 +229,10 @@ impl Quorum {
         expect: Option<NonZeroU16>,
         silent: &BTreeSet<NodeId>,
     ) -> Self {
-        let is_there = |member: &Member| member.status.is_active() && !silent.contains(&member.id);
-        let alive = membership.active_servers().filter(|member| is_there(member)).count();
+        let is_available = |member: &Member| member.status.is_active() && !silent.contains(&member.id);
+        let alive = membership.active_servers().filter(|member| is_available(member)).count();
         let voters = expect.map_or(0, |expect| usize::from(expect.get()));
-        let gone = |member: &&Member| !is_there(member) && member.role == Role::Server;
+        let gone = |member: &&Member| !is_available(member) && member.role == Role::Server;
         let missing: Vec<Missing> = membership
             .members
             .values()
@@ -317,7 +317,7 @@ mod tests {
         key(u8::try_from(number).unwrap()).id()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
     fn now() -> Instant {
         Instant::now()
     }
@@ -396,9 +396,9 @@ mod tests {
     fn majority_is_correct_for_every_combination_of_voter_states() {
         for count in 1..=4_u32 {
             for servers in all_combinations(count) {
-                for (is_old, established) in [(false, false), (false, true), (true, false), (true, true)] {
+                for (is_stale, established) in [(false, false), (false, true), (true, false), (true, true)] {
                     let (membership, unheard) = view(&servers);
-                    let (voters, unheard) = (servers.len(), is_old.then_some(&unheard));
+                    let (voters, unheard) = (servers.len(), is_stale.then_some(&unheard));
                     let quorum = Quorum::assess(
                         &membership,
                         &founding(Some(voters), established),
@@ -411,15 +411,16 @@ mod tests {
                     };
                     // Recent contact matters only when the view is stale.
                     let alive =
-                        number(&[Healthy, Suspect]) + if is_old { 0 } else { number(&[NoRecentContact]) };
+                        number(&[Healthy, Suspect]) + if is_stale { 0 } else { number(&[NoRecentContact]) };
                     let starting = if established { 0 } else { number(&[ServerDown]) };
                     let status = match (alive * 2 > voters, (alive + starting) * 2 > voters) {
-                        (true, _) if is_old && voters > 1 => QuorumStatus::Lost,
+                        (true, _) if is_stale && voters > 1 => QuorumStatus::Lost,
                         (true, _) => QuorumStatus::Quorate,
                         (false, true) => QuorumStatus::Forming,
                         (false, false) => QuorumStatus::Lost,
                     };
-                    let case = format!("{servers:?}, old: {is_old}, established: {established}: {quorum:?}");
+                    let case =
+                        format!("{servers:?}, stale: {is_stale}, established: {established}: {quorum:?}");
                     assert_eq!(quorum.status, status, "{case}");
                     assert_eq!(quorum.has_quorum(), status == QuorumStatus::Quorate, "{case}");
                     assert_eq!(
@@ -427,10 +428,10 @@ mod tests {
                         (voters, alive, voters / 2 + 1),
                         "{case}"
                     );
-                    assert_eq!((quorum.missing.len(), quorum.stale), (voters - alive, is_old), "{case}");
-                    assert_eq!(quorum.reasons.len(), voters - alive + usize::from(is_old), "{case}");
+                    assert_eq!((quorum.missing.len(), quorum.stale), (voters - alive, is_stale), "{case}");
+                    assert_eq!(quorum.reasons.len(), voters - alive + usize::from(is_stale), "{case}");
                     let there = number(&[Healthy, Suspect, ServerDown])
-                        + if is_old { 0 } else { number(&[NoRecentContact]) };
+                        + if is_stale { 0 } else { number(&[NoRecentContact]) };
                     assert_eq!(quorum.expect_met, there >= 2, "{case}");
                 }
             }
@@ -441,24 +442,24 @@ mod tests {
     fn servers_are_counted_against_expect_before_bootstrap() {
         for servers in all_combinations(3) {
             for (expect, required) in [(None, 0), (Some(1), 1), (Some(2), 2), (Some(3), 2), (Some(4), 3)] {
-                for is_old in [false, true] {
+                for is_stale in [false, true] {
                     let (membership, unheard) = view(&servers);
                     let quorum = Quorum::assess(
                         &membership,
                         &founding(None, false),
                         expect.and_then(NonZeroU16::new),
-                        is_old.then_some(&unheard),
+                        is_stale.then_some(&unheard),
                         None,
                     );
-                    let is_there = |is: &&SimulatedVoterState| match is {
+                    let is_available = |is: &&SimulatedVoterState| match is {
                         Healthy | Suspect | ServerDown => true,
-                        NoRecentContact => !is_old,
+                        NoRecentContact => !is_stale,
                         Failed | Left | Unknown => false,
                     };
                     let (alive, expected) =
-                        (servers.iter().filter(is_there).count(), usize::from(expect.unwrap_or(0)));
+                        (servers.iter().filter(is_available).count(), usize::from(expect.unwrap_or(0)));
                     let seen = servers.iter().filter(|is| **is != Unknown).count();
-                    let case = format!("{servers:?}, old: {is_old}, expected: {expect:?}: {quorum:?}");
+                    let case = format!("{servers:?}, stale: {is_stale}, expected: {expect:?}: {quorum:?}");
                     assert_eq!((quorum.status, quorum.required), (QuorumStatus::Forming, required), "{case}");
                     assert_eq!(
                         (quorum.voters, quorum.voters_alive),
@@ -466,7 +467,7 @@ mod tests {
                         "{case}"
                     );
                     assert_eq!(quorum.expect_met, expect.is_some() && alive >= expected, "{case}");
-                    assert_eq!(quorum.missing.len(), seen - alive, "an observer is no server: {case}");
+                    assert_eq!(quorum.missing.len(), seen - alive, "observers are not counted: {case}");
                     let waits = quorum.reasons[0].starts_with("waiting for servers");
                     assert_eq!(waits, expect.is_some() && alive < expected, "{case}");
                 }
@@ -493,7 +494,7 @@ mod tests {
         assert_eq!(
             (nobody.status, nobody.reasons.len()),
             (QuorumStatus::Lost, 1),
-            "voters that nobody has named"
+            "the voter list is unknown"
         );
     }
 

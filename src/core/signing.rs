@@ -163,7 +163,8 @@ impl<'de> Deserialize<'de> for NodeKey {
 fn id_of(key: &[u8; KEY_LEN]) -> NodeId {
     let digest = Sha256::new_with_prefix("chronik-agent node 1").chain_update(key).finalize();
     let first = digest.first_chunk().copied().unwrap_or_default();
-    NodeId::try_from(*uuid::Builder::from_custom_bytes(first).as_uuid()).expect("a version is no zero")
+    NodeId::try_from(*uuid::Builder::from_custom_bytes(first).as_uuid())
+        .expect("a UUID with a version is not nil")
 }
 
 /// A signature together with the public key that verifies it, 96 bytes in total.

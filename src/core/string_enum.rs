@@ -30,7 +30,11 @@ mod tests {
     fn check<T: StringEnum + Display + PartialEq + std::fmt::Debug>() {
         let words: BTreeSet<_> = T::ALL.iter().map(|value| value.word()).collect();
         let meanings: BTreeSet<_> = T::ALL.iter().map(|value| value.meaning()).collect();
-        assert_eq!((words.len(), meanings.len()), (T::ALL.len(), T::ALL.len()), "each has its own");
+        assert_eq!(
+            (words.len(), meanings.len()),
+            (T::ALL.len(), T::ALL.len()),
+            "names and descriptions are unique"
+        );
         for value in T::ALL {
             assert_eq!((T::named(value.word()), value.to_string()), (Some(*value), value.word().to_owned()));
             assert!(

@@ -66,10 +66,10 @@ impl LiveConfig {
         config: Arc<Config>,
         token: Option<Token>,
     ) -> (Self, watch::Sender<Arc<ActiveConfig>>, mpsc::Receiver<ConfigUpdateRequest>) {
-        let (changes, in_use) =
+        let (changes, active) =
             watch::channel(Arc::new(ActiveConfig { config, token, waiting: Vec::new(), readings: 1 }));
         let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        (Self { active: in_use, requests }, changes, requested)
+        (Self { active, requests }, changes, requested)
     }
 
     /// Returns the current configuration.
@@ -88,11 +88,11 @@ impl LiveConfig {
     ///
     /// # Errors
     /// Returns the reason why the configuration was left unchanged.
-    pub async fn change(&self, wanted: ConfigUpdate) -> ConfigUpdateResult {
+    pub async fn change(&self, update: ConfigUpdate) -> ConfigUpdateResult {
         let embedded =
             |_| "this agent runs inside another program: change its configuration there".to_owned();
         let (reply, answer) = oneshot::channel();
-        self.requests.send((wanted, reply)).await.map_err(embedded)?;
+        self.requests.send((update, reply)).await.map_err(embedded)?;
         answer.await.map_err(|_| "the agent is stopping".to_owned())?
     }
 }

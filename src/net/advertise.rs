@@ -156,10 +156,11 @@ pub fn moved(
         return None;
     }
     let next = choose(asked, bound_for(bound, interfaces), interfaces).ok()?;
-    let is_there = interfaces.iter().any(|addr| addr.ip == now.ip());
-    let may =
-        next.addr.ip() != now.ip() && !next.addr.ip().is_loopback() && (!is_there || now.ip().is_loopback());
-    may.then(|| Advertised { addr: SocketAddr::new(next.addr.ip(), now.port()), ..next })
+    let is_present = interfaces.iter().any(|addr| addr.ip == now.ip());
+    let should_move = next.addr.ip() != now.ip()
+        && !next.addr.ip().is_loopback()
+        && (!is_present || now.ip().is_loopback());
+    should_move.then(|| Advertised { addr: SocketAddr::new(next.addr.ip(), now.port()), ..next })
 }
 
 /// Returns the addresses that match `wanted` and that the bound socket can use, most likely to be reachable first.
@@ -400,7 +401,11 @@ mod tests {
         let any = |text: &str| text.parse::<SocketAddr>().unwrap();
         let alone = host(&[("lo", "127.0.0.1"), ("lo", "::1"), ("eth0", "fe80::1"), ("eth0", "fd00::3")]);
         assert_eq!(bound_for(any("0.0.0.0:7946"), &alone), any("[::]:7946"));
-        assert_eq!(bound_for(any("127.0.0.1:7946"), &alone), any("127.0.0.1:7946"), "as asked");
+        assert_eq!(
+            bound_for(any("127.0.0.1:7946"), &alone),
+            any("127.0.0.1:7946"),
+            "a specific address is kept"
+        );
         for interfaces in [typical_interfaces(), host(&[("lo", "127.0.0.1"), ("lo", "::1")]), vec![]] {
             assert_eq!(bound_for(any("0.0.0.0:7946"), &interfaces), any("0.0.0.0:7946"));
         }
@@ -414,14 +419,18 @@ mod tests {
         };
         let (first, second) = (("eth0", "10.1.2.3"), ("eth1", "10.9.9.9"));
         let at = |addr: &str| Some(addr.to_owned());
-        assert_eq!(next(None, "127.0.0.1:7946", &[lo]), None, "none has come");
+        assert_eq!(next(None, "127.0.0.1:7946", &[lo]), None, "no other address exists yet");
         assert_eq!(next(None, "127.0.0.1:7946", &[lo, first]), at("10.1.2.3:7946"));
         assert_eq!(next(None, "127.0.0.1:7946", &[lo, ("eth0", "fd00::3")]), at("[fd00::3]:7946"));
-        assert_eq!(next(None, "10.1.2.3:7946", &[lo, first, second]), None, "it is still there");
+        assert_eq!(
+            next(None, "10.1.2.3:7946", &[lo, first, second]),
+            None,
+            "the current address still exists"
+        );
         assert_eq!(next(None, "10.1.2.3:7946", &[lo, second]), at("10.9.9.9:7946"));
-        assert_eq!(next(None, "10.1.2.3:7946", &[lo]), None, "it may come again");
+        assert_eq!(next(None, "10.1.2.3:7946", &[lo]), None, "there is no replacement yet");
         let eth0 = Advertise::Interface("eth0".to_owned(), None);
-        assert_eq!(next(Some(&eth0), "10.1.2.3:7946", &[lo, second]), None, "another interface is not meant");
+        assert_eq!(next(Some(&eth0), "10.1.2.3:7946", &[lo, second]), None, "other interfaces are ignored");
         assert_eq!(
             next(Some(&eth0), "10.1.2.3:7946", &[lo, second, ("eth0", "10.1.2.4")]),
             at("10.1.2.4:7946")

@@ -146,8 +146,8 @@ impl TransportQuotas {
 
     /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
     pub(crate) fn reserve_response(&self, to: IpAddr, frame: Bytes) -> Option<TcpResponse> {
-        let held = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
-        Some(TcpResponse { frame, _reservation: held })
+        let reservation = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
+        Some(TcpResponse { frame, _reservation: reservation })
     }
 
     /// Returns the current usage of each quota.
@@ -159,7 +159,7 @@ impl TransportQuotas {
 /// Accepts TCP connections and forwards their requests to the event loop. Never returns.
 pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quotas: TransportQuotas) {
     let mut failures = AcceptFailures::default();
-    let (mut streams, mut silent) = (JoinSet::new(), EvictionQueue::default());
+    let (mut streams, mut idle) = (JoinSet::new(), EvictionQueue::default());
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -169,17 +169,17 @@ pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quot
             }
         };
         while streams.try_join_next().is_some() {}
-        let mut place = quotas.streams.reserve(from.ip(), 1);
-        while matches!(place, Err(QuotaRejection::All)) {
-            silent.evict_oldest();
+        let mut slot = quotas.streams.reserve(from.ip(), 1);
+        while matches!(slot, Err(QuotaRejection::All)) {
+            idle.evict_oldest();
             streams.join_next().await;
-            place = quotas.streams.reserve(from.ip(), 1);
+            slot = quotas.streams.reserve(from.ip(), 1);
         }
-        let Ok(place) = place else { continue };
-        let (requests, quotas, sent_away) = (requests.clone(), quotas.clone(), silent.register());
+        let Ok(slot) = slot else { continue };
+        let (requests, quotas, evicted) = (requests.clone(), quotas.clone(), idle.register());
         streams.spawn(async move {
-            let _place = place;
-            let answered = answer(stream, from, requests, &quotas, sent_away);
+            let _slot = slot;
+            let answered = answer(stream, from, requests, &quotas, evicted);
             if let Err(error) = timeout(EXCHANGE_TIMEOUT, answered).await {
                 tracing::debug!(%from, %error, "TCP connection timed out");
             }
@@ -192,7 +192,7 @@ async fn answer(
     from: SocketAddr,
     requests: mpsc::Sender<Request>,
     quotas: &TransportQuotas,
-    sent_away: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 ) {
     let begin = async {
         let length = stream.read_u32().await.ok()? as usize;
@@ -200,7 +200,7 @@ async fn answer(
     };
     let begin = tokio::select! {
         begin = begin => begin,
-        Ok(()) = sent_away => None,
+        Ok(()) = evicted => None,
     };
     let Some((length, first)) = begin else {
         // The peer only checked that the port is open, or was idle for too long.
@@ -210,7 +210,7 @@ async fn answer(
         Ok(first) => read_rest(&mut stream, first, length, from.ip(), None, quotas).await,
         Err(error) => Err(error),
     };
-    let (frame, held) = match read {
+    let (frame, reservation) = match read {
         Ok(read) => read,
         Err(error) => {
             tracing::debug!(%from, %error, "no frame");
@@ -219,7 +219,7 @@ async fn answer(
         }
     };
     let (reply, answered) = oneshot::channel();
-    if requests.send(Request { from, frame, reply, reservation: held }).await.is_err() {
+    if requests.send(Request { from, frame, reply, reservation }).await.is_err() {
         return;
     }
     let Ok(response) = answered.await else { return };
@@ -244,11 +244,11 @@ pub async fn dial(dial: Dial, source: IpAddr, quotas: TransportQuotas) -> Comple
     };
     let answer = timeout(EXCHANGE_TIMEOUT, exchange).await;
     let answer = answer.unwrap_or_else(|_| Err(failed(format!("no answer within {EXCHANGE_TIMEOUT:?}"))));
-    let (answer, held) = match answer {
-        Ok((frame, held)) => (Ok(frame), held),
+    let (answer, reservation) = match answer {
+        Ok((frame, reservation)) => (Ok(frame), reservation),
         Err(error) => (Err(error), None),
     };
-    CompletedDial { exchange: dial.exchange, answer, reservation: held }
+    CompletedDial { exchange: dial.exchange, answer, reservation }
 }
 
 /// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
@@ -286,8 +286,8 @@ async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
     let (first, rest) = frame.split_at(frame.len().min(UNMETERED_BYTES));
     // Use a single write, so that a short frame is one packet.
     stream.write_all(&[&length.to_be_bytes(), first].concat()).await?;
-    for piece in rest.chunks(CHUNK_SIZE) {
-        timeout(CHUNK_TIMEOUT, stream.write_all(piece)).await??;
+    for chunk in rest.chunks(CHUNK_SIZE) {
+        timeout(CHUNK_TIMEOUT, stream.write_all(chunk)).await??;
         yield_now().await;
     }
     Ok(())
@@ -320,15 +320,17 @@ async fn read_rest(
     let mut frame = MmapMut::map_anon(length)?;
     let (begin, rest) = frame.split_at_mut(first.len());
     begin.copy_from_slice(&first);
-    let mut held = None::<QuotaReservation>;
-    for piece in rest.chunks_mut(CHUNK_SIZE) {
-        let taken = match &mut held {
-            Some(held) => held.grow(from, piece.len()),
-            None => quotas.frames.reserve(from, piece.len()).map(|taken| held = Some(taken)),
+    let mut reservation = None::<QuotaReservation>;
+    for chunk in rest.chunks_mut(CHUNK_SIZE) {
+        let taken = match &mut reservation {
+            Some(reservation) => reservation.grow(from, chunk.len()),
+            None => quotas.frames.reserve(from, chunk.len()).map(|taken| reservation = Some(taken)),
         };
-        taken.map_err(|short| io::Error::other(format!("frame exceeds the memory quota: {short:?}")))?;
-        timeout(CHUNK_TIMEOUT, stream.read_exact(piece)).await??;
+        taken.map_err(|rejection| {
+            io::Error::other(format!("frame exceeds the memory quota: {rejection:?}"))
+        })?;
+        timeout(CHUNK_TIMEOUT, stream.read_exact(chunk)).await??;
         yield_now().await;
     }
-    Ok((Frame::Long(frame), held))
+    Ok((Frame::Long(frame), reservation))
 }

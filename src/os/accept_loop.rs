@@ -22,20 +22,20 @@ impl EvictionQueue {
     /// Registers a connection and returns the receiver for its eviction signal. Dropping the receiver exempts it from
     /// eviction.
     pub(crate) fn register(&mut self) -> oneshot::Receiver<()> {
-        let (caller, sent_away) = oneshot::channel();
-        self.0.push_back(caller);
-        sent_away
+        let (sender, evicted) = oneshot::channel();
+        self.0.push_back(sender);
+        evicted
     }
 
     /// Returns the number of connections that can still be evicted.
     pub(crate) fn count(&mut self) -> usize {
-        self.0.retain(|caller| !caller.is_closed());
+        self.0.retain(|sender| !sender.is_closed());
         self.0.len()
     }
 
     /// Evicts the oldest connection that is still registered.
     pub(crate) fn evict_oldest(&mut self) {
-        while self.0.pop_front().is_some_and(|eldest| eldest.send(()).is_err()) {}
+        while self.0.pop_front().is_some_and(|oldest| oldest.send(()).is_err()) {}
     }
 }
 
@@ -82,13 +82,13 @@ mod tests {
 
     #[test]
     fn evicts_oldest_open_connection_first() {
-        let mut crowd = EvictionQueue::default();
-        let [gone, mut eldest, mut next] = [(); 3].map(|()| crowd.register());
+        let mut queue = EvictionQueue::default();
+        let [gone, mut oldest, mut next] = [(); 3].map(|()| queue.register());
         drop(gone);
-        assert_eq!(crowd.count(), 2);
-        crowd.evict_oldest();
-        assert!(eldest.try_recv().is_ok() && next.try_recv().is_err());
-        assert_eq!(crowd.count(), 1);
+        assert_eq!(queue.count(), 2);
+        queue.evict_oldest();
+        assert!(oldest.try_recv().is_ok() && next.try_recv().is_err());
+        assert_eq!(queue.count(), 1);
     }
 
     #[test]

@@ -144,8 +144,8 @@ mod tests {
         fn possible_contents(&self, path: &Path) -> BTreeSet<Option<Vec<u8>>> {
             let mut names = self.durable.borrow().clone();
             let mut found = self.possible_file_contents(names.get(path));
-            for naming in self.unsynced_entries.borrow().iter() {
-                apply(naming, &mut names);
+            for change in self.unsynced_entries.borrow().iter() {
+                apply(change, &mut names);
                 found.extend(self.possible_file_contents(names.get(path)));
             }
             found
@@ -162,8 +162,8 @@ mod tests {
         }
     }
 
-    fn apply(naming: &DirEntryChange, names: &mut BTreeMap<PathBuf, usize>) {
-        match naming {
+    fn apply(change: &DirEntryChange, names: &mut BTreeMap<PathBuf, usize>) {
+        match change {
             DirEntryChange::Create(path, file) => {
                 names.insert(path.clone(), *file);
             }
@@ -207,7 +207,7 @@ mod tests {
         fn sync_dir(&self, _: &Path) -> io::Result<()> {
             self.step()?;
             let mut durable = self.durable.borrow_mut();
-            self.unsynced_entries.borrow_mut().drain(..).for_each(|naming| apply(&naming, &mut durable));
+            self.unsynced_entries.borrow_mut().drain(..).for_each(|change| apply(&change, &mut durable));
             Ok(())
         }
     }
@@ -216,8 +216,8 @@ mod tests {
 
     /// Simulates a power failure after `steps` operations of a second write. Returns every content that the file could
     /// have, and whether that write reported success.
-    fn crash_after(steps: usize, forgetful: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
-        let disk = CrashableDisk { skips_sync: forgetful, ..CrashableDisk::default() };
+    fn crash_after(steps: usize, skips_sync: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
+        let disk = CrashableDisk { skips_sync, ..CrashableDisk::default() };
         let path = Path::new("/state/node.json");
         disk.steps_left.set(STEPS);
         replace_in(&disk, path, b"the old one").unwrap();
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn skipping_sync_is_detected_as_torn_file() {
         let (found, _) = crash_after(4, true);
-        assert!(found.contains(&Some(b"the new".to_vec())), "this test could not fail");
+        assert!(found.contains(&Some(b"the new".to_vec())), "the simulated disk must be able to tear a file");
     }
 
     #[test]
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(fs::read(dir.join("secret.new")).unwrap(), b"an operator's own");
         let new = dir.join("secret.new");
         replace(&new, b"the next one", 0o600).unwrap();
-        assert_eq!(fs::read(&new).unwrap(), b"the next one", "whatever its own name is");
+        assert_eq!(fs::read(&new).unwrap(), b"the next one", "a file named *.new can be replaced too");
         fs::remove_dir_all(&dir).unwrap();
     }
 }

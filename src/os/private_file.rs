@@ -62,14 +62,16 @@ pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizin
 fn open(path: &Path, owner: AllowedOwner) -> Result<File, PrivateFileError> {
     if owner == AllowedOwner::CurrentUserOrRoot {
         // The agent rereads its secrets later, which is impossible with a pipe.
-        fs::metadata(path).and_then(|about| text::require_regular(&about)).map_err(PrivateFileError::Io)?;
+        fs::metadata(path)
+            .and_then(|metadata| text::require_regular(&metadata))
+            .map_err(PrivateFileError::Io)?;
     }
     let file = text::open(path).map_err(PrivateFileError::Io)?;
     // Check the open file rather than the path, so that the file cannot be swapped in between.
-    let about = file.metadata().map_err(PrivateFileError::Io)?;
-    check_mode(about.mode())?;
+    let metadata = file.metadata().map_err(PrivateFileError::Io)?;
+    check_mode(metadata.mode())?;
     if owner == AllowedOwner::CurrentUserOrRoot {
-        check_owner(about.uid(), rustix::process::geteuid().as_raw())?;
+        check_owner(metadata.uid(), rustix::process::geteuid().as_raw())?;
     }
     Ok(file)
 }
@@ -105,7 +107,7 @@ mod tests {
             for owner in [AllowedOwner::CurrentUserOrRoot, AllowedOwner::Any] {
                 let opened = open(&path, owner);
                 assert!(
-                    matches!(opened, Err(PrivateFileError::TooPermissive { mode: told }) if told == mode),
+                    matches!(opened, Err(PrivateFileError::TooPermissive { mode: reported }) if reported == mode),
                     "{opened:?}"
                 );
             }

@@ -57,13 +57,13 @@ pub(crate) enum QuotaRejection {
 impl Quota {
     /// Creates a quota with a total of `limit`, of which one source may use at most `share`.
     pub(crate) fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
-        let accounts = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
+        let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(Self {
             name,
             limit,
             per_source_limit: share,
             used: AtomicUsize::new(0),
-            buckets: accounts,
+            buckets,
             hasher: RandomState::new(),
             refused: AtomicU64::new(0),
             log_throttle: LogThrottle::default(),
@@ -76,8 +76,8 @@ impl Quota {
         from: IpAddr,
         amount: usize,
     ) -> Result<QuotaReservation, QuotaRejection> {
-        let mut held = QuotaReservation { quota: self.clone(), bucket: self.bucket(from), amount: 0 };
-        held.grow(from, amount).map(|()| held)
+        let mut reservation = QuotaReservation { quota: self.clone(), bucket: self.bucket(from), amount: 0 };
+        reservation.grow(from, amount).map(|()| reservation)
     }
 
     fn bucket(&self, from: IpAddr) -> usize {
@@ -85,10 +85,10 @@ impl Quota {
         usize::try_from(digest % BUCKETS as u64).unwrap_or_default()
     }
 
-    fn refuse(&self, from: IpAddr, short: QuotaRejection) -> QuotaRejection {
+    fn refuse(&self, from: IpAddr, rejection: QuotaRejection) -> QuotaRejection {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         if self.log_throttle.is_due() {
-            let of = match short {
+            let of = match rejection {
                 QuotaRejection::Source => "per-source limit reached",
                 QuotaRejection::All => "total limit reached",
             };
@@ -97,7 +97,7 @@ impl Quota {
                 "a resource limit for peers and clients was reached (logged at most once a minute)"
             );
         }
-        short
+        rejection
     }
 
     /// Returns the quota's current usage.
@@ -111,7 +111,7 @@ impl Quota {
 #[derive(Debug)]
 pub(crate) struct LogThrottle {
     created: Instant,
-    /// Time of the last message in milliseconds since `begun`, plus one so that 0 means never.
+    /// Time of the last message in milliseconds since `created`, plus one so that 0 means never.
     last_logged_ms: AtomicU64,
 }
 
@@ -125,9 +125,9 @@ impl LogThrottle {
     /// Returns true if the caller may log now, and if so starts the next interval.
     pub(crate) fn is_due(&self) -> bool {
         let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-        let told = self.last_logged_ms.load(Ordering::Relaxed);
-        let is_due = told == 0 || u128::from(at - told.min(at)) >= LOG_INTERVAL.as_millis();
-        is_due && self.last_logged_ms.compare_exchange(told, at, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        let last = self.last_logged_ms.load(Ordering::Relaxed);
+        let is_due = last == 0 || u128::from(at - last.min(at)) >= LOG_INTERVAL.as_millis();
+        is_due && self.last_logged_ms.compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 }
 
@@ -151,15 +151,15 @@ pub struct QuotaReservation {
 impl QuotaReservation {
     /// Increases the reservation by `more`, unless that would exceed a limit.
     pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
-        let Quota { limit, per_source_limit: share, used, buckets: accounts, .. } = &*self.quota;
-        let account = &accounts[self.bucket];
-        if account.fetch_add(more, Ordering::Relaxed) + more > *share {
-            account.fetch_sub(more, Ordering::Relaxed);
+        let Quota { limit, per_source_limit: share, used, buckets, .. } = &*self.quota;
+        let bucket = &buckets[self.bucket];
+        if bucket.fetch_add(more, Ordering::Relaxed) + more > *share {
+            bucket.fetch_sub(more, Ordering::Relaxed);
             return Err(self.quota.refuse(from, QuotaRejection::Source));
         }
         if used.fetch_add(more, Ordering::Relaxed) + more > *limit {
             used.fetch_sub(more, Ordering::Relaxed);
-            account.fetch_sub(more, Ordering::Relaxed);
+            bucket.fetch_sub(more, Ordering::Relaxed);
             return Err(self.quota.refuse(from, QuotaRejection::All));
         }
         self.amount += more;

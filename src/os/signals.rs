@@ -58,10 +58,10 @@ impl Signals {
 pub(crate) struct SighupListener(Option<Signal>);
 
 impl SighupListener {
-    /// Starts listening for SIGHUP. On failure, logs a warning that includes `left`, the remaining way to reload.
-    pub(crate) fn catch(left: &str) -> Self {
+    /// Starts listening for SIGHUP. On failure, logs a warning that includes `fallback`, the remaining way to reload.
+    pub(crate) fn catch(fallback: &str) -> Self {
         let caught = signal(SignalKind::hangup());
-        Self(caught.inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be caught; {left}")).ok())
+        Self(caught.inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be caught; {fallback}")).ok())
     }
 
     /// Completes at the next SIGHUP.

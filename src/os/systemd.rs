@@ -11,10 +11,10 @@ use sd_notify::NotifyState;
 const MIN_WATCHDOG_PERIOD: Duration = Duration::from_secs(2);
 
 /// Sends the service manager a status text that says what startup is waiting for, and extends the startup timeout.
-pub fn ask_for_time(words: &str, time: Duration) {
+pub fn ask_for_time(status: &str, time: Duration) {
     let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
     // Nothing can be done if the service manager is gone. Without `NOTIFY_SOCKET` this sends nothing.
-    sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time), NotifyState::Status(words)]).ok();
+    sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time), NotifyState::Status(status)]).ok();
 }
 
 /// A client for notifying this process's service manager, if it has one.
@@ -66,13 +66,13 @@ impl ServiceManager {
             Stage::Running => NotifiedState::Ready,
             Stage::Stopping => NotifiedState::Stopping,
         };
-        let news = match now {
+        let notification = match now {
             NotifiedState::Stopping => NotifyState::Stopping,
             NotifiedState::Nothing | NotifiedState::Ready => NotifyState::Ready,
         };
         let mut states = Vec::with_capacity(2);
         if self.last_sent != now {
-            states.push(news);
+            states.push(notification);
         }
         if self.watchdog {
             states.push(NotifyState::Watchdog);

@@ -69,15 +69,15 @@ impl StallDetector {
     }
 }
 
-/// Starts a thread that logs an error to `log` and exits the process if `pulse` stops. Not for use in an embedded
+/// Starts a thread that logs an error to `log` and exits the process if `heartbeat` stops. Not for use in an embedded
 /// agent.
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn watch(pulse: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
-    let pulse = Arc::downgrade(&pulse.0);
+pub(crate) fn watch(heartbeat: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
+    let heartbeat = Arc::downgrade(&heartbeat.0);
     thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
-        if monitor_heartbeat(&pulse) == WatchdogExit::Stalled {
+        if monitor_heartbeat(&heartbeat) == WatchdogExit::Stalled {
             log_and_exit(log);
         }
     })?;
@@ -85,14 +85,14 @@ pub(crate) fn watch(pulse: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
 }
 
 /// Checks the heartbeat periodically until the task stalls or ends.
-fn monitor_heartbeat(pulse: &Weak<AtomicU64>) -> WatchdogExit {
-    let mut watcher = StallDetector::default();
+fn monitor_heartbeat(heartbeat: &Weak<AtomicU64>) -> WatchdogExit {
+    let mut detector = StallDetector::default();
     // Nothing is ever sent: this only waits for a bounded time.
     let (_never, wait) = mpsc::sync_channel::<()>(0);
     loop {
         wait.recv_timeout(CHECK_INTERVAL).ok();
-        let Some(pulse) = pulse.upgrade() else { return WatchdogExit::TaskEnded };
-        if watcher.check(pulse.load(Ordering::Relaxed)) == StallCheck::Stalled {
+        let Some(heartbeat) = heartbeat.upgrade() else { return WatchdogExit::TaskEnded };
+        if detector.check(heartbeat.load(Ordering::Relaxed)) == StallCheck::Stalled {
             return WatchdogExit::Stalled;
         }
     }
@@ -100,7 +100,7 @@ fn monitor_heartbeat(pulse: &Weak<AtomicU64>) -> WatchdogExit {
 
 fn log_and_exit(log: Log) {
     let (logged, wait) = mpsc::sync_channel(1);
-    let last_words = move || {
+    let log_stall = move || {
         tracing::error!(
             "the agent's event loop has been stalled for {MAX_MISSED_CHECKS} s, possibly on an unresponsive disk: exiting so that \
              it can be restarted"
@@ -110,7 +110,7 @@ fn log_and_exit(log: Log) {
         logged.send(()).ok();
     };
     // If the thread cannot be spawned, exit without logging.
-    thread::Builder::new().spawn(last_words).ok();
+    thread::Builder::new().spawn(log_stall).ok();
     wait.recv_timeout(FINAL_LOG_TIMEOUT).ok();
     std::process::exit(1);
 }
@@ -121,19 +121,19 @@ mod tests {
 
     #[test]
     fn detects_stall_only_after_consecutive_missed_heartbeats() {
-        let mut watcher = StallDetector::default();
-        assert!((1..100).all(|beats| watcher.check(beats) == StallCheck::Alive));
-        assert!((1..MAX_MISSED_CHECKS).all(|_| watcher.check(99) == StallCheck::Alive));
-        assert_eq!(watcher.check(100), StallCheck::Alive, "at the last moment");
-        assert!((1..MAX_MISSED_CHECKS).all(|_| watcher.check(100) == StallCheck::Alive));
-        assert_eq!(watcher.check(100), StallCheck::Stalled);
+        let mut detector = StallDetector::default();
+        assert!((1..100).all(|beats| detector.check(beats) == StallCheck::Alive));
+        assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(99) == StallCheck::Alive));
+        assert_eq!(detector.check(100), StallCheck::Alive, "a late heartbeat resets the count");
+        assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(100) == StallCheck::Alive));
+        assert_eq!(detector.check(100), StallCheck::Stalled);
     }
 
     #[test]
     fn stops_monitoring_when_task_ends() {
-        let pulse = WatchdogHeartbeat::default();
-        let watched = Arc::downgrade(&pulse.0);
-        drop(pulse);
+        let heartbeat = WatchdogHeartbeat::default();
+        let watched = Arc::downgrade(&heartbeat.0);
+        drop(heartbeat);
         assert_eq!(monitor_heartbeat(&watched), WatchdogExit::TaskEnded);
     }
 }

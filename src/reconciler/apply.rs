@@ -45,7 +45,7 @@ struct ReconcileInputs<'a> {
     safeguards: Safeguards,
 }
 
-/// The part of the reporter task that changes the cluster's membership.
+/// The part of the reconciler that changes the cluster's membership.
 #[derive(Debug)]
 pub(super) struct ChangeApplier {
     driver: Arc<dyn Driver>,
@@ -88,34 +88,34 @@ impl ChangeApplier {
     /// change, or notifies waiting servers of why they must wait.
     pub(super) async fn reconcile(
         &mut self,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         cluster: &Cluster,
     ) -> Result<ReconcileStatus, Stopped> {
-        let Some(ability) = self.driver.ability() else {
+        let Some(capabilities) = self.driver.ability() else {
             self.is_in_progress = false;
             return Ok(ReconcileStatus::default());
         };
-        let leads = answer.leader.as_ref() == Some(&answer.identity.member);
-        let observed = self.observe(ability, answer, cluster, leads).await?;
+        let is_leader = response.leader.as_ref() == Some(&response.identity.member);
+        let observed = self.observe(capabilities, response, cluster, is_leader).await?;
         let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
         let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
-        let comes_or_goes =
+        let is_changing =
             outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
-        self.is_in_progress = comes_or_goes || !outcome.waits.is_empty();
+        self.is_in_progress = is_changing || !outcome.waits.is_empty();
         let mut members = ReconcileStatus {
             listed: member_statuses(&observation.list.members),
             waits: Vec::new(),
             unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
             replication_pending: safeguards.replication_pending.clone(),
         };
-        if !leads {
+        if !is_leader {
             self.refusals.clear();
             return Ok(members);
         }
         members.waits = decide::waiting_servers(observation, &outcome.waits, &holds);
         if let Some(step) = &outcome.step {
             if self.apply_and_record(&step.change, &observed).await.is_ok() {
-                self.report_new_voter(&step.change, answer, cluster, observation).await?;
+                self.report_new_voter(&step.change, response, cluster, observation).await?;
             }
             let Some(problem) = self.refusals.problem(now()) else { return Ok(members) };
             // A refusal that persists is retried at the idle interval.
@@ -123,50 +123,51 @@ impl ChangeApplier {
             self.notify_refusal(&step.change, problem, cluster).await?;
         }
         let me = self.handle.snapshot().about.id;
-        let words = decide::admission_statuses(
-            (cluster.id, self.peer_endpoint(answer)),
+        let statuses = decide::admission_statuses(
+            (cluster.id, self.peer_endpoint(response)),
             observation,
             (&outcome, &holds),
             me,
         );
-        if !words.is_empty() {
-            self.handle.council(MembershipRpcCommand::Tell(words)).await?;
+        if !statuses.is_empty() {
+            self.handle.council(MembershipRpcCommand::Tell(statuses)).await?;
         }
-        self.replication.restore(&*self.driver, answer).await;
+        self.replication.restore(&*self.driver, response).await;
         Ok(members)
     }
 
     /// Checks replication, then probes the members in `reported` and surveys their agents.
     async fn observe<'a>(
         &mut self,
-        ability: Ability,
+        capabilities: Ability,
         reported: &'a ServerPollResult,
         cluster: &Cluster,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<ReconcileInputs<'a>, Stopped> {
         let kind = self.driver.kind();
         let mut safeguards = Safeguards::default();
         safeguards.replication_pending = self.replication.check(&*self.driver, reported, now()).await;
-        let answer = &self.pending_joins.merge_into(reported);
-        let about = self.decider.member_agents(kind, answer, &self.handle.snapshot());
-        let mut health = self.driver.probe(answer).await;
-        health.up.insert(answer.identity.member.clone());
-        let are_all_up = answer.members.iter().all(|it| health.up.contains(&it.member));
+        let response = &self.pending_joins.merge_into(reported);
+        let about = self.decider.member_agents(kind, response, &self.handle.snapshot());
+        let mut health = self.driver.probe(response).await;
+        health.up.insert(response.identity.member.clone());
+        let are_all_up = response.members.iter().all(|it| health.up.contains(&it.member));
         // If all members are up, only the leader's agent has anything to decide.
-        let accounts = if leads || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
+        let reports =
+            if is_leader || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
         let snapshot = self.handle.snapshot();
-        consult_agents(kind, answer, &snapshot, &accounts, &mut health);
-        for member in answer.members.iter().filter(|it| !health.up.contains(&it.member)) {
+        consult_agents(kind, response, &snapshot, &reports, &mut health);
+        for member in response.members.iter().filter(|it| !health.up.contains(&it.member)) {
             safeguards
                 .unknown
-                .extend(answer.member_id(kind, member).zip(health.unknown.remove(&member.member)));
+                .extend(response.member_id(kind, member).zip(health.unknown.remove(&member.member)));
         }
         let inputs = ObservationInputs {
             kind,
-            capabilities: ability,
-            response: answer,
+            capabilities,
+            response,
             up: &health.up,
-            reports: &accounts,
+            reports: &reports,
             snapshot: &snapshot,
             cluster,
             own_endpoints: &self.own_endpoints,
@@ -232,11 +233,11 @@ impl ChangeApplier {
     async fn report_new_voter(
         &self,
         change: &Change,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         cluster: &Cluster,
         observation: &ClusterObservation,
     ) -> Result<(), Stopped> {
-        let (Change::AdmitVoter(joiner), None) = (change, answer.index) else { return Ok(()) };
+        let (Change::AdmitVoter(joiner), None) = (change, response.index) else { return Ok(()) };
         let Some(number) = joiner.number else { return Ok(()) };
         let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
         let listed = observation.list.members.values().filter(|member| member.is_voter);
@@ -265,56 +266,56 @@ impl ChangeApplier {
         let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else { return Ok(()) };
         let remedy = "fix that on the leader's host".to_owned();
         let wait = Some(decide::wait_reason_from_error(&problem, remedy));
-        let word = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
-        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, word)])).await
+        let status = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
+        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, status)])).await
     }
 
     /// Handles an operator's membership change request using a fresh observation, and executes the first step of the
     /// plan if requested.
     pub(super) async fn handle_change_request(
         &mut self,
-        wished: QueuedChangeRequest,
+        queued: QueuedChangeRequest,
         ready: Result<(ServerPollResult, Cluster), ChangeResult>,
     ) -> Result<(), Stopped> {
         let refused = ChangeResult::of(ChangeResultKind::Refused);
-        let ability = self.driver.ability().ok_or_else(|| {
+        let capabilities = self.driver.ability().ok_or_else(|| {
             let kind = self.driver.kind().word();
             refused(format!(
                 "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
             ))
         });
-        let granted = match ability.and_then(|ability| Ok((ability, ready?))) {
-            Err(granted) => granted,
-            Ok((ability, (answer, cluster))) => {
+        let result = match capabilities.and_then(|capabilities| Ok((capabilities, ready?))) {
+            Err(result) => result,
+            Ok((capabilities, (response, cluster))) => {
                 self.replication.invalidate();
-                let observed = self.observe(ability, &answer, &cluster, true).await?;
+                let observed = self.observe(capabilities, &response, &cluster, true).await?;
                 let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
-                let request = (wished.operation, wished.node.as_str());
+                let request = (queued.operation, queued.node.as_str());
                 match self.decider.evaluate_request(request, observation, safeguards, now()) {
-                    (Some(change), granted) if wished.execute => {
+                    (Some(change), result) if queued.execute => {
                         match self.apply_and_record(&change, &observed).await {
                             Ok(()) => {
-                                self.report_new_voter(&change, &answer, &cluster, observation).await?;
+                                self.report_new_voter(&change, &response, &cluster, observation).await?;
                                 ChangeResult {
                                     verdict: ChangeResultKind::Made,
                                     text: format!("{change}: done"),
-                                    ..granted
+                                    ..result
                                 }
                             }
                             Err(error) => refused(format!("{change}: {error}; retry in a moment")),
                         }
                     }
-                    (_, granted) => granted,
+                    (_, result) => result,
                 }
             }
         };
         self.is_in_progress = true;
-        wished.requester.respond(granted, &self.handle).await
+        queued.requester.respond(result, &self.handle).await
     }
 
     /// Returns the name of the endpoint under which servers announce their peer address.
-    fn peer_endpoint(&self, answer: &ServerPollResult) -> Option<EndpointName> {
-        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+    fn peer_endpoint(&self, response: &ServerPollResult) -> Option<EndpointName> {
+        let me = response.members.iter().find(|member| member.member == response.identity.member);
         let mine = self
             .own_endpoints
             .iter()
@@ -327,15 +328,16 @@ impl ChangeApplier {
 /// Marks a member as up if the driver could not check it and the member's own agent reports that its server responds.
 fn consult_agents(
     kind: Kind,
-    answer: &ServerPollResult,
+    response: &ServerPollResult,
     snapshot: &Snapshot,
     reports: &BTreeMap<NodeId, AgentStatusReport>,
     health: &mut MemberHealth,
 ) {
-    for member in &answer.members {
+    for member in &response.members {
         // Hooks may leave liveness to the agents entirely.
         let is_delegated = kind.properties().is_status_optional && member.is_up.is_none();
-        let agent = voter_map::agent(kind, answer, member, snapshot).filter(|agent| agent.status.is_active());
+        let agent =
+            voter_map::agent(kind, response, member, snapshot).filter(|agent| agent.status.is_active());
         let Some(agent) = agent.filter(|_| is_delegated || health.unknown.contains_key(&member.member))
         else {
             continue;
@@ -367,7 +369,7 @@ fn member_statuses(members: &BTreeMap<ServerId, ClusterMemberEntry>) -> Vec<Poll
     members.iter().map(member).collect()
 }
 
-#[expect(clippy::disallowed_methods, reason = "the shell's own pace")]
+#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -8,7 +8,7 @@ use crate::{
     node::NodeId,
 };
 
-/// A membership change request for the reporter task to handle.
+/// A membership change request for the reconciler to handle.
 #[derive(Debug)]
 pub(crate) struct QueuedChangeRequest {
     /// The operation: add, remove or replace.

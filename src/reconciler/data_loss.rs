@@ -1,7 +1,7 @@
 //! Finds out which voters have lost their data, for status output and the log. No decision depends on the result.
 //!
-//! Gossip shows that a voter's server has no data, but not whether it ever had any. Only that voter's agent knows, so it
-//! is asked through the membership RPC. A healthy cluster has no such voter and sends nothing.
+//! Gossip shows that a voter's server has no data, but not whether it ever had any. Only that voter's agent knows, so
+//! it is asked through the membership RPC. A healthy cluster has no such voter and sends nothing.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Asks the agents of all voters without data whether they have lost it, and publishes the result.
 ///
-/// A new survey ends the one in progress, so this must not run concurrently with the reporter's own surveys.
+/// A new survey ends the one in progress, so this must not run concurrently with the reconciler's own surveys.
 pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     let mut candidates = LostVoters::candidates(&handle.snapshot());
     if !candidates.is_empty() {
@@ -33,7 +33,7 @@ pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     Ok(())
 }
 
-/// Repeats the check until the agent stops. This replaces the reporter on an agent without a driver.
+/// Repeats the check until the agent stops. This replaces the reconciler on an agent without a driver.
 pub(crate) async fn watch(handle: Handle) -> Result<(), Stopped> {
     loop {
         if handle.data_loss.borrow().confirmed.is_empty() {

@@ -41,10 +41,10 @@ impl ChangeDecider {
     pub(super) fn member_agents(
         &mut self,
         kind: Kind,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> BTreeSet<NodeId> {
-        self.observer.member_agents(kind, answer, snapshot)
+        self.observer.member_agents(kind, response, snapshot)
     }
 
     pub(super) fn observe(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
@@ -78,25 +78,25 @@ impl ChangeDecider {
         safeguards: &Safeguards,
         now: Instant,
     ) -> (Option<Change>, ChangeResult) {
-        let granted = |verdict, text: String| (None, ChangeResult { verdict, text, newcomer: None });
-        let ask = match resolve_request(operation, node, observation) {
-            Ok(ask) => ask,
+        let respond = |verdict, text: String| (None, ChangeResult { verdict, text, newcomer: None });
+        let request = match resolve_request(operation, node, observation) {
+            Ok(request) => request,
             Err(refused) => return (None, refused),
         };
-        let answer = match self.admission.request(&ask, observation, safeguards, now) {
-            Ok(answer) => answer,
+        let response = match self.admission.request(&request, observation, safeguards, now) {
+            Ok(response) => response,
             // Replication finishes without an operator, so the command waits for it.
             Err(hold @ Hold::ReplicationPending(_)) => {
-                return granted(ChangeResultKind::Waits, hold.to_string());
+                return respond(ChangeResultKind::Waits, hold.to_string());
             }
-            Err(hold) => return granted(ChangeResultKind::Refused, hold.to_string()),
+            Err(hold) => return respond(ChangeResultKind::Refused, hold.to_string()),
         };
-        match answer {
-            Err(refused) => granted(ChangeResultKind::Refused, refused.to_string()),
+        match response {
+            Err(refused) => respond(ChangeResultKind::Refused, refused.to_string()),
             Ok(Asked::Done) => {
-                granted(ChangeResultKind::Done, "the cluster is already in the requested state".to_owned())
+                respond(ChangeResultKind::Done, "the cluster is already in the requested state".to_owned())
             }
-            Ok(Asked::Waits(wait)) => granted(ChangeResultKind::Waits, wait.sentence()),
+            Ok(Asked::Waits(wait)) => respond(ChangeResultKind::Waits, wait.sentence()),
             Ok(Asked::Does(plan)) => {
                 let joiner = matches!(plan.step.change, Change::Remove(..))
                     .then(|| find_replacement(&plan.then, observation))
@@ -118,8 +118,8 @@ fn find_replacement(then: &[PlannedStep], observation: &ClusterObservation) -> O
         PlannedStep::Starts(name) | PlannedStep::Votes(name) | PlannedStep::Admitted(name) => name,
         PlannedStep::Swapped { learner, .. } => learner,
     };
-    let is_meant = |agent: &&Agent| agent.name == *name && agent.life == AgentLiveness::Alive;
-    let mut named = observation.agents.iter().filter(|(_, agent)| is_meant(agent));
+    let is_match = |agent: &&Agent| agent.name == *name && agent.life == AgentLiveness::Alive;
+    let mut named = observation.agents.iter().filter(|(_, agent)| is_match(agent));
     named.next().map(|(node, _)| *node).filter(|_| named.next().is_none())
 }
 
@@ -134,14 +134,14 @@ fn resolve_request(
     let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
     let agents: Vec<(&NodeId, &Agent)> = observation.agents.iter().filter(is_named).collect();
     // If several agents have this name, the live one is meant; the others are its predecessors.
-    let living: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == AgentLiveness::Alive).collect();
+    let alive: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == AgentLiveness::Alive).collect();
     let is_of = |member: &ClusterMemberEntry| agents.iter().any(|(id, _)| member.node == Some(**id));
     let is_member = |(id, member): &(&ServerId, &ClusterMemberEntry)| {
         is_of(member) || member.name == node || id.to_string().ends_with(&format!("/{node}"))
     };
     let members: Vec<(&ServerId, &ClusterMemberEntry)> =
         observation.list.members.iter().filter(is_member).collect();
-    match (operation, members.as_slice(), living.as_slice()) {
+    match (operation, members.as_slice(), alive.as_slice()) {
         (ChangeOperation::Remove, [(id, _)], _) => Ok(OperatorRequest::Remove((*id).clone())),
         (ChangeOperation::Replace, [(id, _)], _) => Ok(OperatorRequest::Replace((*id).clone())),
         (ChangeOperation::Remove | ChangeOperation::Replace, [_, _, ..], _) => {
@@ -220,7 +220,7 @@ pub(super) fn admission_statuses(
         observation.list.members.values().partition(|member| member.node == Some(me));
     let members: Vec<Voter> =
         first.into_iter().chain(others).map(|member| voter(member, endpoint.as_ref())).collect();
-    let word = |(node, agent): (&NodeId, &Agent)| {
+    let status = |(node, agent): (&NodeId, &Agent)| {
         let listed = observation.list.members.values().find(|member| member.node == Some(*node));
         let hold = holds.get(node).map(|hold| wait_reason_from_error(&hold.problem(), hold.remedy()));
         let wait = hold.or_else(|| outcome.waits.get(node).map(to_wire_reason));
@@ -228,12 +228,12 @@ pub(super) fn admission_statuses(
         let has_begun = agent.server == AgentServerState::Begun;
         let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
         let runs = listed.is_some_and(|it| it.is_voter && it.has_run != Some(false));
-        let is_told =
+        let should_notify =
             *node != me && agent.life == AgentLiveness::Alive && !runs && (is_listed || wait.is_some());
         let members = if is_listed { members.clone() } else { Vec::new() };
-        is_told.then_some((*node, AdmissionStatus { cluster_id: id, is_listed, wait, members }))
+        should_notify.then_some((*node, AdmissionStatus { cluster_id: id, is_listed, wait, members }))
     };
-    observation.agents.iter().filter_map(word).collect()
+    observation.agents.iter().filter_map(status).collect()
 }
 
 fn voter(member: &ClusterMemberEntry, endpoint: Option<&EndpointName>) -> Voter {

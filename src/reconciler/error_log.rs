@@ -19,10 +19,10 @@ impl ServerErrorLog {
         Self { server, last_problem: None, last_logged: None }
     }
 
-    /// Logs a warning, unless it repeats the last one or another was logged recently. If `is_news` is false, the
+    /// Logs a warning, unless it repeats the last one or another was logged recently. If `should_warn` is false, the
     /// problem is expected and is logged at debug level instead.
-    pub(super) fn record(&mut self, problem: &str, is_news: bool, now: Instant) {
-        if !is_news {
+    pub(super) fn record(&mut self, problem: &str, should_warn: bool, now: Instant) {
+        if !should_warn {
             tracing::debug!(server = %self.server, "{problem}");
         } else if self.is_due(problem, now) {
             tracing::warn!(server = %self.server, "{problem}");
@@ -31,9 +31,9 @@ impl ServerErrorLog {
 
     /// Returns true if `problem` should be logged now, and if so records it as logged.
     fn is_due(&mut self, problem: &str, now: Instant) -> bool {
-        let is_said = self.last_problem.as_deref() == Some(problem);
+        let is_repeat = self.last_problem.as_deref() == Some(problem);
         let is_soon = self.last_logged.is_some_and(|at| now < at + LOG_INTERVAL);
-        if is_said || is_soon {
+        if is_repeat || is_soon {
             return false;
         }
         (self.last_problem, self.last_logged) = (Some(problem.to_owned()), Some(now));
@@ -55,15 +55,15 @@ mod tests {
 
     #[test]
     fn warnings_are_deduplicated_and_limited_to_one_per_minute() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
-        let mut complaint = ServerErrorLog::new("etcd".to_owned());
-        assert!(complaint.is_due("a", now));
-        assert!(!complaint.is_due("a", now + 2 * LOG_INTERVAL), "it lasts");
-        assert!(complaint.is_due("b", now + 2 * LOG_INTERVAL));
-        assert!(!complaint.is_due("a", now + 2 * LOG_INTERVAL), "just another one");
-        complaint.record_recovery(now + 3 * LOG_INTERVAL);
-        assert!(!complaint.is_due("b", now + 3 * LOG_INTERVAL), "it comes and goes");
-        assert!(complaint.is_due("b", now + 4 * LOG_INTERVAL));
+        let mut log = ServerErrorLog::new("etcd".to_owned());
+        assert!(log.is_due("a", now));
+        assert!(!log.is_due("a", now + 2 * LOG_INTERVAL), "a repeated problem is not logged again");
+        assert!(log.is_due("b", now + 2 * LOG_INTERVAL));
+        assert!(!log.is_due("a", now + 2 * LOG_INTERVAL), "another warning was just logged");
+        log.record_recovery(now + 3 * LOG_INTERVAL);
+        assert!(!log.is_due("b", now + 3 * LOG_INTERVAL), "a recovery also starts the interval");
+        assert!(log.is_due("b", now + 4 * LOG_INTERVAL));
     }
 }

@@ -66,13 +66,13 @@ impl ObservationBuilder {
     pub(super) fn member_agents(
         &mut self,
         kind: Kind,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> BTreeSet<NodeId> {
         self.agents_by_member
-            .retain(|member, _| answer.members.iter().any(|listed| listed.member == *member));
-        for member in &answer.members {
-            let agent = voter_map::agent(kind, answer, member, snapshot).map(|agent| agent.id);
+            .retain(|member, _| response.members.iter().any(|listed| listed.member == *member));
+        for member in &response.members {
+            let agent = voter_map::agent(kind, response, member, snapshot).map(|agent| agent.id);
             let former = || {
                 voter_map::agent_by_ordinal(member, snapshot)
                     .or_else(|| voter_map::agent_by_recorded_address(member, snapshot))
@@ -90,13 +90,13 @@ impl ObservationBuilder {
             inputs.response.members.iter().filter_map(|member| self.member_entry(inputs, member)).collect();
         let voters: BTreeSet<NodeId> =
             members.values().filter(|member| member.is_voter).filter_map(|member| member.node).collect();
-        let gossips = inputs.snapshot.membership.members.values();
+        let gossiped = inputs.snapshot.membership.members.values();
         let is_of_interest = |member: &&Member| {
             member.role == Role::Server || self.agents_by_member.values().any(|id| *id == member.id)
         };
         let known = self.agents_by_member.values().map(|id| (*id, inputs.agent(*id, &voters)));
         let agents =
-            gossips.filter(is_of_interest).map(|member| (member.id, inputs.agent(member.id, &voters)));
+            gossiped.filter(is_of_interest).map(|member| (member.id, inputs.agent(member.id, &voters)));
         ClusterObservation {
             list: ClusterMemberList {
                 kind: inputs.capabilities,
@@ -188,19 +188,19 @@ impl ObservationInputs<'_> {
             return ObservedHealth::Down;
         }
         let applied = node.and_then(|node| self.reports.get(&node)).and_then(|report| report.applied);
-        let leaders = self.response.index.unwrap_or(u64::MAX);
-        let has_caught_up =
-            applied.is_some_and(|applied| applied >= leaders / CAUGHT_UP_DENOMINATOR * CAUGHT_UP_NUMERATOR);
+        let leader_index = self.response.index.unwrap_or(u64::MAX);
+        let has_caught_up = applied
+            .is_some_and(|applied| applied >= leader_index / CAUGHT_UP_DENOMINATOR * CAUGHT_UP_NUMERATOR);
         if is_me || member.votes || has_caught_up { ObservedHealth::CaughtUp } else { ObservedHealth::Up }
     }
 
     /// Describes an agent for the admission policy. If the agent is down, includes whether all live voters' agents
     /// agree.
     fn agent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Agent {
-        let gossips = self.gossip_member(node);
+        let gossiped = self.gossip_member(node);
         let is_me = node == self.snapshot.about.id;
         let report = self.reports.get(&node);
-        let away = match gossips.map(|member| member.status) {
+        let away = match gossiped.map(|member| member.status) {
             _ if is_me => None,
             Some(MemberStatus::Alive | MemberStatus::Suspect) => None,
             Some(MemberStatus::Failed) => Some(AbsenceReason::Failed),
@@ -216,7 +216,7 @@ impl ObservationInputs<'_> {
                     AgentLiveness::AwayForSome(away)
                 }
             }),
-            role: gossips.map_or(Role::Server, |member| member.role),
+            role: gossiped.map_or(Role::Server, |member| member.role),
             // The local server has just responded, so it has been started.
             server: report
                 .map_or(if is_me { AgentServerState::Begun } else { AgentServerState::Unknown }, |it| {
@@ -231,9 +231,10 @@ impl ObservationInputs<'_> {
 
     /// Returns true if the live agents of all other voters have confirmed that `node` is down.
     fn is_confirmed_absent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
-        let lives = |id: &&NodeId| self.gossip_member(**id).is_some_and(|member| member.status.is_active());
+        let is_alive =
+            |id: &&NodeId| self.gossip_member(**id).is_some_and(|member| member.status.is_active());
         let others = voters.iter().filter(|id| **id != node && **id != self.snapshot.about.id);
-        let says_so = |id: &NodeId| self.reports.get(id).is_some_and(|report| report.has_away(node));
-        others.filter(lives).all(says_so)
+        let confirms = |id: &NodeId| self.reports.get(id).is_some_and(|report| report.has_away(node));
+        others.filter(is_alive).all(confirms)
     }
 }

@@ -41,12 +41,13 @@ impl PendingJoins {
     }
 
     /// Returns the server's status with the pending joins added as members, and forgets those that have completed.
-    pub(super) fn merge_into(&mut self, answer: &ServerPollResult) -> ServerPollResult {
-        let is_there =
-            |joiner: &ServerMember| answer.members.iter().any(|member| member.addresses == joiner.addresses);
-        self.0.retain(|joiner| !is_there(joiner));
-        let mut answer = answer.clone();
-        answer.members.extend(self.0.iter().cloned());
-        answer
+    pub(super) fn merge_into(&mut self, response: &ServerPollResult) -> ServerPollResult {
+        let has_joined = |joiner: &ServerMember| {
+            response.members.iter().any(|member| member.addresses == joiner.addresses)
+        };
+        self.0.retain(|joiner| !has_joined(joiner));
+        let mut response = response.clone();
+        response.members.extend(self.0.iter().cloned());
+        response
     }
 }

@@ -7,8 +7,8 @@ use crate::{
     servers::{Fault, ServerRequestError},
 };
 
-/// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely refuses
-/// changes for five seconds after a member connects.
+/// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely
+/// refuses changes for five seconds after a member connects.
 const STUCK_AFTER: u32 = 20;
 /// Time without another attempt after which a refusal is forgotten, because the change is no longer wanted.
 const FORGET_AFTER: Duration = Duration::from_secs(20);
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn leadership_transfer_needs_healthy_cluster_and_is_rate_limited() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let change =
             Change::Promote(NamedMember { id: "d".to_owned().try_into().unwrap(), name: "d".to_owned() });

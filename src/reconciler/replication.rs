@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::servers::{Driver, Replication, ServerMember, ServerPollResult};
 
-/// Interval between checks while replication is complete and the members are unchanged. A check may list every stream or queue.
+/// Interval between checks while replication is complete and the members are unchanged. A check may list every stream
+/// or queue.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result of the latest replication check.
@@ -26,29 +27,29 @@ impl ReplicationMonitor {
     pub(super) async fn check(
         &mut self,
         driver: &dyn Driver,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         now: Instant,
     ) -> Option<String> {
         let is_recent = self
             .checked
             .as_ref()
-            .is_some_and(|(at, members)| now < *at + IDLE_INTERVAL && *members == answer.members);
+            .is_some_and(|(at, members)| now < *at + IDLE_INTERVAL && *members == response.members);
         if !is_recent || self.pending.is_some() {
-            self.pending = match driver.replication(answer).await {
+            self.pending = match driver.replication(response).await {
                 Ok(Replication::Complete) => None,
                 Ok(Replication::Pending(detail)) => Some(detail),
                 Err(error) => Some(format!("cannot check the replicas: {error}")),
             };
-            self.checked = Some((now, answer.members.clone()));
+            self.checked = Some((now, response.members.clone()));
             self.restore_error = None;
         }
         self.pending.clone()
     }
 
     /// Asks the driver to restore replicas if any are pending. Only the leader's agent calls this.
-    pub(super) async fn restore(&mut self, driver: &dyn Driver, answer: &ServerPollResult) {
+    pub(super) async fn restore(&mut self, driver: &dyn Driver, response: &ServerPollResult) {
         if self.pending.is_some() {
-            let error = driver.restore_replicas(answer).await.err();
+            let error = driver.restore_replicas(response).await.err();
             self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
         }
     }

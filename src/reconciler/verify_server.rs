@@ -12,7 +12,7 @@ use crate::{
 const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and start it with `chronik-agent exec`, \
                                  or point --server at the right server";
 
-/// One answer from the server, and what the agent knows to compare it with.
+/// One poll result from the server, and the agent's state to check it against.
 pub(super) struct Verifier<'a> {
     pub(super) driver: &'a dyn Driver,
     /// The server addresses that this agent announces.
@@ -22,7 +22,7 @@ pub(super) struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Returns the state and the problem if the answer must not be used at all.
+    /// Returns the state and the problem if the poll result must not be used at all.
     pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
         self.not_local().or_else(|| Some((LocalServerState::WrongCluster, self.separate_cluster()?)))
     }
@@ -50,19 +50,20 @@ impl Verifier<'_> {
         ClusterMatch::of(self.driver, &about.cluster, &self.response.identity, bootstrap.cluster.as_ref())
     }
 
-    /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters are
-    /// running and missing from its member list. No single membership change has that result.
+    /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters
+    /// are running and missing from its member list. No single membership change has that result.
     fn separate_cluster(&self) -> Option<String> {
-        let Self { driver, response: answer, snapshot, .. } = *self;
+        let Self { driver, response, snapshot, .. } = *self;
         let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
-        if !answer.identity.group.is_empty() || answer.leader.is_none() {
+        if !response.identity.group.is_empty() || response.leader.is_none() {
             return None;
         }
         let is_listed = |agent: &Member| {
             let is_its = |member: &ServerMember| {
-                voter_map::agent(driver.kind(), answer, member, snapshot).is_some_and(|it| it.id == agent.id)
+                voter_map::agent(driver.kind(), response, member, snapshot)
+                    .is_some_and(|it| it.id == agent.id)
             };
-            agent.id == snapshot.about.id || answer.members.iter().any(is_its)
+            agent.id == snapshot.about.id || response.members.iter().any(is_its)
         };
         let voters = snapshot.membership.active().filter(|agent| cluster.has_voter(agent.id));
         let missing = voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
@@ -82,12 +83,12 @@ impl Verifier<'_> {
     /// Returns the state and the problem if the responding server is not the local one. A server is local if this agent
     /// announces its peer address or has reported its data before.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
-        let Self { response: answer, snapshot, .. } = *self;
+        let Self { response, snapshot, .. } = *self;
         let (kind, url) = (self.driver.kind(), self.driver.place());
         let about = &snapshot.about;
         let holder =
-            answer.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
-        let me = answer.members.iter().find(|member| member.member == answer.identity.member);
+            response.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
+        let me = response.members.iter().find(|member| member.member == response.identity.member);
         let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
         let is_announced = |announced: &String| addresses.contains(announced);
         let is_mine = self.own_endpoints.values().any(is_announced);
@@ -106,7 +107,7 @@ impl Verifier<'_> {
                 "{} at {url} is member {}, which no agent knows: start it with the member number that its agent has, \
                  or point --server at this agent's local server",
                 kind.word(),
-                answer.identity.member
+                response.identity.member
             ),
             Some(other) => format!(
                 "{} at {url} is the local server of agent {}: point --server at this agent's local server",

@@ -20,17 +20,17 @@ pub(super) struct VoterMap {
 impl VoterMap {
     /// Extracts the voters from the server's status. The list is empty if any voter has neither a known agent nor an
     /// address, because omitting it would understate the quorum.
-    pub(super) fn from_response(kind: Kind, answer: &ServerPollResult, snapshot: &Snapshot) -> Self {
-        let voters = answer.members.iter().filter(|member| member.votes);
+    pub(super) fn from_response(kind: Kind, response: &ServerPollResult, snapshot: &Snapshot) -> Self {
+        let voters = response.members.iter().filter(|member| member.votes);
         let report = |member: &ServerMember| {
-            let voter = voter_ref(kind, answer, member, snapshot)?;
+            let voter = voter_ref(kind, response, member, snapshot)?;
             Some(VoterReport { voter, number: member.number })
         };
         let voters: Option<_> = voters.map(report).collect();
         Self {
             kind,
             voters: voters.unwrap_or_default(),
-            highest_ordinal: answer.members.iter().filter_map(|member| member.number).max(),
+            highest_ordinal: response.members.iter().filter_map(|member| member.number).max(),
         }
     }
 
@@ -40,13 +40,13 @@ impl VoterMap {
     pub(super) fn committed_report(
         &self,
         cluster: &Cluster,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> Option<EstablishedReport> {
-        let leader = answer.leader.as_ref()?;
-        let counts = self.agent(leader, answer, snapshot).is_some_and(|agent| cluster.has_say(agent.id));
-        let is_committed = *leader == answer.identity.member || answer.index.is_some() || !counts;
-        is_committed.then(|| self.to_report(cluster, answer)).flatten()
+        let leader = response.leader.as_ref()?;
+        let counts = self.agent(leader, response, snapshot).is_some_and(|agent| cluster.has_say(agent.id));
+        let is_committed = *leader == response.identity.member || response.index.is_some() || !counts;
+        is_committed.then(|| self.to_report(cluster, response)).flatten()
     }
 
     /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
@@ -54,11 +54,11 @@ impl VoterMap {
     pub(super) fn to_report(
         &self,
         cluster: &Cluster,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
     ) -> Option<EstablishedReport> {
         (!self.voters.is_empty()).then(|| EstablishedReport {
             cluster_id: cluster.id,
-            config_index: answer.index,
+            config_index: response.index,
             voters: self.voters.clone(),
             highest_number: self.highest_ordinal,
             adopt: false,
@@ -85,11 +85,11 @@ impl VoterMap {
     pub(super) fn agent<'a>(
         &self,
         member: &str,
-        answer: &ServerPollResult,
+        response: &ServerPollResult,
         snapshot: &'a Snapshot,
     ) -> Option<&'a Member> {
-        let member = answer.members.iter().find(|listed| listed.member == member)?;
-        agent(self.kind, answer, member, snapshot)
+        let member = response.members.iter().find(|listed| listed.member == member)?;
+        agent(self.kind, response, member, snapshot)
     }
 }
 
@@ -100,25 +100,25 @@ impl VoterMap {
 /// 3. for a member known only by its id, the only agent in the accepted voter list that matches no other member.
 pub(super) fn agent<'a>(
     kind: Kind,
-    answer: &ServerPollResult,
+    response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
-    known_agent(kind, answer, member, snapshot).or_else(|| {
+    known_agent(kind, response, member, snapshot).or_else(|| {
         // A member with an unknown number is new, so it cannot match an agent in the accepted voter list.
         let is_nameless = |member: &&ServerMember| {
             member.addresses.is_empty()
                 && member.number.is_none()
-                && known_agent(kind, answer, member, snapshot).is_none()
+                && known_agent(kind, response, member, snapshot).is_none()
         };
-        answer.members.iter().filter(is_nameless).eq([member]).then_some(())?;
+        response.members.iter().filter(is_nameless).eq([member]).then_some(())?;
         let listed = &snapshot.founding.cluster.as_ref()?.voters;
-        let is_beside_another = |id: &NodeId| {
-            answer.members.iter().any(|member| {
-                known_agent(kind, answer, member, snapshot).is_some_and(|agent| agent.id == *id)
+        let has_other_member = |id: &NodeId| {
+            response.members.iter().any(|member| {
+                known_agent(kind, response, member, snapshot).is_some_and(|agent| agent.id == *id)
             })
         };
-        let mut left = listed.iter().filter_map(|voter| voter.id).filter(|id| !is_beside_another(id));
+        let mut left = listed.iter().filter_map(|voter| voter.id).filter(|id| !has_other_member(id));
         let id = left.next().filter(|_| left.next().is_none())?;
         snapshot.membership.members.get(&id)
     })
@@ -126,12 +126,12 @@ pub(super) fn agent<'a>(
 
 fn known_agent<'a>(
     kind: Kind,
-    answer: &ServerPollResult,
+    response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
     let members = &snapshot.membership.members;
-    if let Some(holder) = agent_by_data(kind, answer, member, snapshot).and_then(|id| members.get(&id)) {
+    if let Some(holder) = agent_by_data(kind, response, member, snapshot).and_then(|id| members.get(&id)) {
         return Some(holder);
     }
     if let Some(id) = agent_by_ordinal(member, snapshot) {
@@ -140,13 +140,13 @@ fn known_agent<'a>(
     // An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
     // not take that member's place, or it would vote without the member's log.
     let cluster = snapshot.founding.cluster.as_ref();
-    let may_be_it = |agent: &Member| {
+    let is_candidate = |agent: &Member| {
         member.has_run != Some(true)
             || snapshot.founding.holders.values().any(|holder| *holder == agent.id)
             || cluster.is_none_or(|cluster| cluster.voters.is_empty() || cluster.has_say(agent.id))
     };
     let is_announced = |agent: &&Member| {
-        agent.endpoints.values().any(|announced| member.addresses.contains(announced)) && may_be_it(agent)
+        agent.endpoints.values().any(|announced| member.addresses.contains(announced)) && is_candidate(agent)
     };
     let mut announcing: Vec<&Member> = members.values().filter(is_announced).collect();
     announcing.sort_by_key(|agent| !agent.status.is_active());
@@ -156,11 +156,11 @@ fn known_agent<'a>(
 /// Returns the agent that reported having this member's data.
 fn agent_by_data(
     kind: Kind,
-    answer: &ServerPollResult,
+    response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    answer.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
+    response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
 }
 
 /// Returns the agent that the accepted voter list records at this member's address. That agent may no longer exist.
@@ -180,7 +180,11 @@ fn voter(number: u16, snapshot: &Snapshot) -> Option<&Voter> {
 }
 
 /// Fills in the addresses of members that the server lists only by number, using their agents' announced endpoints.
-pub(super) fn with_addresses(kind: Kind, answer: ServerPollResult, snapshot: &Snapshot) -> ServerPollResult {
+pub(super) fn with_addresses(
+    kind: Kind,
+    response: ServerPollResult,
+    snapshot: &Snapshot,
+) -> ServerPollResult {
     let address = |number: u16| {
         let voter = voter(number, snapshot)?;
         let agent = voter.id.and_then(|id| snapshot.membership.members.get(&id));
@@ -193,17 +197,17 @@ pub(super) fn with_addresses(kind: Kind, answer: ServerPollResult, snapshot: &Sn
         }
         _ => member,
     };
-    ServerPollResult { members: answer.members.into_iter().map(member).collect(), ..answer }
+    ServerPollResult { members: response.members.into_iter().map(member).collect(), ..response }
 }
 
 fn voter_ref(
     kind: Kind,
-    answer: &ServerPollResult,
+    response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<VoterRef> {
-    let held = agent_by_data(kind, answer, member, snapshot).or_else(|| agent_by_ordinal(member, snapshot));
-    if let Some(id) = held.or_else(|| Some(agent(kind, answer, member, snapshot)?.id)) {
+    let held = agent_by_data(kind, response, member, snapshot).or_else(|| agent_by_ordinal(member, snapshot));
+    if let Some(id) = held.or_else(|| Some(agent(kind, response, member, snapshot)?.id)) {
         return Some(VoterRef::Id(id));
     }
     if let Some(id) = agent_by_recorded_address(member, snapshot) {

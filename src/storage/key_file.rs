@@ -80,9 +80,9 @@ struct FileId {
 
 /// Returns the file's current fingerprint, or `None` if its metadata cannot be read.
 pub fn version(path: &Path) -> Option<Version> {
-    let about = fs::metadata(path).ok()?;
-    let file = FileId { device: about.dev(), inode: about.ino() };
-    Some(Version { modified: about.modified().ok(), file, length: about.len() })
+    let metadata = fs::metadata(path).ok()?;
+    let file = FileId { device: metadata.dev(), inode: metadata.ino() };
+    Some(Version { modified: metadata.modified().ok(), file, length: metadata.len() })
 }
 
 /// Reads the keyring from the key file.
@@ -175,7 +175,7 @@ mod tests {
         write(&path, &keyring).unwrap();
         assert_eq!(read(&path).unwrap(), keyring);
         assert_ne!(version(&path), before);
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o440, "as its owner wants it");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o440, "the mode is preserved");
         fs::remove_dir_all(&dir).unwrap();
     }
 }

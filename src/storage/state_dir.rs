@@ -104,7 +104,8 @@ impl StateDir {
     }
 
     /// Reads this node's persistent state. Returns `None` on the first start, or if the record is in a legacy format
-    /// without node keys and holds nothing that must be kept. An agent migrates a `record 1` before it calls this.
+    /// without node keys and holds nothing that must be kept. An agent migrates a file in the `record 1` format before
+    /// it calls this.
     ///
     /// # Errors
     /// Fails if the record is unreadable, or is a legacy record that holds a vote or a cluster. Neither case is ever
@@ -150,19 +151,19 @@ impl StateDir {
 
     /// Returns the directory's current and recorded locations (machine and inode), which differ if it was copied.
     pub(crate) fn locations(&self) -> DirLocations {
-        let noted = match self.load("home") {
+        let recorded = match self.load("home") {
             Ok(Some(DecodedRecordFile::Current(home))) => Some(home),
             Ok(Some(DecodedRecordFile::Legacy(_)) | None) | Err(_) => None,
         };
-        DirLocations { recorded: noted, current: DirFingerprint::of(&self.path) }
+        DirLocations { recorded, current: DirFingerprint::of(&self.path) }
     }
 
     /// Records the directory's current location. A failure is only logged, because it merely prevents detecting a copy.
-    pub(crate) fn record_location(&self, DirLocations { recorded: noted, current: here }: DirLocations) {
-        let kept = match here {
-            Ok(here) if noted.as_ref() == Some(&here) => Ok(()),
+    pub(crate) fn record_location(&self, DirLocations { recorded, current }: DirLocations) {
+        let kept = match current {
+            Ok(current) if recorded.as_ref() == Some(&current) => Ok(()),
             // No sync is needed: a torn file is simply ignored.
-            Ok(here) => fs::write(self.file("home"), encode_record(&here)),
+            Ok(current) => fs::write(self.file("home"), encode_record(&current)),
             Err(error) => Err(error),
         };
         if let Err(error) = kept {

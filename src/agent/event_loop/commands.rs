@@ -37,7 +37,7 @@ impl EventLoop {
     }
 
     /// Handles one command.
-    #[expect(clippy::too_many_lines, reason = "one table: a few lines a request")]
+    #[expect(clippy::too_many_lines, reason = "a dispatch table with a few lines per command")]
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {

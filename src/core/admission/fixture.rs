@@ -22,7 +22,7 @@ pub(super) const CHRONIK: ReconfigCapabilities =
     ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
 /// Returns an arbitrary start time for a test.
-#[expect(clippy::disallowed_methods, reason = "an arbitrary time to begin with; nothing depends on it")]
+#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
 pub(super) fn start() -> Instant {
     Instant::now()
 }
@@ -42,12 +42,12 @@ pub(super) fn member(server: usize) -> ServerId {
 }
 
 /// Returns a live, authenticated agent whose local server is in the given state.
-pub(super) fn agent(server: usize, beside: AgentServerState) -> Agent {
+pub(super) fn agent(server: usize, state: AgentServerState) -> Agent {
     Agent {
         name: letter(server),
         life: AgentLiveness::Alive,
         role: Role::Server,
-        server: beside,
+        server: state,
         is_proven: true,
         is_leaving: false,
         address: None,

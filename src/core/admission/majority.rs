@@ -49,7 +49,7 @@ mod tests {
     fn even_voter_count_tolerates_no_more_failures_than_one_fewer() {
         let spare = |voters| VoterTally { voters, up: voters }.failures_tolerated();
         assert_eq!([1, 2, 3, 4, 5, 6, 7].map(spare), [0, 0, 1, 1, 2, 2, 3]);
-        assert!(!VoterTally { voters: 0, up: 0 }.has_quorum(), "no list has no quorum");
+        assert!(!VoterTally { voters: 0, up: 0 }.has_quorum(), "an empty voter set has no quorum");
         assert!(VoterTally { voters: 3, up: 3 }.without_voter(true).has_quorum());
         assert!(!VoterTally { voters: 3, up: 2 }.without_voter(true).has_quorum());
         assert!(!VoterTally { voters: 1, up: 1 }.with_voter(false).has_quorum());

@@ -13,7 +13,7 @@
 //! exceptions.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "most conditions of a server are as others to a question about a few"
+    reason = "each match distinguishes only a few of the many server conditions"
 )]
 
 mod cases;
@@ -76,21 +76,21 @@ impl AdmissionStateGraph {
 }
 
 fn explore(instance: &Instance) -> ExplorationSummary {
-    let mut world = AdmissionModel::new(instance);
+    let mut model = AdmissionModel::new(instance);
     let mut states =
         AdmissionStateGraph { indices: BTreeMap::new(), predecessors: Vec::new(), successors: Vec::new() };
-    let first = world.initial_state();
+    let first = model.initial_state();
     states.intern(first.clone(), 0, String::new());
     let mut queue = VecDeque::from([(first, 0)]);
     let (mut lost, mut ends) = (Vec::new(), Vec::new());
-    let mut least = usize::MAX;
+    let mut min_running = usize::MAX;
     while let Some((state, number)) = queue.pop_front() {
-        if world.violates_safety(&state) {
+        if model.violates_safety(&state) {
             lost.push(number);
             continue;
         }
-        let mut is_at_rest = true;
-        for next in world.transitions(&state) {
+        let mut is_final = true;
+        for next in model.transitions(&state) {
             let is_same = next.state == state;
             let (to, is_new) = states.intern(next.state.clone(), number, next.name);
             if is_new {
@@ -98,27 +98,27 @@ fn explore(instance: &Instance) -> ExplorationSummary {
             }
             if next.is_automatic && !is_same {
                 states.successors[number].push(to);
-                is_at_rest = false;
+                is_final = false;
             }
         }
-        if is_at_rest && is_acceptable_final_state(instance, &state) {
+        if is_final && is_acceptable_final_state(instance, &state) {
             ends.push(number);
             let is = state.conditions();
             if !is
                 .iter()
                 .any(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
             {
-                least = least.min(is.iter().filter(|is| is.is_up()).count());
+                min_running = min_running.min(is.iter().filter(|is| is.is_up()).count());
             }
         }
     }
-    let endless = find_stuck_states(&states, &lost, ends);
-    let trace = lost.first().or(endless.first()).map(|state| states.trace(*state));
+    let stuck = find_stuck_states(&states, &lost, ends);
+    let trace = lost.first().or(stuck.first()).map(|state| states.trace(*state));
     ExplorationSummary {
         states: states.indices.len(),
         quorum_lost: lost.len(),
-        stuck: endless.len(),
-        min_running_voters: least,
+        stuck: stuck.len(),
+        min_running_voters: min_running,
         trace: trace.unwrap_or_default(),
     }
 }
@@ -166,11 +166,11 @@ fn is_acceptable_final_state(instance: &Instance, state: &State) -> bool {
     {
         return false;
     }
-    let is_persons =
+    let needs_operator =
         has(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
             || instance.never_replaced && has(ModelServerCondition::is_gone)
             || !instance.has_learners && voters == 1;
     let is_weakened = has(ModelServerCondition::is_gone) && voters.is_multiple_of(2);
-    is_persons
+    needs_operator
         || !(waits && (voters < instance.max_voters() || has(ModelServerCondition::is_gone))) && !is_weakened
 }

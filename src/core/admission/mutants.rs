@@ -1,7 +1,8 @@
 //! Names the membership change rules, so that tests can disable each one and show what breaks.
 //!
-//! Re-checking that a voter is still dead before each change is not a separate rule. [`super::absence_timers::AbsenceTimers`] resets the
-//! timer of a voter that has recovered, and the caller must not pass a stale observation.
+//! Re-checking that a voter is still dead before each change is not a separate rule.
+//! [`super::absence_timers::AbsenceTimers`] resets the timer of a voter that has recovered, and the caller must not
+//! pass a stale observation.
 
 /// One membership change rule. Disabling any of them makes the model check or the property tests fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -125,8 +125,8 @@ impl ClusterObservation {
     /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited with learners and the number of
     /// founders without.
     pub(super) fn max_voters(&self) -> usize {
-        let unless_given = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
-        self.settings.voters.map_or(unless_given, VoterCount::get)
+        let default_max = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
+        self.settings.voters.map_or(default_max, VoterCount::get)
     }
 
     /// Returns a member's agent, if it is known.

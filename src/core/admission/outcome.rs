@@ -84,8 +84,10 @@ impl PolicyEvaluator<'_> {
 
     fn joiner_wait_reason(&self, node: NodeId, agent: &Agent) -> MembershipWaitReason {
         let has_learners = self.observation.list.kind.has_learners();
-        let room = || if has_learners { self.check_can_add_learner() } else { self.check_can_add_voter() };
-        let all = self.check_can_join(agent).and_then(|()| self.check_quorum()).and_then(|()| room());
+        let check_capacity =
+            || if has_learners { self.check_can_add_learner() } else { self.check_can_add_voter() };
+        let all =
+            self.check_can_join(agent).and_then(|()| self.check_quorum()).and_then(|()| check_capacity());
         all.and_then(|()| self.joining_server(node, agent)).err().unwrap_or(MembershipWaitReason::InLine)
     }
 

@@ -32,12 +32,12 @@ pub(super) struct PolicyEvaluator<'a> {
 
 impl<'a> PolicyEvaluator<'a> {
     pub(super) fn new(
-        look: &'a ClusterObservation,
-        times: &'a AbsenceTimers,
+        observation: &'a ClusterObservation,
+        timers: &'a AbsenceTimers,
         now: Instant,
         rules: Rules,
     ) -> Self {
-        Self { observation: look, timers: times, now, rules, tally: look.tally() }
+        Self { observation, timers, now, rules, tally: observation.tally() }
     }
 
     /// Returns every automatic change that the rules allow, in order of preference. Only the first is applied. The
@@ -66,11 +66,11 @@ impl<'a> PolicyEvaluator<'a> {
         tally.has_quorum() || !self.rules.has(Rule::Majority)
     }
 
-    /// Returns a voter other than `but` that is down, which blocks changes while the voter count is odd. Prefers a
+    /// Returns a voter other than `except` that is down, which blocks changes while the voter count is odd. Prefers a
     /// voter that is confirmed dead to one that is only unreachable.
     pub(super) fn first_down(
         &self,
-        but: Option<&ServerId>,
+        except: Option<&ServerId>,
     ) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
         let is_down = |voter: &ClusterMemberEntry| {
             if self.rules.has(Rule::UnreachableIsDown) {
@@ -79,7 +79,7 @@ impl<'a> PolicyEvaluator<'a> {
                 self.observation.is_dead(voter)
             }
         };
-        let down = || self.observation.voters().filter(|(id, voter)| Some(*id) != but && is_down(voter));
+        let down = || self.observation.voters().filter(|(id, voter)| Some(*id) != except && is_down(voter));
         let gone = down().find(|(_, voter)| self.observation.is_dead(voter));
         gone.or_else(|| down().next())
     }
@@ -119,8 +119,8 @@ impl<'a> PolicyEvaluator<'a> {
                 self.observation.agent_of(member).filter(|agent| agent.is_alive() && agent.is_proven)?;
             let (listed, address) = (member.address.as_ref()?, agent.address.as_ref()?);
             let without = VoterTally { up: self.tally.up - usize::from(member.is_up()), ..self.tally };
-            let bears = !member.is_voter || self.has_quorum(without);
-            let is_wanted = listed != address && bears && self.observation.settings.has_group_key;
+            let keeps_quorum = !member.is_voter || self.has_quorum(without);
+            let is_wanted = listed != address && keeps_quorum && self.observation.settings.has_group_key;
             is_wanted
                 .then(|| Change::UpdateAddress { member: named_member(id, member), address: address.clone() })
         };
@@ -215,12 +215,12 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns true if a new server is waiting at this dead voter's address. It can be added only after the voter is
     /// removed.
     fn has_joiner_at_same_address(&self, voter: &ClusterMemberEntry) -> bool {
-        let is_heir = |(node, agent): (&NodeId, &Agent)| {
+        let is_replacement = |(node, agent): (&NodeId, &Agent)| {
             let waits =
                 || matches!(self.check_can_join(agent), Err(MembershipWaitReason::VoterToReplace { .. }));
             agent.address == voter.address && self.is_candidate(*node, agent) && waits()
         };
-        self.observation.agents.iter().any(is_heir)
+        self.observation.agents.iter().any(is_replacement)
     }
 
     /// Returns removals for the members whose agents are leaving permanently.
@@ -291,18 +291,18 @@ impl<'a> PolicyEvaluator<'a> {
     pub(super) fn promotable_learners(
         &self,
     ) -> impl Iterator<Item = (&'a ServerId, &'a ClusterMemberEntry)> + use<'a> {
-        let judge = *self;
+        let policy = *self;
         let mut ready: Vec<_> =
-            self.observation.learners().filter(|(_, learner)| judge.is_promotable(learner)).collect();
+            self.observation.learners().filter(|(_, learner)| policy.is_promotable(learner)).collect();
         ready.sort_by_key(|(_, learner)| learner.node);
         ready.into_iter()
     }
 
     /// Returns true if this learner is ready for promotion. Cluster-wide conditions are not checked.
     pub(super) fn is_promotable(&self, learner: &ClusterMemberEntry) -> bool {
-        let is_willing = |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
+        let is_eligible = |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
         let has_caught_up = learner.seen == ObservedHealth::CaughtUp || !self.rules.has(Rule::CaughtUp);
-        has_caught_up && self.observation.agent_of(learner).is_some_and(is_willing)
+        has_caught_up && self.observation.agent_of(learner).is_some_and(is_eligible)
     }
 
     /// Returns the changes that add waiting servers, as learners or as voters.
@@ -413,17 +413,17 @@ impl<'a> PolicyEvaluator<'a> {
 
     /// Returns the agents whose servers may be added without an operator's request, ordered by node id.
     pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
-        let judge = *self;
+        let policy = *self;
         let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
         agents.filter(move |(node, agent)| {
-            judge.is_candidate(*node, agent) && judge.check_can_join(agent).is_ok()
+            policy.is_candidate(*node, agent) && policy.check_can_join(agent).is_ok()
         })
     }
 
     /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.
     pub(super) fn is_candidate(&self, node: NodeId, agent: &Agent) -> bool {
-        let is_willing = agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
-        is_willing && self.observation.member_of(node).is_none()
+        let is_eligible = agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
+        is_eligible && self.observation.member_of(node).is_none()
     }
 
     /// Checks whether an agent's server may be added without an operator's request.

@@ -30,8 +30,8 @@ type ObservationHistory = Vec<(ClusterObservation, Duration)>;
 struct HistoryGenerator(StdRng);
 
 impl HistoryGenerator {
-    fn chance(&mut self, in_a_hundred: u32) -> bool {
-        self.0.random_range(0..100) < in_a_hundred
+    fn chance(&mut self, percent: u32) -> bool {
+        self.0.random_range(0..100) < percent
     }
 
     fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
@@ -54,7 +54,7 @@ impl HistoryGenerator {
             6 => AgentLiveness::AwayForSome(away),
             _ => AgentLiveness::AwayForAll(away),
         };
-        let beside = self.one_of(&[
+        let server_state = self.one_of(&[
             AgentServerState::Unknown,
             AgentServerState::Blank,
             AgentServerState::Waiting,
@@ -69,7 +69,7 @@ impl HistoryGenerator {
             is_proven: self.chance(80),
             is_leaving: self.chance(10),
             address: self.address(),
-            ..fixture::agent(server, beside)
+            ..fixture::agent(server, server_state)
         }
     }
 
@@ -144,7 +144,10 @@ fn history(seed: u64) -> ObservationHistory {
 fn continuous_duration(history: &ObservationHistory, is: impl Fn(&ClusterObservation) -> bool) -> Duration {
     let mut held = Duration::ZERO;
     let mut observations = history.iter().rev();
-    assert!(observations.next().is_none_or(|(observation, _)| is(observation)), "it does not hold now");
+    assert!(
+        observations.next().is_none_or(|(observation, _)| is(observation)),
+        "the predicate must hold in the last observation"
+    );
     for (observation, gap) in observations {
         if !is(observation) || *gap > Duration::from_secs(60) {
             break;
@@ -213,50 +216,62 @@ macro_rules! rule {
 fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static str> {
     let observation = &history.last().unwrap().0;
     let (count, up) = tally_after(observation, &step.change);
-    rule!(step.on_version == observation.list.version, "on the condition of the version");
-    rule!(up > count / 2, "a majority of the new list is up");
+    rule!(step.on_version == observation.list.version, "a step must be conditional on the observed version");
+    rule!(up > count / 2, "a majority of the new configuration must be up");
     let all_up = voters(observation).iter().all(|voter| voter.seen != ObservedHealth::Down);
     let max = observation.settings.voters.map_or(
         if observation.list.kind.learner_room > 0 { usize::MAX } else { observation.settings.founders },
         super::VoterCount::get,
     );
     let grows = matches!(step.change, Change::AdmitVoter(_) | Change::Promote(_));
-    rule!(!grows || count <= max, "no more than --voters");
-    rule!(!grows || count % 2 == 1 || all_up, "outnumbers a voter that is not seen");
+    rule!(!grows || count <= max, "the voter count must not exceed --voters");
+    rule!(!grows || count % 2 == 1 || all_up, "the voter count must not become even while a voter is down");
     match &step.change {
         Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
-            let is_taken = all_up || observation.list.kind.admits_beside_the_dead;
-            rule!(is_taken || matches!(step.change, Change::AdmitVoter(_)), "a learner beside a dead voter");
+            let accepts_learner = all_up || observation.list.kind.admits_beside_the_dead;
+            rule!(
+                accepts_learner || matches!(step.change, Change::AdmitVoter(_)),
+                "this server rejects learners while a voter is down"
+            );
             let agent = &observation.agents[&joiner.node];
             let is_listed = observation.list.members.values().any(|member| member.node == Some(joiner.node));
-            rule!(is_eligible(agent) && !is_listed, "a living agent of a server that is not listed");
+            rule!(
+                is_eligible(agent) && !is_listed,
+                "a joining server must have an eligible agent and not be a member"
+            );
             rule!(
                 matches!(
                     agent.server,
                     AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
                 ),
-                "blank"
+                "a joining server must have no data"
             );
-            rule!(observation.settings.has_group_key && agent.is_proven, "proven");
-            rule!(observation.numbers.is_some() == joiner.number.is_some(), "numbered");
+            rule!(
+                observation.settings.has_group_key && agent.is_proven,
+                "the agent must prove the gossip key"
+            );
+            rule!(
+                observation.numbers.is_some() == joiner.number.is_some(),
+                "ordinal iff the server uses them"
+            );
         }
         Change::Promote(learner) => {
-            rule!(is_ready(observation, &observation.list.members[&learner.id]), "has caught up");
+            rule!(is_ready(observation, &observation.list.members[&learner.id]), "must be caught up");
         }
         Change::RemoveAndPromote { voter, learner } => {
-            rule!(observation.list.kind.can_swap, "can swap");
-            rule!(is_ready(observation, &observation.list.members[&learner.id]), "has caught up");
+            rule!(observation.list.kind.can_swap, "the server must support atomic swaps");
+            rule!(is_ready(observation, &observation.list.members[&learner.id]), "must be caught up");
             check_dead_long_enough(history, &voter.id)?;
         }
         Change::Remove(removed, why) => check_removal(history, &removed.id, *why)?,
         Change::UpdateAddress { member, address } => {
             let agent = agent_of(observation, &observation.list.members[&member.id]).unwrap();
-            rule!(agent.is_proven && agent.address.as_ref() == Some(address), "announced");
+            rule!(agent.is_proven && agent.address.as_ref() == Some(address), "must be advertised");
         }
     }
     if matches!(step.change, Change::AdmitVoter(_)) {
-        rule!(observation.list.kind.learner_room == 0, "has no learners");
-        rule!(!has_pending(observation), "one at a time");
+        rule!(observation.list.kind.learner_room == 0, "must join as a learner first");
+        rule!(!has_pending(observation), "voters must be added one at a time");
     }
     Ok(())
 }
@@ -275,11 +290,14 @@ fn check_dead_long_enough(
     removed: &crate::bootstrap::ServerId,
 ) -> Result<(), &'static str> {
     let observation = &history.last().unwrap().0;
-    rule!(is_gone(observation, &observation.list.members[removed]), "gone");
+    rule!(is_gone(observation, &observation.list.members[removed]), "the voter must be dead");
     let held = continuous_duration(history, |observation| {
         observation.list.members.get(removed).is_some_and(|it| it.is_voter && is_gone(observation, it))
     });
-    rule!(observation.settings.replace_failed.is_some_and(|timeout| held >= timeout), "gone for long enough");
+    rule!(
+        observation.settings.replace_failed.is_some_and(|timeout| held >= timeout),
+        "--replace-failed must have expired"
+    );
     Ok(())
 }
 
@@ -307,14 +325,14 @@ fn check_removal(
             // Two members never share an address, so a replacement at the same address needs the removal first.
             let inherits = addresses.contains(&&observation.list.members[removed].address);
             let ReconfigCapabilities { learner_room, admits_beside_the_dead, .. } = observation.list.kind;
-            let learns = observation.list.members.values().any(|member| !member.is_voter);
-            let needs_room = learner_room == 0 || !admits_beside_the_dead && !learns;
+            let has_learner = observation.list.members.values().any(|member| !member.is_voter);
+            let needs_room = learner_room == 0 || !admits_beside_the_dead && !has_learner;
             let takes_over = ready || inherits || !addresses.is_empty() && needs_room;
-            rule!(!is_odd || takes_over, "somebody takes its place");
-            rule!(!is_odd || inherits || !observation.list.kind.can_swap, "in one change");
+            rule!(!is_odd || takes_over, "an odd voter count needs a replacement");
+            rule!(!is_odd || inherits || !observation.list.kind.can_swap, "the swap must be atomic");
         }
         Removal::NotUp => {
-            rule!(listed.seen == ObservedHealth::Down, "not up");
+            rule!(listed.seen == ObservedHealth::Down, "the member must be down");
             let is_down = |observation: &ClusterObservation| {
                 observation
                     .list
@@ -324,22 +342,22 @@ fn check_removal(
             };
             rule!(
                 continuous_duration(history, is_down) >= Duration::from_secs(120),
-                "not up for two minutes"
+                "the member must have been down for two minutes"
             );
         }
         Removal::Leaves => {
             let agent = agent_of(observation, listed)
                 .filter(|agent| agent.life == AgentLiveness::Alive && agent.is_leaving);
-            rule!(agent.is_some(), "leaves");
+            rule!(agent.is_some(), "the agent must be alive and leaving");
             let mut others =
                 observation.list.members.iter().filter(|(id, member)| *id != removed && member.is_voter);
             let all_up = others.all(|(_, member)| member.seen != ObservedHealth::Down);
             rule!(
                 !listed.is_voter || !is_odd || all_up,
-                "from an odd list only while every other voter is up"
+                "with an odd voter count, every other voter must be up"
             );
         }
-        Removal::Asked => return Err("nobody has asked"),
+        Removal::Asked => return Err("no operator requested the removal"),
     }
     Ok(())
 }
@@ -347,12 +365,12 @@ fn check_removal(
 /// Returns every change that the rules allow after this history of observations.
 fn steps(history: &ObservationHistory, rules: Rules) -> Vec<Step> {
     let mut now = fixture::start();
-    let mut times = AbsenceTimers::default();
+    let mut timers = AbsenceTimers::default();
     for (observation, gap) in history {
-        times.observe(observation, now);
+        timers.observe(observation, now);
         now += *gap;
     }
-    PolicyEvaluator::new(&history.last().unwrap().0, &times, now, rules).allowed_steps()
+    PolicyEvaluator::new(&history.last().unwrap().0, &timers, now, rules).allowed_steps()
 }
 
 proptest! {
@@ -393,8 +411,8 @@ proptest! {
             Ok(RequestEvaluation::Does(plan)) => {
                 prop_assert_eq!(plan.step.on_version, observation.list.version);
                 let (count, up) = tally_after(observation, &plan.step.change);
-                let says = plan.notes.iter().any(|note| note.to_string().contains("has no quorum"));
-                prop_assert!(up > count / 2 || says && count == 2, "{}", plan);
+                let warns = plan.notes.iter().any(|note| note.to_string().contains("has no quorum"));
+                prop_assert!(up > count / 2 || warns && count == 2, "{}", plan);
                 let text = plan.to_string();
                 prop_assert!(text.starts_with("first "), "{}", text);
                 let all_up = voters(observation).iter().all(|voter| voter.seen != ObservedHealth::Down);
@@ -414,7 +432,7 @@ proptest! {
 /// The kind of test that fails when a rule is disabled.
 #[derive(PartialEq, Eq)]
 enum DetectingTest {
-    /// The model check in `checker/instances`.
+    /// The model check in `model_check/cases`.
     ModelCheck,
     /// The property tests in this file.
     Property,
@@ -451,11 +469,11 @@ fn detected_by(rule: Rule) -> DetectingTest {
 #[test]
 fn disabling_a_safety_rule_allows_an_unsafe_step() {
     for rule in Rule::ALL.iter().copied().filter(|rule| detected_by(*rule) != DetectingTest::ModelCheck) {
-        let is_missed = (0..20_000).any(|seed| {
+        let is_detected = (0..20_000).any(|seed| {
             let history = history(seed);
             steps(&history, Rules::without(rule)).iter().any(|step| check_step(&history, step).is_err())
         });
-        assert!(is_missed, "{rule:?} is left out, and no step is unsound");
+        assert!(is_detected, "disabling {rule:?} allowed no unsafe step");
     }
 }
 

@@ -30,16 +30,16 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(judge: PolicyEvaluator<'a>) -> Self {
-        Self { policy: judge }
+    pub(super) fn new(policy: PolicyEvaluator<'a>) -> Self {
+        Self { policy }
     }
 
     /// Evaluates a request to add, remove or replace a voter.
     ///
     /// # Errors
     /// Fails if the request is refused. The error gives the cause and the fix.
-    pub(super) fn evaluate(&self, ask: &OperatorRequest) -> PlannerResult {
-        match ask {
+    pub(super) fn evaluate(&self, request: &OperatorRequest) -> PlannerResult {
+        match request {
             OperatorRequest::Add(node) => self.add(*node),
             OperatorRequest::Remove(id) => self.remove(id),
             OperatorRequest::Replace(id) => self.replace(id),
@@ -223,8 +223,8 @@ impl<'a> Planner<'a> {
     ) -> PlannerResult {
         self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
         let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
-        let is_asked_for = own.filter(|_| !self.policy.observation.settings.has_group_key);
-        notes.extend(is_asked_for.map(|name| Note::AddAfterwards(name.to_owned())));
+        let needs_manual_add = own.filter(|_| !self.policy.observation.settings.has_group_key);
+        notes.extend(needs_manual_add.map(|name| Note::AddAfterwards(name.to_owned())));
         Ok(self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes))
     }
 

@@ -92,22 +92,22 @@ fn joining_server_is_added_as_learner_then_promoted() {
 
 #[test]
 fn learner_replaces_dead_voter_atomically_or_in_two_changes() {
-    for (kind, told) in
+    for (kind, expected) in
         [(ETCD, "remove a, which is gone"), (ZOOKEEPER, "remove a and promote d, in one change")]
     {
         let mut observation = look(kind, 3, 0);
         add(&mut observation, 3, false, ObservedHealth::CaughtUp);
         mark_down(&mut observation, 0, true);
         assert_eq!(step(&observation, 9), "", "{kind:?}");
-        assert_eq!(step(&observation, 10), told);
+        assert_eq!(step(&observation, 10), expected);
         observation.settings.replace_failed = None;
         assert_eq!(step(&observation, 600), "", "--replace-failed never");
         observation.settings.replace_failed = Some(MINUTE);
         agent_mut(&mut observation, 0).life = AgentLiveness::AwayForSome(AbsenceReason::Failed);
-        assert_eq!(step(&observation, 10), "", "some still see its agent");
+        assert_eq!(step(&observation, 10), "", "some agents still see its agent as alive");
         mark_down(&mut observation, 0, true);
         member_mut(&mut observation, 0).node = None;
-        assert_eq!(step(&observation, 10), "", "nobody knows an agent of it");
+        assert_eq!(step(&observation, 10), "", "the voter has no known agent");
     }
 }
 
@@ -154,22 +154,22 @@ fn strict_reconfig_check_removes_dead_voter_before_adding_learner() {
     );
     let mut learner = observation.clone();
     add(&mut learner, 4, false, ObservedHealth::Up);
-    assert_eq!(step(&learner, 10), "", "it is about to be ready");
+    assert_eq!(step(&learner, 10), "", "a learner is already catching up");
     agent_mut(&mut observation, 3).is_proven = false;
-    assert_eq!(step(&observation, 10), "", "nobody may take its place");
+    assert_eq!(step(&observation, 10), "", "no server is eligible to replace it");
 }
 
 #[test]
 fn long_gap_between_observations_resets_timers() {
     let mut observation = look(CHRONIK, 4, 0);
     mark_down(&mut observation, 0, true);
-    for (apart, told) in
+    for (apart, expected) in
         [(MAX_OBSERVATION_GAP, true), (MAX_OBSERVATION_GAP + Duration::from_millis(1), false)]
     {
         let mut admission = Admission::default();
         let begin = start();
         let last = (0..15).map(|at| admission.handle_look(&observation, begin + apart * at)).last().unwrap();
-        assert_eq!(last.step.is_some(), told, "{apart:?}");
+        assert_eq!(last.step.is_some(), expected, "{apart:?}");
     }
 }
 
@@ -193,11 +193,11 @@ fn added_member_is_removed_unless_it_starts_within_two_minutes() {
     let mut waiting = look(CHRONIK, 3, 0);
     waiting.list.members.insert(member(3), member_entry(3, true, ObservedHealth::Down));
     waiting.agents.insert(id(3), agent(3, AgentServerState::Waiting));
-    let told = "remove d, which was admitted but is not running";
-    assert_eq!((step(&waiting, 1).as_str(), step(&waiting, 2).as_str()), ("", told));
+    let expected = "remove d, which was admitted but is not running";
+    assert_eq!((step(&waiting, 1).as_str(), step(&waiting, 2).as_str()), ("", expected));
     let mut begun = waiting.clone();
     agent_mut(&mut begun, 3).server = AgentServerState::Begun;
-    assert_eq!(step(&begun, 600), "", "it may have voted: it is a voter that is down");
+    assert_eq!(step(&begun, 600), "", "a started server may have voted, so it stays");
     let then = |middle: &ClusterObservation, last: &ClusterObservation| {
         let mut admission = Admission::default();
         let begin = start();
@@ -206,15 +206,15 @@ fn added_member_is_removed_unless_it_starts_within_two_minutes() {
         let step = admission.handle_look(last, begin + MINUTE * 2).step;
         step.map(|step| step.change.to_string()).unwrap_or_default()
     };
-    assert_eq!(then(&begun, &begun), told, "it never was up");
+    assert_eq!(then(&begun, &begun), expected, "the server was never seen up");
     let mut up = begun.clone();
     member_mut(&mut up, 3).seen = ObservedHealth::Up;
-    assert_eq!(then(&up, &begun), "", "it was up");
+    assert_eq!(then(&up, &begun), "", "the server was seen up");
     let mut has_run = begun.clone();
     member_mut(&mut has_run, 3).has_run = Some(true);
-    assert_eq!(then(&has_run, &has_run), "", "the list says that it has run");
+    assert_eq!(then(&has_run, &has_run), "", "the member list shows that it has run");
     member_mut(&mut has_run, 3).has_run = Some(false);
-    assert_eq!(step(&has_run, 2), told, "the list says that it has not");
+    assert_eq!(step(&has_run, 2), expected, "the member list shows that it never ran");
 }
 
 #[test]
@@ -307,10 +307,10 @@ fn dead_voters_past_their_timeout_may_be_removed_together() {
     mark_down(&mut observation, 4, true);
     (6..=10).for_each(|minute| drop(admission.handle_look(&observation, at(minute))));
     let change = |why| Change::Remove(named_member(&member(3), &observation.list.members[&member(3)]), why);
-    let beside = |why, minutes| admission.gone_beside(&change(why), &observation, at(minutes)).len();
-    assert_eq!(beside(Removal::Gone, 10), 1, "the other one may come back yet");
-    assert_eq!(beside(Removal::Gone, 16), 2);
-    assert_eq!(beside(Removal::Asked, 10), 2, "an operator has spoken");
+    let removable = |why, minutes| admission.gone_beside(&change(why), &observation, at(minutes)).len();
+    assert_eq!(removable(Removal::Gone, 10), 1, "the second voter's timeout has not expired");
+    assert_eq!(removable(Removal::Gone, 16), 2);
+    assert_eq!(removable(Removal::Asked, 10), 2, "a requested removal ignores the timeout");
 }
 
 #[test]
@@ -339,16 +339,16 @@ fn address_update_needs_quorum_of_other_voters() {
     assert_eq!(
         step(&observation, 0),
         "change the address of b to 10.0.1.1:1",
-        "it is up, and two others are"
+        "the other two voters form a quorum"
     );
     mark_down(&mut observation, 0, false);
-    assert_eq!(step(&observation, 0), "", "a wrong one would cost the quorum");
+    assert_eq!(step(&observation, 0), "", "a wrong address would cost the quorum");
     let mut moved = observation.clone();
     member_mut(&mut moved, 0).seen = ObservedHealth::Up;
     member_mut(&mut moved, 1).seen = ObservedHealth::Down;
-    assert_eq!(step(&moved, 0), "change the address of b to 10.0.1.1:1", "it is not seen anyway");
+    assert_eq!(step(&moved, 0), "change the address of b to 10.0.1.1:1", "b is already unreachable");
     moved.settings.has_group_key = false;
-    assert_eq!(step(&moved, 0), "", "anybody could announce it");
+    assert_eq!(step(&moved, 0), "", "without a gossip key, the address could be forged");
 }
 
 #[test]
@@ -509,9 +509,9 @@ fn reachable_voter_is_not_removed_when_its_agent_is_gone() {
     let mut observation = look(ETCD, 4, 0);
     mark_down(&mut observation, 0, true);
     member_mut(&mut observation, 0).seen = ObservedHealth::Up;
-    assert_eq!(step(&observation, 60), "", "the leader sees its server, whatever is said of its agent");
-    let mut times = AbsenceTimers::default();
-    times.observe(&observation, start());
-    let steps = PolicyEvaluator::new(&observation, &times, start(), Rules::ALL).allowed_steps();
+    assert_eq!(step(&observation, 60), "", "the leader can still reach the server");
+    let mut timers = AbsenceTimers::default();
+    timers.observe(&observation, start());
+    let steps = PolicyEvaluator::new(&observation, &timers, start(), Rules::ALL).allowed_steps();
     assert!(!steps.iter().any(|step| matches!(step.change, Change::Remove(_, Removal::Gone))));
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use super::membership_change::NamedMember;
 use crate::node::NodeId;
 
-/// Reason why a membership change must wait. [`MembershipWaitReason::code`] is machine-readable; the `Display` text describes the
-/// problem and its fix.
+/// Reason why a membership change must wait. [`MembershipWaitReason::code`] is machine-readable; the `Display` text
+/// describes the problem and its fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipWaitReason {
     /// A voter is confirmed dead and has not been replaced yet.

@@ -48,24 +48,19 @@ impl LocalServerTracker {
         self.is_unresponsive &= report.once;
         let mut before = None;
         let reached = report.starts;
-        let next_note = (now + PROGRESS_RECORD_INTERVAL.0, PROGRESS_RECORD_INTERVAL.0 * 2);
-        let mut heartbeat = Heartbeat {
-            report,
-            at: now,
-            is_repeated: false,
-            latest_progress: reached,
-            next_record: next_note,
-        };
+        let next_record = (now + PROGRESS_RECORD_INTERVAL.0, PROGRESS_RECORD_INTERVAL.0 * 2);
+        let mut heartbeat =
+            Heartbeat { report, at: now, is_repeated: false, latest_progress: reached, next_record };
         if let Some(last) = self.last.take() {
             let is_same = last.report.server_id == heartbeat.report.server_id;
-            let runs_on = is_same && !heartbeat.report.once && reached >= last.latest_progress;
+            let is_same_run = is_same && !heartbeat.report.once && reached >= last.latest_progress;
             let starts = last.report.starts;
-            let says_the_same = last.report == ServerReport { starts, ..heartbeat.report.clone() };
-            heartbeat.is_repeated = is_same && (last.is_repeated || says_the_same);
+            let is_unchanged = last.report == ServerReport { starts, ..heartbeat.report.clone() };
+            heartbeat.is_repeated = is_same && (last.is_repeated || is_unchanged);
             let (due, pause) = last.next_record;
-            if runs_on && now < due {
+            if is_same_run && now < due {
                 (heartbeat.report.starts, heartbeat.next_record) = (last.report.starts, last.next_record);
-            } else if runs_on {
+            } else if is_same_run {
                 heartbeat.next_record = (now + pause, (pause * 2).min(PROGRESS_RECORD_INTERVAL.1));
             } else if last.latest_progress > last.report.starts {
                 before = Some(ServerReport { starts: last.latest_progress, ..last.report });
@@ -112,21 +107,21 @@ mod tests {
 
     #[test]
     fn repeated_report_counts_as_heartbeat() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let blank = ServerReport::blank("s1".to_owned().try_into().unwrap());
         let report = |has_state| ServerReport { has_state, ..blank.clone() };
         let mut server = LocalServerTracker::default();
         server.record_report(report(false), now);
         server.record_report(report(true), now);
-        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None, "it has said two things, each once");
+        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None, "differing reports are no heartbeat");
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
         assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
         server.mark_unresponsive();
-        assert_eq!(server.is_up(now), Some(false), "asked, it gave no answer");
+        assert_eq!(server.is_up(now), Some(false), "the server did not respond to polls");
         server.record_report(ServerReport { once: true, ..report(true) }, now);
-        assert_eq!(server.is_up(now), Some(false), "a word for once is that of another program");
+        assert_eq!(server.is_up(now), Some(false), "a one-off report is not a heartbeat");
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
         server.mark_unresponsive();
@@ -138,32 +133,33 @@ mod tests {
 
     #[test]
     fn progress_is_recorded_periodically_and_before_it_regresses() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
         let running = ServerReport::running("s1".to_owned().try_into().unwrap(), None, None);
         let report = |starts, once| ServerReport { once, starts: Some(starts), ..running.clone() };
         let mut server = LocalServerTracker::default();
-        let mut noted = |starts, once, now| -> Vec<u64> {
-            let (before, noted) = server.record_report(report(starts, once), now);
-            before.into_iter().chain([noted]).filter_map(|report| report.starts).collect()
+        let mut recorded = |starts, once, now| -> Vec<u64> {
+            let (before, recorded) = server.record_report(report(starts, once), now);
+            before.into_iter().chain([recorded]).filter_map(|report| report.starts).collect()
         };
-        assert_eq!(noted(5, true, now), [5]);
-        assert_eq!(noted(6, false, at(1)), [5]);
-        assert_eq!(noted(9, false, at(2)), [9], "two seconds have passed");
-        assert_eq!(noted(12, false, at(5)), [9]);
-        assert_eq!(noted(13, false, at(6)), [13], "and four more");
-        assert_eq!(noted(15, false, at(7)), [13]);
-        assert_eq!(noted(7, true, at(8)), [15, 7], "its data was replaced while it was down");
-        assert_eq!(noted(8, false, at(9)), [7]);
-        assert_eq!(noted(3, false, at(10)), [8, 3], "it was started by somebody else");
-        let notes = (0..600).filter(|second| noted(100 + second, false, at(100 + second)) == [100 + second]);
-        assert_eq!(notes.count(), 13, "in ten minutes");
+        assert_eq!(recorded(5, true, now), [5]);
+        assert_eq!(recorded(6, false, at(1)), [5]);
+        assert_eq!(recorded(9, false, at(2)), [9], "two seconds have passed");
+        assert_eq!(recorded(12, false, at(5)), [9]);
+        assert_eq!(recorded(13, false, at(6)), [13], "the interval has doubled");
+        assert_eq!(recorded(15, false, at(7)), [13]);
+        assert_eq!(recorded(7, true, at(8)), [15, 7], "its data was replaced while it was down");
+        assert_eq!(recorded(8, false, at(9)), [7]);
+        assert_eq!(recorded(3, false, at(10)), [8, 3], "a heartbeat reports less progress");
+        let notes =
+            (0..600).filter(|second| recorded(100 + second, false, at(100 + second)) == [100 + second]);
+        assert_eq!(notes.count(), 13, "recordings in ten minutes");
     }
 
     #[test]
     fn server_that_never_answers_polls_is_down() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
         let mut server = LocalServerTracker::default();
         assert_eq!(server.is_up(now), None);

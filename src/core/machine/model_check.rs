@@ -113,7 +113,7 @@ struct SeedCheckModel {
 }
 
 impl SeedCheckModel {
-    fn new(is_keyed: bool, occupant: SeedProgram, mutant: Option<Mutant>) -> Self {
+    fn new(is_keyed: bool, program: SeedProgram, mutant: Option<Mutant>) -> Self {
         #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
         let now = Instant::now();
         let config = Config {
@@ -136,11 +136,11 @@ impl SeedCheckModel {
         machine.set_seeds([addr(2)], now);
         machine.finish_input(now);
         let is_trusted =
-            mutant == Some(Mutant::TrustsUnauthenticatedPeer) && occupant == SeedProgram::Unencrypted;
-        let has_key = is_keyed && (occupant != SeedProgram::Unencrypted || is_trusted);
-        let cluster = if occupant == SeedProgram::OlderOfOtherCluster { "green" } else { "blue" };
+            mutant == Some(Mutant::TrustsUnauthenticatedPeer) && program == SeedProgram::Unencrypted;
+        let has_key = is_keyed && (program != SeedProgram::Unencrypted || is_trusted);
+        let cluster = if program == SeedProgram::OlderOfOtherCluster { "green" } else { "blue" };
         let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
-        Self { machine, now, is_keyed, program: occupant, wire, mutant }
+        Self { machine, now, is_keyed, program, wire, mutant }
     }
 
     fn is_incompatible(&self) -> bool {
@@ -225,7 +225,7 @@ impl SeedCheckModel {
             }
             Step::Wait => self.wait(),
             Step::Answer => {
-                return self.end_dials(|world, dial| world.respond(dial).ok_or(DialError::Closed));
+                return self.end_dials(|model, dial| model.respond(dial).ok_or(DialError::Closed));
             }
             Step::Refuse => {
                 if mutant == Some(Mutant::ForgetsWhenDown) {
@@ -269,10 +269,10 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
     let steps = [Answer, Wait, Refuse, Delist, Vouch];
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
     let traces = traces.as_flattened().as_flattened();
-    let occupants = [Older, Unencrypted, Newer, Compatible, UnknownEnvelope, OlderOfOtherCluster, NotAnAgent];
-    let worlds = occupants.into_iter().flat_map(|occupant| [(true, occupant), (false, occupant)]);
-    let mut runs = worlds.flat_map(|(key, occupant)| traces.iter().map(move |trace| (key, occupant, *trace)));
-    runs.find(|(is_keyed, occupant, trace)| !SeedCheckModel::new(*is_keyed, *occupant, mutant).holds(*trace))
+    let programs = [Older, Unencrypted, Newer, Compatible, UnknownEnvelope, OlderOfOtherCluster, NotAnAgent];
+    let cases = programs.into_iter().flat_map(|program| [(true, program), (false, program)]);
+    let mut runs = cases.flat_map(|(key, program)| traces.iter().map(move |trace| (key, program, *trace)));
+    runs.find(|(is_keyed, program, trace)| !SeedCheckModel::new(*is_keyed, *program, mutant).holds(*trace))
 }
 
 #[test]
@@ -292,22 +292,22 @@ fn each_mutant_is_caught() {
 #[test]
 fn wait_reason_names_incompatible_peer_until_upgraded() {
     for is_keyed in [false, true] {
-        let mut world = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
-        world.take_step(Step::Answer);
-        world.wait();
+        let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
+        model.take_step(Step::Answer);
+        model.wait();
         let reasons: Vec<_> =
-            world.machine.founding().decision.reasons().iter().map(ToString::to_string).collect();
+            model.machine.founding().decision.reasons().iter().map(ToString::to_string).collect();
         let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
                         cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         assert_eq!(reasons, [expected]);
-        let mut upgraded = gossip(2, is_keyed, world.now);
-        world.end_dials(|world, dial| {
-            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), world.now).ok_or(DialError::Closed)
+        let mut upgraded = gossip(2, is_keyed, model.now);
+        model.end_dials(|model, dial| {
+            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), model.now).ok_or(DialError::Closed)
         });
-        let version = world.machine.gossip().agent_version(key(2).id()).map(AsRef::as_ref);
+        let version = model.machine.gossip().agent_version(key(2).id()).map(AsRef::as_ref);
         assert_eq!(version, Some(env!("CARGO_PKG_VERSION")));
-        world.wait();
-        assert!(world.has_bootstrapped());
+        model.wait();
+        assert!(model.has_bootstrapped());
     }
 }

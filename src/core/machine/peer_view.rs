@@ -144,12 +144,12 @@ impl PeerViewBuilder<'_> {
     /// knows only second-hand. That contact may be the last missing precondition.
     pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
-        let is_met = |member: &Member| {
+        let is_newly_direct = |member: &Member| {
             seen.get(&member.id).is_some_and(|known| known.contact == Contact::Reported)
                 && self.contact(member, now) == Contact::Direct
         };
         let waits = self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
-        waits && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS && members.values().any(is_met)
+        waits && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS && members.values().any(is_newly_direct)
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
@@ -163,7 +163,7 @@ impl PeerViewBuilder<'_> {
     }
 
     fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
-        let news = member.founding;
+        let summary = member.founding;
         PeerViewEntry {
             founder: Founder {
                 id: member.id,
@@ -175,10 +175,10 @@ impl PeerViewBuilder<'_> {
             role: member.role,
             contact: self.contact(member, now),
             expect: member.expect.map(NonZeroU16::get),
-            named: news.named,
-            cluster_id: news.cluster_id,
-            attestation: news.attestation,
-            knowledge: news.knowledge,
+            named: summary.named,
+            cluster_id: summary.cluster_id,
+            attestation: summary.attestation,
+            knowledge: summary.knowledge,
         }
     }
 
@@ -213,10 +213,10 @@ pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> D
 /// Returns true if a member must be counted as a possible voter in bootstrap: a server that has not ruled out voting,
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
-    let has_said_nothing = member.id.is_printed_as(member.name.as_str());
+    let lacks_metadata = member.id.is_printed_as(member.name.as_str());
     let BootstrapSummary { may_vote, has_voted, .. } = member.founding;
     let is_leaving = member.status == MemberStatus::Left;
-    has_said_nothing || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
+    lacks_metadata || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
 }
 
 /// Returns a node's `zone` tag, which is used to spread founders across zones.

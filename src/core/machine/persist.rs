@@ -43,8 +43,8 @@ impl EpochSaveState {
     }
 
     /// Combines the current epoch and the unsaved bootstrap state into one pending write.
-    pub(super) fn save(&self, founding: UnsavedRecord) -> Save {
-        Save { epoch: self.epoch, bootstrap: founding }
+    pub(super) fn save(&self, bootstrap: UnsavedRecord) -> Save {
+        Save { epoch: self.epoch, bootstrap }
     }
 
     /// Records that a write has completed, and returns its bootstrap part.

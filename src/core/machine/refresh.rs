@@ -21,7 +21,7 @@ impl Machine {
         self.server.mark_unknown();
     }
 
-    /// Passes what gossip and the providers know to the bootstrap, and starts the protocol checks that it has to wait for.
+    /// Passes the current members and seeds to bootstrap, and starts the protocol checks that it must wait for.
     pub(super) fn update_peer_view(&mut self, now: Instant) {
         let mut peer_view = self.peer_view_builder().build(now);
         let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
@@ -38,7 +38,7 @@ impl Machine {
     /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
     pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
-        let news = BootstrapSummary {
+        let summary = BootstrapSummary {
             cluster_id: cluster.map(|cluster| cluster.id),
             config_index: cluster.map_or(0, |cluster| cluster.config_index),
             established: cluster.is_some_and(|cluster| cluster.established),
@@ -50,8 +50,8 @@ impl Machine {
             has_voted: self.bootstrap.has_voted(),
         };
         let own = self.gossip.own_metadata();
-        if own.founding != news || self.former_id.is_some() && former_id::lacks_tag(&own.tags) {
-            let mut metadata = Metadata { founding: news, ..self.gossip.own_metadata().clone() };
+        if own.founding != summary || self.former_id.is_some() && former_id::lacks_tag(&own.tags) {
+            let mut metadata = Metadata { founding: summary, ..self.gossip.own_metadata().clone() };
             former_id::add_tag(&mut metadata.tags, self.former_id);
             if let Err(error) = self.gossip.set_metadata(metadata, now) {
                 tracing::error!(%error, "cannot publish the bootstrap state to peers");

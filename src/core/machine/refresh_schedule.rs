@@ -73,25 +73,25 @@ mod tests {
 
     #[test]
     fn changes_refresh_immediately_and_ages_once_a_second() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let now = Instant::now();
-        let mut review = RefreshTracker::new(now);
-        assert_eq!(review.poll_refresh(1, now), RefreshReason::Changed);
-        review.mark_seen(1);
-        assert!(review.take_outdated() && !review.take_outdated());
-        assert_eq!(review.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2), RefreshReason::NotDue);
-        assert_eq!(review.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2), RefreshReason::Changed);
-        review.mark_seen(2);
+        let mut tracker = RefreshTracker::new(now);
+        assert_eq!(tracker.poll_refresh(1, now), RefreshReason::Changed);
+        tracker.mark_seen(1);
+        assert!(tracker.take_outdated() && !tracker.take_outdated());
+        assert_eq!(tracker.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2), RefreshReason::NotDue);
+        assert_eq!(tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2), RefreshReason::Changed);
+        tracker.mark_seen(2);
         assert_eq!(
-            review.poll_refresh(2, now + AGE_CHECK_INTERVAL),
+            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL),
             RefreshReason::NotDue,
-            "it was looked at half a second ago"
+            "the last refresh was half a second ago"
         );
         assert_eq!(
-            review.poll_refresh(2, now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2),
+            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2),
             RefreshReason::Aged
         );
-        review.force_refresh();
-        assert_eq!(review.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2), RefreshReason::Changed);
+        tracker.force_refresh();
+        assert_eq!(tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2), RefreshReason::Changed);
     }
 }

@@ -32,8 +32,8 @@ pub fn way_to(member: &Member) -> Option<ProbedPath> {
     member.status.is_active().then_some(ProbedPath { to: member.id, by: member.reach, rtt_us })
 }
 
-/// Passes a peer's message to the membership RPC with a snapshot of the current state. Returns `RpcDispatch::Foreign` if the
-/// message belongs to another protocol.
+/// Passes a peer's message to the membership RPC with a snapshot of the current state. Returns `RpcDispatch::Foreign`
+/// if the message belongs to another protocol.
 pub(super) fn handle_rpc_message(
     rpc: &mut MembershipRpc,
     (gossip, membership, bootstrap): (&Gossip, &Membership, &Bootstrap),
@@ -42,12 +42,12 @@ pub(super) fn handle_rpc_message(
 ) -> RpcDispatch {
     let AgentStatusReport { server, number, .. } = own_status_report(bootstrap, now);
     let me = gossip.me().id;
-    let is_there = |id| membership.members.get(&id).is_some_and(|member| member.status.is_active());
-    let is_active = |id| id == me || is_there(id);
+    let is_active_member = |id| membership.members.get(&id).is_some_and(|member| member.status.is_active());
+    let is_active = |id| id == me || is_active_member(id);
     let has_key = gossip.keyring().is_some();
     let cluster = bootstrap.cluster();
-    let is_voters = |id| cluster.is_some_and(|cluster| cluster.has_voter(id));
-    let may_wish = |id| has_key || is_voters(id);
+    let is_voter = |id| cluster.is_some_and(|cluster| cluster.has_voter(id));
+    let may_wish = |id| has_key || is_voter(id);
     let way = |to| (to != me).then(|| way_to(membership.members.get(&to)?)).flatten();
     let view = RpcContext { server, number, is_active: &is_active, way: &way, may_wish: &may_wish };
     rpc.handle(from, bytes, &view, now)

@@ -23,7 +23,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
     Instant::now()
 }
 
@@ -155,7 +155,7 @@ fn every_possible_voter_is_counted() {
     let counted: Vec<NodeId> = members.iter().filter(|(_, counts)| *counts).map(|(it, _)| it.id).collect();
     let members = members.into_iter().map(|(member, _)| (member.id, member)).collect();
     let membership = Membership { index: 1, members };
-    let lookout = PeerViewBuilder {
+    let builder = PeerViewBuilder {
         gossip: &gossip,
         membership: &membership,
         seeds: &Seeds::new(),
@@ -163,14 +163,14 @@ fn every_possible_voter_is_counted() {
         seed_wait: SeedWaitPolicy::default(),
         duplicate: None,
     };
-    let peer_view = lookout.build(now);
+    let peer_view = builder.build(now);
     assert_eq!(peer_view.counted.ids.keys().copied().collect::<Vec<_>>(), counted);
-    assert_eq!(peer_view.nodes.len(), 12, "this node is no other one");
+    assert_eq!(peer_view.nodes.len(), 12, "the view excludes this node");
     let contacts = [1, 2, 3, 6].map(|number| peer_view.nodes[&id(number)].contact);
     assert_eq!(
         contacts,
         [Contact::Reported, Contact::Reported, Contact::Remembered, Contact::Remembered],
-        "it has heard from none of them"
+        "no member is in direct contact"
     );
 }
 
@@ -184,24 +184,24 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     let listed = [addr(0), addr(1), addr(2), addr(3), v6];
     let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
     let of = |both_families| {
-        let awaited = SeedWaitPolicy { both_families, ..SeedWaitPolicy::default() };
-        let lookout = PeerViewBuilder {
+        let seed_wait = SeedWaitPolicy { both_families, ..SeedWaitPolicy::default() };
+        let builder = PeerViewBuilder {
             gossip: &gossip,
             membership: &membership,
             seeds: &seeds,
             forgotten: &forgotten,
-            seed_wait: awaited,
+            seed_wait,
             duplicate: None,
         };
-        let peer_view = lookout.build(now);
-        assert_eq!(peer_view.seeds, 4, "without its own address");
+        let peer_view = builder.build(now);
+        assert_eq!(peer_view.seeds, 4, "this node's own address is not counted");
         peer_view.counted.silent.into_iter().filter(|silent| *silent != addr(0)).collect::<Vec<_>>()
     };
     assert_eq!(of(false), [addr(3)]);
     assert_eq!(of(true), [addr(3), v6]);
     let later = peer_view::build_seed_list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
     let since: Vec<_> = later.values().map(|SeedListing { since, .. }| *since).collect();
-    assert_eq!(since, [now, now + SECOND], "it has been listed since then");
+    assert_eq!(since, [now, now + SECOND], "a seed keeps the time at which it was first listed");
 }
 
 #[test]
@@ -213,10 +213,10 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     machine.bootstrap.handle_sightings(peer_view, now);
     assert!(!machine.peer_view_builder().has_aged(&machine.bootstrap, now));
     machine.seeds = peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
-    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "a silent address");
+    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "new unresponsive seed");
     machine.seeds.clear();
     machine.membership.members.insert(id(1), member(1, MemberStatus::Failed, [true; 2], now));
-    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "no contact any more");
+    assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "the member has failed");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn strict_seed_gate_waits_for_pending_provider() {
     }
     machine.set_seeds(["[fd00::4]:7946".parse::<SocketAddr>().unwrap()], now);
     machine.finish_input(now);
-    assert!(!reasons(&machine).contains(&"unheard_seeds"), "of a family that this node does not speak");
+    assert!(!reasons(&machine).contains(&"unheard_seeds"), "a seed of the other IP family is ignored");
     machine.await_both_families();
     machine.refresh_tracker.force_refresh();
     machine.finish_input(now);
@@ -243,7 +243,7 @@ fn failed_write_is_a_fault_until_retry_succeeds() {
     let mut machine = machine(now);
     assert!(machine.fault().is_none() && machine.is_durable() && !machine.awaits_save());
     machine.epoch_state.begin(Epoch(2));
-    assert!(machine.awaits_save(), "its new start is not on disk");
+    assert!(machine.awaits_save(), "the new epoch is not on disk");
     let save = machine.poll_save().unwrap();
     assert_eq!(save.record().epoch, Epoch(2));
     machine.save_failed("disk full".to_owned(), now);
@@ -295,7 +295,7 @@ fn provider_zone_is_used_unless_zone_tag_is_set() {
     machine.announce([].into(), rack.clone(), now).unwrap();
     machine.announce(endpoints.clone(), rack, now).unwrap();
     assert_eq!((zone(&machine), &machine.gossip.own_metadata().endpoints), (None, &endpoints));
-    for _told in 0..2 {
+    for _ in 0..2 {
         machine.note_zone("west", now);
         assert_eq!(zone(&machine).as_deref(), Some("west"));
     }
@@ -307,12 +307,12 @@ fn provider_zone_is_used_unless_zone_tag_is_set() {
 /// Returns a machine whose local server has cluster data and sends heartbeats.
 fn established(now: Instant) -> Machine {
     let mut machine = machine(now);
-    assert!(machine.has_aged(now), "while no cluster is known, facts are looked at in any case");
+    assert!(machine.has_aged(now), "always true until a cluster is known");
     let report =
         ServerReport { has_state: true, cluster_id: Some([7; 16].into()), ..empty_server_report("a") };
     machine.server_attests(report.clone(), now);
     machine.server_attests(report, now);
-    assert!(!machine.is_durable(), "its word is not on disk");
+    assert!(!machine.is_durable(), "the server's report is not on disk");
     save(&mut machine, now);
     assert!(machine.is_durable() && machine.founding().cluster.is_some());
     machine
@@ -337,13 +337,13 @@ fn missed_heartbeats_are_detected_without_input() {
 fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
     let machine = established(now);
-    let news = machine.gossip.own_metadata().founding;
-    assert_eq!((news.cluster_id, news.attestation), (Some([7; 16].into()), Attestation::HoldsData));
+    let summary = machine.gossip.own_metadata().founding;
+    assert_eq!((summary.cluster_id, summary.attestation), (Some([7; 16].into()), Attestation::HoldsData));
     assert_eq!(machine.account(now).server, ReportedServerState::Begun);
     let mut waiting = self::machine(now);
     assert_eq!(waiting.account(now).server, ReportedServerState::Unknown);
     waiting.server_attests(empty_server_report("a"), now);
-    assert_eq!(waiting.account(now).server, ReportedServerState::Unknown, "nobody waits to start it");
+    assert_eq!(waiting.account(now).server, ReportedServerState::Unknown, "no launcher is waiting");
     waiting.server_attests(ServerReport { once: true, ..empty_server_report("a") }, now);
     assert_eq!(waiting.account(now).server, ReportedServerState::Waiting);
 }
@@ -412,20 +412,20 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
         );
     };
     other.council.survey([id(0)].into(), &[id(0), id(1), id(2)].into(), now);
-    let (_, question) = other.council.poll_talk().unwrap();
-    take(&mut machine, id(1), &question);
-    let (_, answer) = machine.council.poll_talk().unwrap();
-    take(&mut other, id(0), &answer);
+    let (_, request) = other.council.poll_talk().unwrap();
+    take(&mut machine, id(1), &request);
+    let (_, response) = machine.council.poll_talk().unwrap();
+    take(&mut other, id(0), &response);
     let Some(membership_rpc::Event::Surveyed(_, reports)) = other.council.poll_event() else {
-        panic!("no end")
+        panic!("the survey did not finish")
     };
     let account = &reports[&id(0)];
     assert_eq!([0, 1, 2].map(|number| account.has_away(id(number))), [false, false, true]);
     assert_eq!(account.ways.iter().map(|way| way.to).collect::<Vec<_>>(), [id(1)]);
-    for (from, is_taken) in [(1, true), (2, false)] {
+    for (from, is_accepted) in [(1, true), (2, false)] {
         other.council.wish(id(0), membership_rpc::ChangeOperation::Remove, "c".to_owned(), None);
         let (_, request) = other.council.poll_talk().unwrap();
         take(&mut machine, id(from), &request);
-        assert_eq!(machine.council.poll_event().is_some(), is_taken);
+        assert_eq!(machine.council.poll_event().is_some(), is_accepted);
     }
 }

@@ -22,7 +22,10 @@ fn key_round_trips_and_keeps_its_node_id() {
     let text = serde_json::to_string(&key(1)).unwrap();
     let again: NodeKey = serde_json::from_str(&text).unwrap();
     assert_eq!((again.id(), again.id() == key(2).id()), (key(1).id(), false));
-    assert!(!format!("{again:?}").contains(text.trim_matches('"')), "the log shows no secret");
+    assert!(
+        !format!("{again:?}").contains(text.trim_matches('"')),
+        "Debug output must not reveal the secret"
+    );
 }
 
 /// Verification must fail if any byte is altered, or if the cluster name or statement kind differs.

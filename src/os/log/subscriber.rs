@@ -75,16 +75,18 @@ impl LogDestination {
 /// # Errors
 /// Fails if the writer thread cannot be spawned.
 pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
-    let reader = LogDestination::detect();
-    let log =
-        Log::on_standard_error(reader == LogDestination::ColourTerminal, reader == LogDestination::Journal)?;
+    let destination = LogDestination::detect();
+    let log = Log::on_standard_error(
+        destination == LogDestination::ColourTerminal,
+        destination == LogDestination::Journal,
+    )?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(log.clone())
         // Internal errors would be printed by a macro that panics if standard error is closed.
         .log_internal_errors(false)
-        .with_ansi(reader == LogDestination::ColourTerminal);
-    let levels = match (is_json, reader) {
+        .with_ansi(destination == LogDestination::ColourTerminal);
+    let levels = match (is_json, destination) {
         (true, _) => install_with_filter(lines.json().flatten_event(true).finish(), levels),
         (false, LogDestination::Journal) => {
             install_with_filter(lines.without_time().with_level(false).finish(), levels)
@@ -101,9 +103,10 @@ where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
     // At debug and trace level, the AWS SDK logs requests with session tokens and key ids. Always suppress those.
-    let discreet = filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
-    let (asked, handle) = reload::Layer::new(former_targets::translate(levels));
-    lines.with(discreet).with(asked).init();
+    let hide_aws_secrets =
+        filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
+    let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
+    lines.with(hide_aws_secrets).with(level_filter).init();
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| drop(handle.reload(former_targets::translate(&levels)))))
 }

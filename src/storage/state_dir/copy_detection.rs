@@ -36,6 +36,6 @@ pub(crate) struct DirLocations {
 impl DirLocations {
     /// Returns true if the directory is known to be a copy, or to come from another machine.
     pub(crate) fn has_moved(&self) -> bool {
-        matches!((&self.recorded, &self.current), (Some(noted), Ok(here)) if noted != here)
+        matches!((&self.recorded, &self.current), (Some(recorded), Ok(current)) if recorded != current)
     }
 }

@@ -36,9 +36,9 @@ mod tests {
             "knowledge":{"foundings":{},"reports":{},"retired":[],"words":{}}"#;
         assert!(is_empty_with(first) && is_empty_with(second));
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
-        let told = second.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
-        let shelf = second.replace(r#""shelved":{}"#, r#""shelved":{"other":{"promised":{"round":1}}}"#);
-        for founding in [&voted, &told, &shelf] {
+        let reported = second.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
+        let shelved = second.replace(r#""shelved":{}"#, r#""shelved":{"other":{"promised":{"round":1}}}"#);
+        for founding in [&voted, &reported, &shelved] {
             assert!(!is_empty_with(founding), "{founding}");
         }
         assert!(!is_empty_record(b"{}") && !is_empty_record(b"no JSON"));

@@ -1,15 +1,15 @@
 //! Runs the membership model check on each instance, and verifies that disabling a rule makes it fail.
 //!
-//! The state counts passed to `assert_safe_and_live`, and most others, equal those of the reference model from which the rules were
-//! derived. Some counts differ when a rule is disabled:
+//! The state counts passed to `assert_safe_and_live`, and most others, equal those of the reference model from which
+//! the rules were derived. Some counts differ when a rule is disabled:
 //!
-//! - `Version`, `FreshLook`: here a stale member list without a quorum allows no change. The reference model checks
-//!   only the current quorum.
+//! - `Version`, `FreshObservation`: here a stale member list without a quorum allows no change. The reference model
+//!   checks only the current quorum.
 //! - `LearnerFirst`: here a voter that never started counts as unreachable. The reference model counts only voters that
 //!   have run.
-//! - `Blank`: here the removed server is added again. In the reference model it votes without being added.
-//! - `Seen`: here only dead voters count as down. The reference model uses an earlier form of the rule.
-//! - `Spare`: here the joining server waits. In the reference model it runs.
+//! - `EmptyDataOnly`: here the removed server is added again. In the reference model it votes without being added.
+//! - `UnreachableIsDown`: here only dead voters count as down. The reference model uses an earlier form of the rule.
+//! - `SurplusRunsAsLearner`: here the joining server waits. In the reference model it runs.
 
 use super::{
     explore,
@@ -37,24 +37,24 @@ fn count_states(instance: &Instance) -> ExplorationCounts {
 /// Explores every order of allowed changes and asserts the given counts. Then explores only the changes that the rules
 /// choose, and asserts that they keep the quorum and can always reach an acceptable final state.
 #[track_caller]
-fn assert_safe_and_live(instance: Instance, states: usize, least: usize) {
-    assert_eq!(count_states(&instance), (states, 0, 0, least));
+fn assert_safe_and_live(instance: Instance, states: usize, min_running: usize) {
+    assert_eq!(count_states(&instance), (states, 0, 0, min_running));
     let single = [PRODUCTION_STEPS[1]];
     for steps in if instance.counts_recovered_voter { &single[..] } else { &PRODUCTION_STEPS[..] } {
-        let (_, lost, endless, up) = count_states(&Instance { steps: *steps, ..instance });
-        assert_eq!((lost, endless, up), (0, 0, least), "{steps:?}");
+        let (_, lost, stuck, up) = count_states(&Instance { steps: *steps, ..instance });
+        assert_eq!((lost, stuck, up), (0, 0, min_running), "{steps:?}");
     }
 }
 
 /// Asserts that the instance passes, and that it fails with a rule or caller guarantee disabled. `expected` counts all
 /// states, states without a quorum, and states that cannot reach an acceptable final state.
 #[track_caller]
-fn assert_fails_without(left_out: DisabledSafetyRule, instance: Instance, expected: (usize, usize, usize)) {
-    let (_, lost, endless, _) = count_states(&instance);
-    assert_eq!((lost, endless), (0, 0), "nothing is wrong with it");
-    let (states, lost, endless, _) = count_states(&Instance { disabled: left_out, ..instance });
-    assert_eq!((states, lost, endless), expected, "{left_out:?}");
-    assert!(lost + endless > 0);
+fn assert_fails_without(disabled: DisabledSafetyRule, instance: Instance, expected: (usize, usize, usize)) {
+    let (_, lost, stuck, _) = count_states(&instance);
+    assert_eq!((lost, stuck), (0, 0), "the instance must pass with every rule enabled");
+    let (states, lost, stuck, _) = count_states(&Instance { disabled, ..instance });
+    assert_eq!((states, lost, stuck), expected, "{disabled:?}");
+    assert!(lost + stuck > 0);
 }
 
 #[track_caller]
@@ -117,9 +117,9 @@ fn three_hosts_are_all_replaced() {
 
 #[test]
 fn five_hosts_are_all_replaced() {
-    let (_, lost, endless, least) =
+    let (_, lost, stuck, min_running) =
         count_states(&Instance { steps: PRODUCTION_STEPS[0], ..replacing_all_hosts(5, true, Some(5)) });
-    assert_eq!((lost, endless, least), (0, 0, 5));
+    assert_eq!((lost, stuck, min_running), (0, 0, 5));
 }
 
 #[test]
@@ -164,8 +164,8 @@ fn many_simultaneous_joiners_never_cost_the_quorum() {
     };
     let never = |joiners| Instance { never_replaced: true, ..crowd(joiners) };
     assert_safe_and_live(never(3), 53, 2);
-    let (_, lost, endless, _) = count_states(&Instance { steps: PRODUCTION_STEPS[0], ..never(27) });
-    assert_eq!((lost, endless), (0, 0));
+    let (_, lost, stuck, _) = count_states(&Instance { steps: PRODUCTION_STEPS[0], ..never(27) });
+    assert_eq!((lost, stuck), (0, 0));
 }
 
 /// Returns an etcd-like instance with at most one learner, which is added, starts and catches up in separate steps and

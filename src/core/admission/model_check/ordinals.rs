@@ -68,42 +68,42 @@ impl OrdinalModelState {
         ClusterMemberList { kind, version: None, members }
     }
 
-    fn successors(&self, way: OrdinalRuleVariant) -> Vec<(Self, String)> {
-        let here: BTreeSet<usize> = self.list.intersection(&self.alive).copied().collect();
-        if here.len() < majority(self.list.len()) {
+    fn successors(&self, variant: OrdinalRuleVariant) -> Vec<(Self, String)> {
+        let live: BTreeSet<usize> = self.list.intersection(&self.alive).copied().collect();
+        if live.len() < majority(self.list.len()) {
             return Vec::new();
         }
         let mut out = Vec::new();
-        let heard: BTreeSet<u16> =
-            here.iter().flat_map(|server| [self.on_disk[*server], self.ordinals[*server]]).collect();
+        let known: BTreeSet<u16> =
+            live.iter().flat_map(|server| [self.on_disk[*server], self.ordinals[*server]]).collect();
         let numbers_of_voters = self.list.iter().map(|server| self.ordinals[*server]).max();
-        for agent in &here {
-            for number in heard.iter().filter(|number| **number > self.on_disk[*agent]) {
-                let is_heard = here.iter().any(|other| self.on_disk[*other] == *number);
-                if is_heard || Some(*number) == numbers_of_voters {
+        for agent in &live {
+            for number in known.iter().filter(|number| **number > self.on_disk[*agent]) {
+                let is_known = live.iter().any(|other| self.on_disk[*other] == *number);
+                if is_known || Some(*number) == numbers_of_voters {
                     let mut next = self.clone();
                     next.on_disk[*agent] = *number;
-                    out.push((next, format!("{agent} hears of {number}")));
+                    out.push((next, format!("{agent} persists ordinal {number}")));
                 }
             }
-            if self.crashes > 0 && here.len() > majority(self.list.len()) {
+            if self.crashes > 0 && live.len() > majority(self.list.len()) {
                 let mut next = Self { crashes: self.crashes - 1, ..self.clone() };
                 next.alive.remove(agent);
-                out.push((next, format!("{agent} is lost")));
+                out.push((next, format!("{agent} crashes")));
             }
         }
         let mut lists = vec![(&self.list, "")];
-        if matches!(way, OrdinalRuleVariant::StaleList | OrdinalRuleVariant::StaleListWithInUseCheck) {
-            lists.push((&self.previous_list, " by the list before"));
+        if matches!(variant, OrdinalRuleVariant::StaleList | OrdinalRuleVariant::StaleListWithInUseCheck) {
+            lists.push((&self.previous_list, " using the previous member list"));
         }
         for (seen, tag) in lists {
-            for (asked, numbers) in self.possible_responses(&here, way) {
+            for (asked, numbers) in self.possible_responses(&live, variant) {
                 let list = self.list_of(seen);
                 out.extend(
-                    self.admission(way, &list, &numbers)
+                    self.admission(variant, &list, &numbers)
                         .map(|(next, name)| (next, format!("{asked:?} {name}{tag}"))),
                 );
-                let removals = self.removals(way, &list, &numbers);
+                let removals = self.removals(variant, &list, &numbers);
                 out.extend(removals.into_iter().map(|(next, name)| (next, format!("{asked:?} {name}{tag}"))));
             }
         }
@@ -113,16 +113,16 @@ impl OrdinalModelState {
     /// Returns every set of agents that could have responded, with their responses.
     fn possible_responses(
         &self,
-        here: &BTreeSet<usize>,
-        way: OrdinalRuleVariant,
+        live: &BTreeSet<usize>,
+        variant: OrdinalRuleVariant,
     ) -> Vec<(BTreeSet<usize>, PersistedOrdinals)> {
         let sets = (1_u32..1 << SERVERS).map(|bits| (0..SERVERS).filter(|at| bits >> at & 1 == 1).collect());
-        let sets = sets.filter(|set: &BTreeSet<usize>| set.is_subset(here));
+        let sets = sets.filter(|set: &BTreeSet<usize>| set.is_subset(live));
         let on_disk = |server: &usize| (id(*server), self.on_disk[*server]);
         let mut out = Vec::new();
-        for set in sets.filter(|set| way != OrdinalRuleVariant::QueriesNoAgents || set.len() == 1) {
+        for set in sets.filter(|set| variant != OrdinalRuleVariant::QueriesNoAgents || set.len() == 1) {
             let mut on_disk: BTreeMap<_, _> = set.iter().map(on_disk).collect();
-            if way == OrdinalRuleVariant::QueriesNoAgents {
+            if variant == OrdinalRuleVariant::QueriesNoAgents {
                 // Pretend that every agent responded with this agent's persisted ordinal.
                 let own = self.on_disk[*set.first().unwrap()];
                 on_disk = (0..SERVERS).map(|server| (id(server), own)).collect();
@@ -134,14 +134,14 @@ impl OrdinalModelState {
 
     fn admission(
         &self,
-        way: OrdinalRuleVariant,
+        variant: OrdinalRuleVariant,
         list: &ClusterMemberList,
         numbers: &PersistedOrdinals,
     ) -> Option<(Self, String)> {
         let joiner = (FOUNDERS..SERVERS).find(|server| self.ordinals[*server] == 0)?;
         let number = numbers.next(list).ok()?;
         let is_in_use = self.list.iter().any(|server| self.ordinals[*server] == number);
-        if way == OrdinalRuleVariant::StaleListWithInUseCheck && is_in_use {
+        if variant == OrdinalRuleVariant::StaleListWithInUseCheck && is_in_use {
             return None;
         }
         let mut next = Self { previous_list: self.list.clone(), ..self.clone() };
@@ -152,7 +152,7 @@ impl OrdinalModelState {
 
     fn removals(
         &self,
-        way: OrdinalRuleVariant,
+        variant: OrdinalRuleVariant,
         list: &ClusterMemberList,
         numbers: &PersistedOrdinals,
     ) -> Vec<(Self, String)> {
@@ -163,11 +163,11 @@ impl OrdinalModelState {
             next.alive.remove(removed);
             let stay = next.list.len();
             let up = next.list.intersection(&next.alive).count();
-            let told = way == OrdinalRuleVariant::NoWait
-                || way == OrdinalRuleVariant::QueriesNoAgents
+            let mutant_allows = variant == OrdinalRuleVariant::NoWait
+                || variant == OrdinalRuleVariant::QueriesNoAgents
                     && self.is_persisted_by_majority(numbers, list, *removed);
-            let may = told
-                || way != OrdinalRuleVariant::QueriesNoAgents
+            let may = mutant_allows
+                || variant != OrdinalRuleVariant::QueriesNoAgents
                     && numbers.may_remove(list, &member(*removed)).is_ok();
             if stay > 1 && up >= majority(stay) && may {
                 out.push((next, format!("remove {removed}")));
@@ -192,7 +192,7 @@ impl OrdinalModelState {
 }
 
 /// Returns the number of states explored, and a trace that assigns an ordinal twice if there is one.
-fn explore(way: OrdinalRuleVariant) -> (usize, Option<String>) {
+fn explore(variant: OrdinalRuleVariant) -> (usize, Option<String>) {
     let mut seen = BTreeMap::from([(OrdinalModelState::initial(), None)]);
     let mut queue = VecDeque::from([OrdinalModelState::initial()]);
     while let Some(state) = queue.pop_front() {
@@ -206,7 +206,7 @@ fn explore(way: OrdinalRuleVariant) -> (usize, Option<String>) {
             names.reverse();
             return (seen.len(), Some(names.join(" > ")));
         }
-        for (next, name) in state.successors(way) {
+        for (next, name) in state.successors(variant) {
             if !seen.contains_key(&next) {
                 seen.insert(next.clone(), Some((state.clone(), name)));
                 queue.push_back(next);
@@ -223,14 +223,14 @@ fn ordinal_is_never_assigned_twice() {
 
 #[test]
 fn disabling_an_ordinal_rule_causes_reuse() {
-    for way in [
+    for variant in [
         OrdinalRuleVariant::QueriesNoAgents,
         OrdinalRuleVariant::NoWait,
         OrdinalRuleVariant::StaleList,
         OrdinalRuleVariant::StaleListWithInUseCheck,
     ] {
-        let (states, trace) = explore(way);
-        println!("{way:?}: {states} states: {trace:?}");
-        assert!(trace.is_some(), "{way:?}: {states} states");
+        let (states, trace) = explore(variant);
+        println!("{variant:?}: {states} states: {trace:?}");
+        assert!(trace.is_some(), "{variant:?}: {states} states");
     }
 }

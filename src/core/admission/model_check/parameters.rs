@@ -99,8 +99,8 @@ impl Instance {
         }
     }
 
-    pub(super) fn upholds(&self, promise: CallerGuarantee) -> bool {
-        self.disabled != DisabledSafetyRule::CallerGuarantee(promise)
+    pub(super) fn upholds(&self, guarantee: CallerGuarantee) -> bool {
+        self.disabled != DisabledSafetyRule::CallerGuarantee(guarantee)
     }
 
     /// Returns the maximum number of voters, used to decide whether a final state is acceptable.

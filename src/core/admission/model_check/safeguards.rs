@@ -1,7 +1,7 @@
 //! Model checks of the safeguards, against the shipped rules.
 //!
-//! - Unknown members: in every bounded cluster and for every set of members whose state is hidden, a change must be one that
-//!   the rules also allow when they know the truth. The main model check then covers its safety.
+//! - Unknown members: in every bounded cluster and for every set of members whose state is hidden, a change must be one
+//!   that the rules also allow when they know the truth. The main model check then covers its safety.
 //! - Replication: in every order of removals, admissions, copies and one crash, a copy of the data survives.
 
 use std::{collections::BTreeSet, time::Instant};
@@ -33,8 +33,8 @@ fn observe_past_timeouts(observation: &ClusterObservation, safeguards: &Safeguar
     (admission, now)
 }
 
-/// Every cluster of two to five voters, with a joining server and optionally a learner, as it is and as the leader observes it.
-/// Each member except the leader is up or down, hidden or not, with its agent alive or failed.
+/// Every cluster of two to five voters, with a joining server and optionally a learner, as it is and as the leader
+/// observes it. Each member except the leader is up or down, hidden or not, with its agent alive or failed.
 fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation, Safeguards)> {
     let shapes = [ETCD, ZOOKEEPER, CHRONIK].into_iter().flat_map(|kind| {
         let sizes = [(2, 0), (3, 0), (3, 1), (4, 0), (4, 1), (5, 0)].into_iter();

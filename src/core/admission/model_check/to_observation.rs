@@ -31,24 +31,24 @@ pub(super) fn build_observation(
         },
         numbers: None,
     };
-    for (server, is) in conditions.iter().enumerate() {
-        if is.is_voter() || is.is_learner() {
-            let seen = match is {
+    for (server, condition) in conditions.iter().enumerate() {
+        if condition.is_voter() || condition.is_learner() {
+            let seen = match condition {
                 ModelServerCondition::CatchingUp => ObservedHealth::Up,
                 ModelServerCondition::Learner => ObservedHealth::CaughtUp,
                 up if up.is_up() => ObservedHealth::CaughtUp,
                 _ => ObservedHealth::Down,
             };
-            observation.list.members.insert(member(server), member_entry(server, is.is_voter(), seen));
+            observation.list.members.insert(member(server), member_entry(server, condition.is_voter(), seen));
         }
-        observation.agents.extend(agent_for_server(server, *is).map(|agent| (id(server), agent)));
+        observation.agents.extend(agent_for_server(server, *condition).map(|agent| (id(server), agent)));
     }
     observation
 }
 
 /// Returns the agent of a server in the given condition, or `None` if the server does not exist yet.
-fn agent_for_server(server: usize, is: ModelServerCondition) -> Option<Agent> {
-    let beside = match is {
+fn agent_for_server(server: usize, condition: ModelServerCondition) -> Option<Agent> {
+    let server_state = match condition {
         ModelServerCondition::Absent => return None,
         ModelServerCondition::Joiner
         | ModelServerCondition::NewLearner
@@ -73,7 +73,7 @@ fn agent_for_server(server: usize, is: ModelServerCondition) -> Option<Agent> {
         | ModelServerCondition::Ended
         | ModelServerCondition::RemovedVotes => AgentServerState::Begun,
     };
-    let liveness = match is {
+    let liveness = match condition {
         ModelServerCondition::Lost
         | ModelServerCondition::LostLong
         | ModelServerCondition::RemovedLost
@@ -85,8 +85,8 @@ fn agent_for_server(server: usize, is: ModelServerCondition) -> Option<Agent> {
         ModelServerCondition::Ended => AgentLiveness::AwayForAll(AbsenceReason::Retired),
         _ => AgentLiveness::Alive,
     };
-    let is_leaving = is == ModelServerCondition::Leaving;
-    Some(Agent { life: liveness, is_leaving, ..agent(server, beside) })
+    let is_leaving = condition == ModelServerCondition::Leaving;
+    Some(Agent { life: liveness, is_leaving, ..agent(server, server_state) })
 }
 
 /// Returns the timers of an agent that has observed the cluster long enough for the timeouts to expire, and the time of
@@ -100,18 +100,18 @@ pub(super) fn build_timers(
 ) -> (AbsenceTimers, Instant) {
     let before: Vec<ModelServerCondition> = conditions
         .iter()
-        .map(|is| match is {
+        .map(|condition| match condition {
             ModelServerCondition::Down | ModelServerCondition::Lost => ModelServerCondition::Voter,
             ModelServerCondition::UpAgain => ModelServerCondition::DownLong,
             other => *other,
         })
         .collect();
-    let mut times = AbsenceTimers::default();
+    let mut timers = AbsenceTimers::default();
     if !fresh {
-        times.observe(&build_observation(&before, instance, kind, 1), begin);
-        times.observe(&build_observation(&before, instance, kind, 1), begin + MAX_OBSERVATION_GAP);
+        timers.observe(&build_observation(&before, instance, kind, 1), begin);
+        timers.observe(&build_observation(&before, instance, kind, 1), begin + MAX_OBSERVATION_GAP);
     }
     let now = begin + MAX_OBSERVATION_GAP * 2;
-    times.observe(&build_observation(conditions, instance, kind, 1), now);
-    (times, now)
+    timers.observe(&build_observation(conditions, instance, kind, 1), now);
+    (timers, now)
 }

@@ -79,19 +79,19 @@ impl<'a> AdmissionModel<'a> {
     /// Adds the transitions in which a voter crashes. A baseline voter crashes only if a majority of the baseline stays
     /// up.
     fn add_faults(&self, state: &State, at: usize, out: &mut Vec<AdmissionTransition>) {
-        let heals = self.instance.counts_recovered_voter;
+        let counts_recovered = self.instance.counts_recovered_voter;
         let is_down = |server: &&Server| {
             let is = server.condition;
             server.in_baseline
                 && (is.is_down()
                     || matches!(is, ModelServerCondition::Removed | ModelServerCondition::RemovedLost)
-                    || is == ModelServerCondition::RemovedBack && !heals)
+                    || is == ModelServerCondition::RemovedBack && !counts_recovered)
         };
         let baseline = state.servers.iter().filter(|server| server.in_baseline).count();
         let down = state.servers.iter().filter(is_down).count();
         let server = state.servers[at];
-        let is_borne = !server.in_baseline || down < baseline.saturating_sub(1) / 2;
-        if !server.condition.is_up() || state.crashes == 0 || !is_borne {
+        let is_tolerated = !server.in_baseline || down < baseline.saturating_sub(1) / 2;
+        if !server.condition.is_up() || state.crashes == 0 || !is_tolerated {
             return;
         }
         for fault in self.instance.faults {
@@ -99,14 +99,14 @@ impl<'a> AdmissionModel<'a> {
                 VoterFault::Lost => (ModelServerCondition::Lost, "a voter is lost for ever"),
                 VoterFault::Down => (ModelServerCondition::Down, "a voter fails or leaves"),
                 VoterFault::ServerDown => {
-                    (ModelServerCondition::ServerDown, "a server crashes, its agent lives")
+                    (ModelServerCondition::ServerDown, "a server crashes while its agent keeps running")
                 }
             };
             let crashed = State { crashes: state.crashes - 1, ..state.clone() };
             out.push(world(crashed.clone(), at, is, name));
             if state.servers.iter().any(|server| server.condition.is_pending()) {
                 let admitter = State { admitter_is_gone: true, ..crashed };
-                out.push(world(admitter, at, is, "a voter crashes, who admitted"));
+                out.push(world(admitter, at, is, "the voter whose agent added the pending server crashes"));
             }
         }
     }
@@ -128,13 +128,18 @@ impl<'a> AdmissionModel<'a> {
                 world(ModelServerCondition::RemovedBack, "the removed one comes back")
             }
             ModelServerCondition::Voter if state.leaves > 0 => {
-                let told = State { leaves: state.leaves - 1, ..state.clone() };
-                out.push(self::world(told, at, ModelServerCondition::Leaving, "leave --for-good is said"));
+                let leaving = State { leaves: state.leaves - 1, ..state.clone() };
+                out.push(self::world(leaving, at, ModelServerCondition::Leaving, "leave --for-good is said"));
             }
             _ => {}
         }
         if matches!(is, ModelServerCondition::Down | ModelServerCondition::DownLong) {
-            out.push(self::world(state.clone(), at, ModelServerCondition::DataLost, "it comes back blank"));
+            out.push(self::world(
+                state.clone(),
+                at,
+                ModelServerCondition::DataLost,
+                "it comes back without data",
+            ));
         }
         if state.joiner_crashes > 0 {
             let crashed = State { joiner_crashes: state.joiner_crashes - 1, ..state.clone() };
@@ -149,26 +154,28 @@ impl<'a> AdmissionModel<'a> {
                 ModelServerCondition::Pending => Some(ModelServerCondition::PendingDead),
                 _ => None,
             };
-            out.extend(dead.map(|dead| self::world(crashed, at, dead, "a newcomer dies")));
+            out.extend(dead.map(|dead| self::world(crashed, at, dead, "a joining server crashes")));
         }
-        let mut by_itself = |is, name| {
+        let mut automatic = |is, name| {
             out.push(AdmissionTransition { is_automatic: true, ..self::world(state.clone(), at, is, name) });
         };
         match is {
-            ModelServerCondition::Absent => by_itself(ModelServerCondition::Joiner, "a joiner appears"),
+            ModelServerCondition::Absent => automatic(ModelServerCondition::Joiner, "a joiner appears"),
             ModelServerCondition::Down if !self.instance.never_replaced => {
-                by_itself(ModelServerCondition::DownLong, "--replace-failed passes")
+                automatic(ModelServerCondition::DownLong, "--replace-failed passes")
             }
             ModelServerCondition::Lost if !self.instance.never_replaced => {
-                by_itself(ModelServerCondition::LostLong, "--replace-failed passes")
+                automatic(ModelServerCondition::LostLong, "--replace-failed passes")
             }
-            ModelServerCondition::Pending => by_itself(ModelServerCondition::Voter, "the admitted one is up"),
-            ModelServerCondition::Stopping => by_itself(ModelServerCondition::Lost, "is down"),
+            ModelServerCondition::Pending => automatic(ModelServerCondition::Voter, "the added voter starts"),
+            ModelServerCondition::Stopping => {
+                automatic(ModelServerCondition::Lost, "the leaving voter stops")
+            }
             ModelServerCondition::NewLearner => {
-                by_itself(ModelServerCondition::CatchingUp, "the learner runs")
+                automatic(ModelServerCondition::CatchingUp, "the learner starts")
             }
             ModelServerCondition::CatchingUp => {
-                by_itself(ModelServerCondition::Learner, "the learner has caught up")
+                automatic(ModelServerCondition::Learner, "the learner has caught up")
             }
             _ => {}
         }
@@ -187,7 +194,7 @@ impl<'a> AdmissionModel<'a> {
                 true => ModelServerCondition::Learner,
                 false => ModelServerCondition::Joiner,
             };
-            views.push((before, VERSION - 1, " by the list before"));
+            views.push((before, VERSION - 1, " using the previous member list"));
         }
         if conditions.contains(&ModelServerCondition::UpAgain) {
             let before = conditions.iter().map(|is| match is {
@@ -195,7 +202,7 @@ impl<'a> AdmissionModel<'a> {
                 is if is.is_down() => ModelServerCondition::Voter,
                 is => *is,
             });
-            views.push((before.collect(), VERSION, " by an earlier look"));
+            views.push((before.collect(), VERSION, " using a stale observation"));
         }
         let is_fresh = state.admitter_is_gone && !self.instance.upholds(CallerGuarantee::AllAgentsObserve);
         for (view, version, tag) in views {
@@ -230,11 +237,11 @@ impl<'a> AdmissionModel<'a> {
             let kind =
                 ReconfigCapabilities { learner_room: capacity, can_swap: *can_swap, admits_beside_the_dead };
             let observation = to_observation::build_observation(view, self.instance, kind, version);
-            let (times, now) = to_observation::build_timers(view, self.instance, kind, self.start, is_fresh);
-            let judge = PolicyEvaluator::new(&observation, &times, now, self.instance.rules());
+            let (timers, now) = to_observation::build_timers(view, self.instance, kind, self.start, is_fresh);
+            let policy = PolicyEvaluator::new(&observation, &timers, now, self.instance.rules());
             match self.instance.steps {
-                ExploredChanges::All { .. } => steps.extend(judge.allowed_steps()),
-                ExploredChanges::First { .. } => steps.extend(judge.outcome().step),
+                ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),
+                ExploredChanges::First { .. } => steps.extend(policy.outcome().step),
             }
         }
         self.step_cache.insert(key, steps.clone());
@@ -304,9 +311,9 @@ fn world(state: State, at: usize, is: ModelServerCondition, name: &str) -> Admis
 }
 
 /// Returns a server's condition after it is added. A removed server that still has data then votes with that data.
-fn after_admission(is: ModelServerCondition, blank: ModelServerCondition) -> Option<ModelServerCondition> {
+fn after_admission(is: ModelServerCondition, added: ModelServerCondition) -> Option<ModelServerCondition> {
     match is {
-        ModelServerCondition::Joiner => Some(blank),
+        ModelServerCondition::Joiner => Some(added),
         ModelServerCondition::RemovedBack => Some(ModelServerCondition::RemovedVotes),
         _ => None,
     }
