@@ -374,7 +374,8 @@ pub struct JoinResult {
 pub struct ForgetResponse {
     /// The id of the member that was removed from the member list.
     pub forgotten: NodeId,
-    /// True if the member still counts towards the maximum number of servers for bootstrap, because it may have voted.
+    /// True if bootstrap still counts the member as a server, because it may have voted. `POST /v1/bootstrap/vouch`
+    /// ends that.
     pub counts: bool,
 }
 

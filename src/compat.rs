@@ -1,7 +1,7 @@
 //! Items of earlier releases that have since been moved, renamed or removed, kept so that their users still compile.
 //!
-//! Each submodule is re-exported by the module that had its items. A module that imports a moved item for its own use re-exports
-//! it there instead, because a private import would hide the name. The core has a file like this one.
+//! Each submodule is re-exported by the module that had its items. A module that imports a moved item for its own use
+//! re-exports it there instead, because a private import would hide the name. The core has a file like this one.
 
 use std::ops::DerefMut;
 
@@ -190,8 +190,8 @@ impl Config {
     }
 }
 
-/// Allows assignments to the settings. They are not validated, and the fields of `Config` itself are not derived again, so prefer
-/// changing a [`ConfigBuilder`] before [`Config::new`].
+/// Allows assignments to the settings. They are not validated, and the derived fields of `Config` are not recomputed,
+/// so prefer changing a [`ConfigBuilder`] before [`Config::new`].
 impl DerefMut for Config {
     fn deref_mut(&mut self) -> &mut ConfigBuilder {
         &mut self.draft

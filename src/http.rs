@@ -50,19 +50,19 @@ pub async fn serve(
 ) {
     let (stop, stopping) = watch::channel(false);
     let stopping = ApiShutdownSignal::new(stopping);
-    let capacity = ApiConcurrencyLimits::from_fd_limit(fd_limit::soft_limit());
-    let shared = Arc::new(SharedApiState::new(configuration, capacity, stopping.clone()));
-    let front = Arc::new(ApiMiddleware::new(Api { handle: handle.into(), shared }));
-    let places = || Arc::new(Semaphore::new(capacity.connections));
-    let (local, exposed) = (places(), places());
+    let limits = ApiConcurrencyLimits::from_fd_limit(fd_limit::soft_limit());
+    let shared = Arc::new(SharedApiState::new(configuration, limits, stopping.clone()));
+    let middleware = Arc::new(ApiMiddleware::new(Api { handle: handle.into(), shared }));
+    let permits = || Arc::new(Semaphore::new(limits.connections));
+    let (local, exposed) = (permits(), permits());
     let mut loops = JoinSet::new();
     for listener in listeners {
         tracing::info!(at = %listener.addr(), "the API is listening");
-        let places = match listener.exposure() {
+        let permits = match listener.exposure() {
             ListenerExposure::Local => &local,
             ListenerExposure::Exposed => &exposed,
         };
-        loops.spawn(server::accept(listener, front.clone(), places.clone(), stopping.clone()));
+        loops.spawn(server::accept(listener, middleware.clone(), permits.clone(), stopping.clone()));
     }
     tokio::select! {
         () = shutdown => {}

@@ -332,7 +332,7 @@ fn join_names(all: impl Iterator<Item = String>) -> String {
     let all: Vec<String> = all.collect();
     let mut text = all.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ");
     if all.len() > MAX_NAMES {
-        write!(text, " and {} more", all.len() - MAX_NAMES).expect("writing to a text cannot fail");
+        write!(text, " and {} more", all.len() - MAX_NAMES).expect("writing to a String cannot fail");
     }
     text
 }
@@ -403,14 +403,14 @@ mod tests {
 
     #[test]
     fn time_without_quorum_sums_all_outages() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do to count from")]
+        #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary start time")]
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
-        let mut told = |row, at, since| history.add(Notice::new(row, (at, since), vec![], None, &[]));
-        told(&QUORUM_LOST, at(12), at(10));
-        told(&QUORUM_RESTORED, at(20), at(20));
-        told(&QUORUM_LOST, at(31), at(30));
+        let mut add = |row, at, since| history.add(Notice::new(row, (at, since), vec![], None, &[]));
+        add(&QUORUM_LOST, at(12), at(10));
+        add(&QUORUM_RESTORED, at(20), at(20));
+        add(&QUORUM_LOST, at(31), at(30));
         assert_eq!(history.quorum_away(at(33)), Duration::from_secs(13));
         assert_eq!((history.count(EventName::QuorumLost), history.count(EventName::Conflict)), (2, 0));
     }

@@ -27,7 +27,8 @@ pub use crate::{counters::Counters, wire::EncryptionStatus};
 /// cannot gain fields.
 pub(crate) type MemberVersions = BTreeMap<NodeId, Arc<str>>;
 
-/// The voters whose agents have confirmed that their server lost its data. Published separately, like [`MemberVersions`].
+/// The voters whose agents have confirmed that their server lost its data. Published separately, like
+/// [`MemberVersions`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LostVoters {
     pub(crate) confirmed: BTreeSet<NodeId>,

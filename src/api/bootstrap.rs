@@ -274,15 +274,15 @@ pub struct EstablishedRequest {
     pub adopt: bool,
 }
 
-/// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. Combined with `id` or `endpoint`, `ordinal`
-/// gives that voter's number instead.
+/// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. If `ordinal` accompanies `id` or
+/// `endpoint`, it sets that voter's number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VoterRequest {
     /// The node id of the voter's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The voter's number.
+    /// The voter's numeric server id, which is the same on every node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordinal: Option<u16>,
     /// One of the voter's endpoints, as a single name and address pair.
@@ -332,9 +332,10 @@ pub struct ResetAnswer {
     pub new_id: Option<NodeId>,
 }
 
-/// The whole response to `POST /v1/bootstrap/reset`. A separate type, because callers may build a [`ResetAnswer`] by literal.
+/// The whole response to `POST /v1/bootstrap/reset`. [`ResetAnswer`] cannot gain fields, because callers may build it
+/// with a struct literal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ResetAnswer", description = "The answer to `POST /v1/bootstrap/reset`.")]
+#[schemars(rename = "ResetAnswer", description = "The response to `POST /v1/bootstrap/reset`.")]
 pub(crate) struct ResetResponse {
     /// The extent of the reset. Some earlier agents omit it.
     #[serde(default)]

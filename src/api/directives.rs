@@ -1,4 +1,4 @@
-//! Defines how operator directives appear in `GET /v1/bootstrap`, each with who issued it, on which agent and when.
+//! Defines how `GET /v1/bootstrap` shows operator directives, such as overrides, with their author, node and time.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::{
 
 pub use crate::compat::api_directives::*;
 
-/// The operator directives known to an agent. Empty lists are omitted.
+/// The manual interventions in bootstrap (operator directives) that an agent knows of. Empty lists are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Words")]
 pub struct OperatorDirectives {

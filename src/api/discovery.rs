@@ -17,10 +17,8 @@ pub struct Discovery {
 }
 
 /// The latest result and polling state of one seed provider.
-///
-/// This mirrors the agent's internal `snapshot::ProviderReport`, which holds monotonic instants and durations instead
-/// of wall-clock times. A shared generic type would need three type parameters and another name for `took_s`, and would
-/// be longer than both.
+// This mirrors `snapshot::ProviderReport`, which holds monotonic instants and durations instead of wall-clock times. A
+// shared generic type would need three type parameters and another name for `took_s`, and would be longer than both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Provider {
     /// The provider name, as in `provider=NAME`.

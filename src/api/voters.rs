@@ -24,7 +24,8 @@ pub struct VotersResponse {
     /// Problems with the local server, each with its fix.
     #[serde(default)]
     pub troubles: Vec<String>,
-    /// Members that could not be checked, keyed by `member`, each with the error. Their `up` is false, but they are not down.
+    /// The error for each member that could not be checked, keyed by `member`. Such a member has `up` set to false,
+    /// although it may be running.
     #[serde(default)]
     pub unknown: BTreeMap<String, String>,
     /// A description of a replica that is missing or behind; null if replication is complete.

@@ -211,7 +211,7 @@ impl Client {
         wait: Duration,
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait + RESPONSE_TIMEOUT;
-        let asked = async {
+        let response = async {
             match &self.addr {
                 HttpAddr::Tcp(addr) => {
                     let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
@@ -224,8 +224,8 @@ impl Client {
                 }
             }
         };
-        let silent = |_| ClientError::Silent { at: self.addr.clone(), within };
-        tokio::time::timeout(within, asked).await.map_err(silent)?
+        let timed_out = |_| ClientError::Silent { at: self.addr.clone(), within };
+        tokio::time::timeout(within, response).await.map_err(timed_out)?
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
@@ -258,7 +258,7 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.bearer());
         }
-        let request = request.body(Full::new(body)).expect("paths are made of encoded parts");
+        let request = request.body(Full::new(body)).expect("request paths are URL-encoded");
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         // Dropping the set at the end of this function aborts the connection task.
         let mut tasks = JoinSet::new();
@@ -279,7 +279,7 @@ impl Client {
 }
 
 fn to_json_body(request: &impl Serialize) -> Bytes {
-    serde_json::to_vec(request).expect("requests have text keys only and serialise infallibly").into()
+    serde_json::to_vec(request).expect("requests have only string keys").into()
 }
 
 /// Returns `path` with `pairs` appended as a URL-encoded query string.

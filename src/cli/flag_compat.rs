@@ -34,8 +34,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
 
 /// Rewrites `-name` to `--name`, up to the `--` that begins the command of `exec`.
 ///
-/// Clap would parse `-http-addr` as a group of short flags, and print the help for its `h`. The only short flags are `-h` and `-V`,
-/// and no value may begin with a dash, so the rewrite is unambiguous.
+/// Clap would parse `-http-addr` as a group of short flags, and print the help for its `h`. The only short flags are
+/// `-h` and `-V`, and no value may begin with a dash, so the rewrite is unambiguous.
 pub(super) fn with_double_dashes(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<_> = words.into_iter().collect();
     for word in words.iter_mut().skip(1).take_while(|word| *word != "--") {

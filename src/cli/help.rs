@@ -83,7 +83,7 @@ pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
 ];
 
-const WRITE_INFALLIBLE: &str = "writing to a text cannot fail";
+const WRITE_INFALLIBLE: &str = "writing to a String cannot fail";
 
 /// Returns `program` with its subcommands grouped in the help text and examples appended to each subcommand's help.
 pub(super) fn with_grouped_help(mut program: Command) -> Command {
@@ -124,9 +124,9 @@ mod tests {
         let program = commands::program();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
-        let mut there: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
-        there.sort_unstable();
-        assert_eq!(grouped, there);
+        let mut defined: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
+        defined.sort_unstable();
+        assert_eq!(grouped, defined);
         for (name, example, _) in EXAMPLES {
             // A quoted argument is always the last one.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));

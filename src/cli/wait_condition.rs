@@ -94,18 +94,18 @@ impl Condition {
     }
 
     /// Returns the query parameters that identify the requester.
-    fn requester_query(self, asker: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
-        let starter = match asker {
+    fn requester_query(self, requester: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
+        let launcher = match requester {
             DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),
             DecisionRequester::Launcher(_) | DecisionRequester::Server => None,
         };
-        let look = starter.map(|_| ("look", "true".to_owned()));
-        let server_id = starter.and_then(Clone::clone).map(|id| ("server_id", id));
+        let look = launcher.map(|_| ("look", "true".to_owned()));
+        let server_id = launcher.and_then(Clone::clone).map(|id| ("server_id", id));
         look.into_iter().chain(server_id)
     }
 
     fn evaluate(self, client: &Client, response: &RawApiResponse) -> Result<ConditionStatus, ClientError> {
-        let lack = match self {
+        let unmet = match self {
             Self::Joined => {
                 let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
                 (!myself.joined).then(|| "the agent has not been in contact with another one".to_owned())
@@ -121,38 +121,38 @@ impl Condition {
                 (!quorum.has_quorum).then(|| quorum.reasons.join("; "))
             }
             Self::Bootstrap | Self::Established | Self::Vote => {
-                let bootstrap: api::founding::Bootstrap = client.parse(self.path(), response)?;
+                let bootstrap: api::bootstrap::Bootstrap = client.parse(self.path(), response)?;
                 if bootstrap.decision == DecisionName::Conflict {
                     return Ok(ConditionStatus::Conflict(bootstrap.why()));
                 }
                 let waits = bootstrap.decision == DecisionName::Wait;
                 let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
-                let (met, lack) = match self {
+                let (met, unmet) = match self {
                     Self::Vote => (votes, "the local server is not a voter yet: see `chronik-agent voters`"),
                     Self::Established => {
                         (bootstrap.established, "no server has reported yet that the cluster has formed")
                     }
                     Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => (!waits, ""),
                 };
-                (!met).then(|| if waits { bootstrap.why() } else { lack.to_owned() })
+                (!met).then(|| if waits { bootstrap.why() } else { unmet.to_owned() })
             }
         };
-        Ok(lack.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
+        Ok(unmet.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
     }
 
     /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
     pub(super) async fn wait(
         self,
         client: &Client,
-        asker: &DecisionRequester,
+        requester: &DecisionRequester,
         limit: Option<Duration>,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<ConditionWaitResult, ClientError> {
-        let asked = self.poll_until_met(client, asker, waiting);
+        let polling = self.poll_until_met(client, requester, waiting);
         match limit {
-            None => asked.await,
+            None => polling.await,
             Some(limit) => {
-                tokio::time::timeout(limit, asked).await.unwrap_or(Ok(ConditionWaitResult::TimedOut))
+                tokio::time::timeout(limit, polling).await.unwrap_or(Ok(ConditionWaitResult::TimedOut))
             }
         }
     }
@@ -160,7 +160,7 @@ impl Condition {
     async fn poll_until_met(
         self,
         client: &Client,
-        asker: &DecisionRequester,
+        requester: &DecisionRequester,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<ConditionWaitResult, ClientError> {
         let mut index: Option<u64> = None;
@@ -168,15 +168,16 @@ impl Condition {
             let poll = index.map(|index| {
                 [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL_DURATION.as_secs()))]
             });
-            let path = with_query(self.path(), self.requester_query(asker).chain(poll.into_iter().flatten()));
+            let path =
+                with_query(self.path(), self.requester_query(requester).chain(poll.into_iter().flatten()));
             let response = match waiting.report_during(client.get(&path, LONG_POLL_DURATION)).await {
                 // Retry without the index, because a restarted agent numbers its changes from the beginning.
                 Err(error) if error.is_transient() => {
                     waiting.set_reason(error.to_string());
-                    let path = with_query(self.path(), self.requester_query(asker));
+                    let path = with_query(self.path(), self.requester_query(requester));
                     waiting.retry(async || client.get(&path, LONG_POLL_DURATION).await).await?
                 }
-                answered => answered?,
+                result => result?,
             };
             match self.evaluate(client, &response)? {
                 ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),

@@ -1,7 +1,8 @@
 //! Serves a request while the wall clock is before 1970 or after 9999.
 //!
-//! hyper formats the date whenever it polls a server connection, even with `auto_date_header(false)`, and panics on such a clock.
-//! This fallback handles one request per connection, with the same limits and checks, and sends no `Date` (RFC 9110, 6.6.1).
+//! hyper formats the date whenever it polls a server connection, even with `auto_date_header(false)`, and panics on
+//! such a clock. This fallback handles one request per connection, with the same limits and checks, and sends no `Date`
+//! (RFC 9110, 6.6.1).
 
 use std::{io, time::SystemTime};
 
@@ -33,11 +34,11 @@ pub(super) fn is_needed() -> bool {
 /// Responds to one request. Closing the connection marks the end of the body.
 pub(super) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    arrival: ApiConnectionInfo,
-    front: &ApiMiddleware,
+    info: ApiConnectionInfo,
+    middleware: &ApiMiddleware,
 ) -> io::Result<()> {
     let response = match timeout(HEAD_TIMEOUT, read_request(&mut stream)).await? {
-        Ok(request) => front.handle_request(request, arrival).await,
+        Ok(request) => middleware.handle_request(request, info).await,
         Err(status) => status.into_response(),
     };
     let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();

@@ -56,7 +56,7 @@ pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
 pub(super) fn snapshot(index: u64) -> Snapshot {
     #[expect(
         clippy::disallowed_methods,
-        reason = "an Instant cannot be made otherwise; which one does not matter"
+        reason = "the only way to create an Instant; its value is irrelevant"
     )]
     let now = Instant::now();
     let started = Clock { instant: now, wall: SystemTime::UNIX_EPOCH + STARTED };

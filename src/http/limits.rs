@@ -35,7 +35,8 @@ pub(super) const MAX_LONG_POLL_WAIT: Duration = Duration::from_secs(600);
 /// The default duration of a long poll without `wait`. It is shorter than the 60 s idle timeout of common proxies.
 pub(super) const DEFAULT_LONG_POLL_WAIT: Duration = Duration::from_secs(30);
 
-/// The maximum number of connections, separately for local and exposed listeners. See [`ApiConcurrencyLimits::connections`].
+/// The maximum number of connections, separately for local and exposed listeners. See
+/// [`ApiConcurrencyLimits::connections`].
 const MAX_CONNECTIONS: usize = 1024;
 /// The divisor applied to the file descriptor limit. Local and exposed connections may each use a quarter, which leaves
 /// descriptors for gossip and the state directory.

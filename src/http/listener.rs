@@ -65,17 +65,17 @@ impl Listener {
 
     /// Accepts the next connection.
     pub(super) async fn accept(&self) -> io::Result<(AcceptedApiStream, ApiConnectionInfo)> {
-        let reach = self.exposure();
+        let exposure = self.exposure();
         match &self.0 {
             ListenerSocket::Tcp { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 let local = Some(stream.local_addr()?.ip());
-                Ok((AcceptedApiStream::Tcp(stream), ApiConnectionInfo { local, exposure: reach }))
+                Ok((AcceptedApiStream::Tcp(stream), ApiConnectionInfo { local, exposure }))
             }
             ListenerSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok((AcceptedApiStream::Unix(stream), ApiConnectionInfo { local: None, exposure: reach }))
+                Ok((AcceptedApiStream::Unix(stream), ApiConnectionInfo { local: None, exposure }))
             }
         }
     }

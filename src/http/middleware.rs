@@ -29,14 +29,10 @@ impl ApiMiddleware {
     }
 
     /// Checks and routes a request, and records the response in the metrics even if the request is rejected.
-    pub(super) async fn handle_request(
-        &self,
-        request: Request<Body>,
-        arrival: ApiConnectionInfo,
-    ) -> Response {
-        let waits = request.uri().query().is_some_and(|query| query.contains("index="));
-        let began = (!waits).then(now);
-        let response = if let Some(refusal) = self.check_access(&request, arrival) {
+    pub(super) async fn handle_request(&self, request: Request<Body>, info: ApiConnectionInfo) -> Response {
+        let is_long_poll = request.uri().query().is_some_and(|query| query.contains("index="));
+        let began = (!is_long_poll).then(now);
+        let response = if let Some(refusal) = self.check_access(&request, info) {
             refusal
         } else {
             let Ok(response) = self.routes.call(request).await;
@@ -46,18 +42,18 @@ impl ApiMiddleware {
         response
     }
 
-    fn check_access(&self, request: &Request<Body>, arrival: ApiConnectionInfo) -> Option<Response> {
+    fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Option<Response> {
         let configuration = self.api.shared.configuration.now();
-        match host_check::check(request, arrival, &configuration.config.http_allow_hosts) {
+        match host_check::check(request, info, &configuration.config.http_allow_hosts) {
             Err(problem) => Some(problem.into_response()),
             Ok(()) => {
-                token_check::reject_if_unauthorized(request, arrival.exposure, configuration.token.as_ref())
+                token_check::reject_if_unauthorized(request, info.exposure, configuration.token.as_ref())
             }
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long an answer takes is no matter of the core")]
+#[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
 fn now() -> Instant {
     Instant::now()
 }

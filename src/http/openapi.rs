@@ -38,19 +38,11 @@ impl Route {
     pub(super) fn new(
         method: Method,
         path: &'static str,
-        meaning: &'static str,
+        summary: &'static str,
         handler: MethodRouter<Api>,
     ) -> Self {
-        let answers = RouteResponseBody::Text("text/plain");
-        Self {
-            method,
-            path,
-            summary: meaning,
-            handler,
-            query: vec![],
-            request_body: None,
-            response_body: answers,
-        }
+        let response_body = RouteResponseBody::Text("text/plain");
+        Self { method, path, summary, handler, query: vec![], request_body: None, response_body }
     }
 
     pub(super) fn response_body<T: JsonSchema>(mut self) -> Self {
@@ -78,12 +70,12 @@ impl Route {
         self.query_params(&["index", "wait"])
     }
 
-    fn describe(&self, requests: &mut SchemaGenerator, answers: &mut SchemaGenerator) -> Value {
-        let answer = match self.response_body {
-            RouteResponseBody::Json(shape) => json!({"application/json": {"schema": shape(answers)}}),
+    fn describe(&self, requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) -> Value {
+        let content = match self.response_body {
+            RouteResponseBody::Json(schema) => json!({"application/json": {"schema": schema(responses)}}),
             RouteResponseBody::Text(media_type) => json!({media_type: {"schema": {"type": "string"}}}),
         };
-        let problem = answers.subschema_for::<api::Problem>();
+        let problem = responses.subschema_for::<api::Problem>();
         let text = |name: &str, place: &str| json!({"name": name, "in": place, "required": place == "path", "schema": {"type": "string"}});
         let in_path = self.path.split(['{', '}']).skip(1).step_by(2).map(|name| text(name, "path"));
         let mut operation = json!({
@@ -91,16 +83,16 @@ impl Route {
             "summary": self.summary,
             "parameters": in_path.chain(self.query.iter().map(|name| text(name, "query"))).collect::<Vec<_>>(),
             "responses": {
-                "200": {"description": "Done.", "content": answer},
+                "200": {"description": "Done.", "content": content},
                 "default": {
                     "description": "An error, with a suggested fix.",
                     "content": {"application/problem+json": {"schema": problem}},
                 },
             },
         });
-        if let Some(shape) = self.request_body {
+        if let Some(schema) = self.request_body {
             operation["requestBody"] =
-                json!({"required": true, "content": {"application/json": {"schema": shape(requests)}}});
+                json!({"required": true, "content": {"application/json": {"schema": schema(requests)}}});
         }
         operation
     }
@@ -113,14 +105,14 @@ pub(super) fn document(routes: &[Route]) -> Value {
         settings.meta_schema = None;
     });
     let mut requests = settings.clone().for_deserialize().into_generator();
-    let mut answers = settings.for_serialize().into_generator();
+    let mut responses = settings.for_serialize().into_generator();
     let mut paths = Map::new();
     for route in routes {
-        let described = route.describe(&mut requests, &mut answers);
+        let described = route.describe(&mut requests, &mut responses);
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method.as_str().to_lowercase()] = described;
     }
-    let mut schemas = answers.take_definitions(true);
+    let mut schemas = responses.take_definitions(true);
     schemas.extend(requests.take_definitions(true));
     json!({
         "openapi": "3.1.0",

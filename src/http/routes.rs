@@ -28,20 +28,20 @@ use super::{
 use crate::api;
 
 /// Creates a `GET` route, which also serves `HEAD`.
-fn get<T: 'static>(path: &'static str, meaning: &'static str, handler: impl Handler<T, Api>) -> Route {
-    Route::new(Method::GET, path, meaning, routing::get(handler))
+fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+    Route::new(Method::GET, path, summary, routing::get(handler))
 }
 
-fn put<T: 'static>(path: &'static str, meaning: &'static str, handler: impl Handler<T, Api>) -> Route {
-    Route::new(Method::PUT, path, meaning, routing::put(handler))
+fn put<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+    Route::new(Method::PUT, path, summary, routing::put(handler))
 }
 
-fn post<T: 'static>(path: &'static str, meaning: &'static str, handler: impl Handler<T, Api>) -> Route {
-    Route::new(Method::POST, path, meaning, routing::post(handler))
+fn post<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+    Route::new(Method::POST, path, summary, routing::post(handler))
 }
 
-fn delete<T: 'static>(path: &'static str, meaning: &'static str, handler: impl Handler<T, Api>) -> Route {
-    Route::new(Method::DELETE, path, meaning, routing::delete(handler))
+fn delete<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+    Route::new(Method::DELETE, path, summary, routing::delete(handler))
 }
 
 /// Returns the routes for gossip membership, quorum and bootstrap.
@@ -73,7 +73,7 @@ fn cluster_routes() -> Vec<Route> {
             .response_body::<api::Quorum>()
             .long_poll(),
         get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
-            .response_body::<api::founding::Bootstrap>()
+            .response_body::<api::bootstrap::Bootstrap>()
             .query_params(&["look", "server_id"])
             .long_poll(),
         put(
@@ -81,38 +81,38 @@ fn cluster_routes() -> Vec<Route> {
             "the server reports that its cluster exists and lists the voters; the highest index wins",
             bootstrap::established,
         )
-        .request_body::<api::founding::EstablishedRequest>()
-        .response_body::<api::founding::Bootstrap>(),
+        .request_body::<api::bootstrap::EstablishedRequest>()
+        .response_body::<api::bootstrap::Bootstrap>(),
         delete(
             "/v1/bootstrap/established",
             "the server retracts its report that the cluster exists",
             bootstrap::retract,
         )
-        .response_body::<api::founding::Bootstrap>(),
+        .response_body::<api::bootstrap::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
             "force a bootstrap with the given founders, overriding the agent's decision",
             bootstrap::override_founders,
         )
-        .request_body::<api::founding::OverrideRequest>()
-        .response_body::<api::founding::OverrideResponse>(),
+        .request_body::<api::bootstrap::OverrideRequest>()
+        .response_body::<api::bootstrap::OverrideResponse>(),
         post(
             "/v1/bootstrap/reset",
             "reset the agent so that it becomes a new node, or retire a cluster",
             bootstrap::reset,
         )
-        .request_body::<api::founding::ResetRequest>()
-        .response_body::<api::founding::ResetResponse>(),
+        .request_body::<api::bootstrap::ResetRequest>()
+        .response_body::<api::bootstrap::ResetResponse>(),
         post(
             "/v1/bootstrap/resolve",
             "resolve a split brain by choosing which cluster to keep",
             bootstrap::resolve,
         )
-        .request_body::<api::founding::ResolveRequest>()
-        .response_body::<api::founding::Bootstrap>(),
+        .request_body::<api::bootstrap::ResolveRequest>()
+        .response_body::<api::bootstrap::Bootstrap>(),
         post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", bootstrap::vouch)
-            .request_body::<api::founding::VouchRequest>()
-            .response_body::<api::founding::Bootstrap>(),
+            .request_body::<api::bootstrap::VouchRequest>()
+            .response_body::<api::bootstrap::Bootstrap>(),
     ]
 }
 
@@ -198,8 +198,8 @@ fn routes() -> Vec<Route> {
             local_server::put,
         )
         .query_params(&["launcher"])
-        .request_body::<api::founding::ServerRequest>()
-        .response_body::<api::founding::Bootstrap>(),
+        .request_body::<api::bootstrap::ServerRequest>()
+        .response_body::<api::bootstrap::Bootstrap>(),
         get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
             .response_body::<api::Discovery>()
             .long_poll(),
@@ -261,7 +261,7 @@ async fn openapi() -> Response {
     ok_response(DOCUMENT.get_or_init(|| json(&openapi::document(&routes()))).clone())
 }
 
-/// Builds the router. The `front` module runs the access checks before it.
+/// Builds the router. The `middleware` module runs the access checks before it.
 pub(super) fn router(api: Api) -> Router {
     let routes = routes();
     let paths: Vec<_> = routes.iter().map(|route| route.path).collect();
@@ -300,8 +300,8 @@ mod tests {
         let (_, table) = readme.split_once("| path | answers |\n|---|---|\n").unwrap();
         let rows = table.lines().take_while(|line| line.starts_with('|'));
         rows.map(|line| {
-            let (first, meaning) = line.trim_matches(['|', ' ']).split_once(" | ").unwrap();
-            (first.split('`').nth(1).unwrap(), meaning)
+            let (first, summary) = line.trim_matches(['|', ' ']).split_once(" | ").unwrap();
+            (first.split('`').nth(1).unwrap(), summary)
         })
         .collect()
     }
@@ -312,7 +312,7 @@ mod tests {
         let expected: Vec<_> =
             routes.iter().map(|route| (format!("{} {}", route.method, route.path), route.summary)).collect();
         let found = rows(include_str!("../../docs/reference/api.md"));
-        let found: Vec<_> = found.into_iter().map(|(route, meaning)| (route.to_owned(), meaning)).collect();
+        let found: Vec<_> = found.into_iter().map(|(route, summary)| (route.to_owned(), summary)).collect();
         assert_eq!(found, expected);
     }
 

@@ -33,14 +33,14 @@ use super::{
 use crate::os::accept_loop::{AcceptFailures, EvictionQueue};
 
 /// Accepts connections until shutdown, then lets in-flight responses finish. Each connection holds one permit from
-/// `places`.
+/// `permits`.
 ///
 /// Once many connections are open, each new one evicts the oldest. An evicted connection closes immediately if it is
 /// idle, and otherwise after its current response.
 pub(super) async fn accept(
     listener: Listener,
-    front: Arc<ApiMiddleware>,
-    places: Arc<Semaphore>,
+    middleware: Arc<ApiMiddleware>,
+    permits: Arc<Semaphore>,
     stopping: ApiShutdownSignal,
 ) {
     let mut connections = JoinSet::new();
@@ -48,10 +48,10 @@ pub(super) async fn accept(
     let mut failures = AcceptFailures::default();
     loop {
         let next = async {
-            let place = places.clone().acquire_owned().await;
-            (listener.accept().await, place)
+            let permit = permits.clone().acquire_owned().await;
+            (listener.accept().await, permit)
         };
-        let (accepted, place) = tokio::select! {
+        let (accepted, permit) = tokio::select! {
             // Reap finished connection tasks before accepting more, because each holds memory until it is joined.
             biased;
             () = stopping.wait() => break,
@@ -63,7 +63,7 @@ pub(super) async fn accept(
             }
             next = next => next,
         };
-        let (stream, arrival) = match accepted {
+        let (stream, info) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 failures.pause("a connection", &error).await;
@@ -74,16 +74,16 @@ pub(super) async fn accept(
             clients.evict_oldest();
             tokio::task::yield_now().await;
         }
-        let sent_away = clients.register();
-        let (front, stopping) = (front.clone(), stopping.clone());
+        let eviction = clients.register();
+        let (middleware, stopping) = (middleware.clone(), stopping.clone());
         connections.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             match stream {
                 AcceptedApiStream::Tcp(stream) => {
-                    serve_client(stream, arrival, front, stopping, sent_away).await
+                    serve_client(stream, info, middleware, stopping, eviction).await
                 }
                 AcceptedApiStream::Unix(stream) => {
-                    serve_client(stream, arrival, front, stopping, sent_away).await
+                    serve_client(stream, info, middleware, stopping, eviction).await
                 }
             }
         });
@@ -98,28 +98,28 @@ pub(super) async fn accept(
 /// Serves one connection until it closes, it is evicted or the HTTP server shuts down.
 async fn serve_client(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    arrival: ApiConnectionInfo,
-    front: Arc<ApiMiddleware>,
+    info: ApiConnectionInfo,
+    middleware: Arc<ApiMiddleware>,
     stopping: ApiShutdownSignal,
-    sent_away: oneshot::Receiver<()>,
+    eviction: oneshot::Receiver<()>,
 ) {
-    let front = &*front;
-    let has_asked = &AtomicBool::new(false);
+    let middleware = &*middleware;
+    let has_request = &AtomicBool::new(false);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        has_asked.store(true, Ordering::Relaxed);
-        front.handle_request(request.map(Body::new), arrival).never_error()
+        has_request.store(true, Ordering::Relaxed);
+        middleware.handle_request(request.map(Body::new), info).never_error()
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(WRITE_TIMEOUT));
     if clock_fallback::is_needed() {
         let evicted = async {
-            sent_away.await.ok();
+            eviction.await.ok();
             tokio::time::sleep(EVICTION_GRACE).await;
         };
         // Boxed, so that ordinary connections do not pay for its memory.
         Box::pin(async {
             tokio::select! {
-                _ = clock_fallback::serve(stream, arrival, front) => {}
+                _ = clock_fallback::serve(stream, info, middleware) => {}
                 () = evicted => {}
             }
         })
@@ -141,11 +141,11 @@ async fn serve_client(
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        Ok(()) = sent_away => {
+        Ok(()) = eviction => {
             // The client may have only just connected, so give its first request time to arrive.
-            let is_new = !has_asked.load(Ordering::Relaxed);
+            let is_new = !has_request.load(Ordering::Relaxed);
             let has_ended = is_new && timeout(EVICTION_GRACE, connection.as_mut()).await.is_ok();
-            if has_ended || !has_asked.load(Ordering::Relaxed) {
+            if has_ended || !has_request.load(Ordering::Relaxed) {
                 return;
             }
             connection.as_mut().graceful_shutdown();

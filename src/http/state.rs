@@ -102,12 +102,12 @@ impl Api {
         poll: LongPollParams,
         index: impl Fn(&Snapshot) -> u64,
     ) -> Result<Arc<Snapshot>, Problem> {
-        let _place = self.acquire_long_poll_permit()?;
-        let another = |next: &Snapshot| {
+        let _permit = self.acquire_long_poll_permit()?;
+        let has_changed = |next: &Snapshot| {
             index(next) != poll.index || next.joined != now.joined || next.leaving != now.leaving
         };
         tokio::select! {
-            changed = self.handle.wait_for(another) => Ok(changed?),
+            changed = self.handle.wait_for(has_changed) => Ok(changed?),
             () = tokio::time::sleep(poll.wait) => Ok(self.handle.snapshot()),
             () = self.shared.shutdown.wait() => Ok(self.handle.snapshot()),
         }
@@ -130,11 +130,11 @@ mod tests {
     #[tokio::test]
     async fn long_poll_returns_when_index_changes() {
         let (api, snapshots, _stop) = fixture::api();
-        let places = api.shared.limits.long_polls;
+        let limit = api.shared.limits.long_polls;
         let query = query("index=7&wait=10m");
         let polled = api.snapshot(&query, index);
         let changed = async {
-            while api.shared.long_poll_permits.available_permits() == places {
+            while api.shared.long_poll_permits.available_permits() == limit {
                 tokio::task::yield_now().await;
             }
             snapshots.send_replace(Arc::new(fixture::snapshot(7)));
@@ -142,7 +142,7 @@ mod tests {
         };
         let (polled, ()) = tokio::join!(polled, changed);
         assert_eq!(polled.unwrap().membership.index, 8);
-        assert_eq!(api.shared.long_poll_permits.available_permits(), places);
+        assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }
 
     #[tokio::test]
@@ -166,8 +166,8 @@ mod tests {
     #[tokio::test]
     async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = fixture::api();
-        let places = api.shared.limits.long_polls;
-        let taken = api.shared.long_poll_permits.try_acquire_many(u32::try_from(places).unwrap());
+        let limit = api.shared.limits.long_polls;
+        let taken = api.shared.long_poll_permits.try_acquire_many(u32::try_from(limit).unwrap());
         let refused = api.snapshot(&query("index=7&wait=10m"), index).await.unwrap_err();
         let detail = "512 requests are already waiting for a change: retry later, or omit `index`";
         assert_eq!(refused, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));

@@ -25,7 +25,7 @@ const PROVIDER_FAILURES: u32 = 3;
 /// Maximum number of names in one message.
 const MAX_NAMES: usize = 5;
 
-/// The stage of the cluster's life, which determines the problems that matter.
+/// The cluster's overall state, which determines the problems that are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No agent is configured to bootstrap a cluster, so the agents provide only discovery.
@@ -92,7 +92,7 @@ fn replacement(snapshot: &Snapshot, name: &str, voters: &[VoterStatus]) -> Strin
     fix
 }
 
-/// Returns the way to continue after the permanent loss of a majority.
+/// Returns the recovery instructions for the permanent loss of a majority.
 fn recovery(snapshot: &Snapshot, voters: &[VoterStatus]) -> String {
     let server = snapshot.server.as_ref().and_then(|seen| seen.server.parse::<ServerFlag>().ok());
     let can_recover = server.is_some_and(|server| server.kind().facts().recovery.is_some());

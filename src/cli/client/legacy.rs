@@ -1,5 +1,6 @@
-//! Compatibility with the API of the first release, which rejects unknown query keys and request fields and omits some response
-//! fields. A server's image carries its own copy of this program, so client and agent are often upgraded separately.
+//! Compatibility with the API of the first release, which rejects unknown query keys and request fields and omits some
+//! response fields. A server's image carries its own copy of this program, so client and agent are often upgraded
+//! separately.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

@@ -203,9 +203,9 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         voters: args.voter,
         adopt: args.adopt,
     };
-    let answer: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
-    writeln!(output.out, "cluster {cluster_id} is established; the decision is {}", answer.decision)?;
-    for voter in answer.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
+    let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    writeln!(output.out, "cluster {cluster_id} is established; the decision is {}", response.decision)?;
+    for voter in response.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
         let endpoint = || voter.endpoints.iter().next().map(|(name, address)| format!("{name}={address}"));
         let known = voter.name.as_ref().map(ToString::to_string).or(voter.id.map(|id| id.to_string()));
         writeln!(
@@ -260,8 +260,8 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
 
 async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let answer: Bootstrap = client.delete("/v1/bootstrap/established").await?;
-    writeln!(output.out, "the report is retracted; the decision is {}", answer.decision)?;
+    let response: Bootstrap = client.delete("/v1/bootstrap/established").await?;
+    writeln!(output.out, "the report is retracted; the decision is {}", response.decision)?;
     Ok(Outcome::Done)
 }
 
@@ -305,12 +305,12 @@ async fn send_directive(
     done: &str,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let answer: Bootstrap = client.post(path, request).await?;
+    let response: Bootstrap = client.post(path, request).await?;
     writeln!(
         output.out,
         "{done}{}; the decision is {}",
         describe_directive_scope(client).await?,
-        answer.decision
+        response.decision
     )?;
     Ok(Outcome::Done)
 }

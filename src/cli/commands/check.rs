@@ -83,8 +83,8 @@ fn describe_bootstrap(config: &Config) -> String {
         SeedGate::Patient => "",
         SeedGate::Strict => ", and every seed has answered",
     };
-    let whatever = |expect| format!(", regardless of --bootstrap-expect {expect}");
-    let overruled = config.bootstrap_expect.map(whatever).unwrap_or_default();
+    let regardless = |expect| format!(", regardless of --bootstrap-expect {expect}");
+    let overruled = config.bootstrap_expect.map(regardless).unwrap_or_default();
     match (config.admission, &config.founders, config.bootstrap_expect) {
         (BootstrapPolicy::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
         (BootstrapPolicy::JoinOnly, ..) => format!("never: joins a cluster that others bootstrap{overruled}"),

@@ -67,7 +67,7 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         };
         bundle.insert(path.to_owned(), part);
     }
-    let mut text = serde_json::to_vec_pretty(&bundle).expect("texts and answers serialise");
+    let mut text = serde_json::to_vec_pretty(&bundle).expect("JSON values always serialise");
     text.push(b'\n');
     if file.as_os_str() == "-" {
         output.out.write_all(&text)?;

@@ -85,8 +85,8 @@ async fn watch(
         let victim = nodes.last().map_or(0, DemoHost::pid);
         format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
     };
-    let medium = if output.terminal { DemoOutputKind::Terminal } else { DemoOutputKind::Pipe };
-    let mut screen = Screen::new(medium, page.into_iter().chain([hint]).collect());
+    let output_kind = if output.terminal { DemoOutputKind::Terminal } else { DemoOutputKind::Pipe };
+    let mut screen = Screen::new(output_kind, page.into_iter().chain([hint]).collect());
     loop {
         if keys.is_none() && nodes.iter_mut().all(|node| node.exit_status().is_some()) {
             let last = nodes.first().map_or_else(String::new, DemoHost::last_log_line);
@@ -109,8 +109,8 @@ async fn watch(
             () = interrupt.as_mut() => return Ok(()),
             key = pressed => match key.to_digit(10) {
                 Some(number) => {
-                    let place = (number as usize).wrapping_sub(1);
-                    nodes.get_mut(place).map_or(Ok(()), DemoHost::toggle)?;
+                    let index = (number as usize).wrapping_sub(1);
+                    nodes.get_mut(index).map_or(Ok(()), DemoHost::toggle)?;
                 }
                 None if key == 'q' => return Ok(()),
                 None => {}
@@ -123,13 +123,13 @@ async fn watch(
 struct DemoAgentStatus {
     members: api::Members,
     quorum: api::Quorum,
-    bootstrap: api::founding::Bootstrap,
+    bootstrap: api::bootstrap::Bootstrap,
     myself: api::LocalAgentInfo,
 }
 
 async fn fetch_status(node: &DemoHost) -> Option<DemoAgentStatus> {
     let client = Client::new(HttpAddr::Tcp(node.http()), None);
-    let ask = async {
+    let fetch = async {
         Some(DemoAgentStatus {
             members: client.get_json("/v1/members").await.ok()?,
             quorum: client.get_json("/v1/quorum").await.ok()?,
@@ -137,7 +137,7 @@ async fn fetch_status(node: &DemoHost) -> Option<DemoAgentStatus> {
             myself: client.get_json("/v1/self").await.ok()?,
         })
     };
-    tokio::time::timeout(POLL_TIMEOUT, ask).await.ok()?
+    tokio::time::timeout(POLL_TIMEOUT, fetch).await.ok()?
 }
 
 async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {

@@ -58,17 +58,17 @@ struct DiscoverJsonOutput {
 
 impl DiscoverJsonOutput {
     fn json(&self) -> String {
-        serde_json::to_string(self).expect("it has text keys only and serialises infallibly")
+        serde_json::to_string(self).expect("all map keys serialise as strings")
     }
 }
 
 pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let spec = Spec::parse(&args.spec)?;
     let provider = spec.connect(DEFAULT_GOSSIP_PORT)?;
-    #[expect(clippy::disallowed_methods, reason = "a command measures for its user, at the edge")]
-    let asked = Instant::now();
+    #[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
+    let started = Instant::now();
     let seeds = provider.discover().await;
-    let took = asked.elapsed();
+    let took = started.elapsed();
     match seeds {
         Ok(seeds) => show(&spec, seeds, took, args.format, output),
         Err(error) => {
@@ -88,7 +88,7 @@ fn show(
     let outcome = if seeds.addrs.is_empty() { Outcome::NothingMatched } else { Outcome::Done };
     let as_table = match format {
         Some(Format::Json) => {
-            let answer = DiscoverJsonOutput {
+            let result = DiscoverJsonOutput {
                 provider: spec.provider(),
                 spec: spec.to_string(),
                 addrs: seeds.addrs,
@@ -97,7 +97,7 @@ fn show(
                 warnings: seeds.warnings,
                 instances: seeds.instances.iter().map(|(addr, instance)| (*addr, instance.into())).collect(),
             };
-            writeln!(output.out, "{}", answer.json())?;
+            writeln!(output.out, "{}", result.json())?;
             return Ok(outcome);
         }
         Some(Format::Table) => true,
@@ -110,8 +110,8 @@ fn show(
             let known = seeds.instances.get(addr);
             let zone = known.and_then(|instance| instance.zone.clone()).unwrap_or_default();
             row.extend([
-                known.map_or_else(String::new, |is| is.id.clone()),
-                known.map_or_else(String::new, |is| is.state.clone()),
+                known.map_or_else(String::new, |it| it.id.clone()),
+                known.map_or_else(String::new, |it| it.state.clone()),
                 zone,
             ]);
         }
@@ -136,7 +136,8 @@ fn show(
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
     };
-    let holds = seeds.valid_for.map_or_else(String::new, |valid| format!(", valid for {} s", seconds(valid)));
-    writeln!(output.err, "{count} from {spec} in {:.3} s{holds}", seconds(took))?;
+    let validity =
+        seeds.valid_for.map_or_else(String::new, |valid| format!(", valid for {} s", seconds(valid)));
+    writeln!(output.err, "{count} from {spec} in {:.3} s{validity}", seconds(took))?;
     Ok(outcome)
 }

@@ -165,8 +165,8 @@ async fn start_with_data_dir(
     args: &mut ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<CommandOrOutcome, CliError> {
-    let beside = configure_from_agent(client, dir, args, waiting).await?;
-    let mut found = beside.inspect()?;
+    let server_data = configure_from_agent(client, dir, args, waiting).await?;
+    let mut found = server_data.inspect()?;
     report_server_state(client, &found, false, waiting).await?;
     loop {
         // Wake up regularly to repeat the report, so that other agents can see that the server has no data and is
@@ -179,10 +179,10 @@ async fn start_with_data_dir(
         if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
             return Ok(Err(unmet));
         }
-        found = beside.inspect()?;
+        found = server_data.inspect()?;
         let decision = report_server_state(client, &found, false, waiting).await?;
         if decision["decision"] == "resume"
-            && must_wait_for_sync(client, &beside, &decision, args, waiting).await?
+            && must_wait_for_sync(client, &server_data, &decision, args, waiting).await?
         {
             waiting
                 .set_reason("the agent has just started and must first learn from the other members whether this server is \
@@ -191,26 +191,26 @@ async fn start_with_data_dir(
             continue;
         }
         if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
-            let lack = if found.has_state {
+            let blocker = if found.has_state {
                 None
             } else {
-                beside.unmet_precondition(&predecessor_endpoints(&decision)).await
+                server_data.unmet_precondition(&predecessor_endpoints(&decision)).await
             };
-            if let Some(lack) = lack {
-                waiting.set_reason(&lack);
+            if let Some(blocker) = blocker {
+                waiting.set_reason(&blocker);
                 waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
                 continue;
             }
-            let data = |found: &DataDirInspection| found.has_state.then_some(&beside);
+            let data = |found: &DataDirInspection| found.has_state.then_some(&server_data);
             let command = prepare_command(client, &decision, data(&found), args, waiting).await?;
-            let begins = beside.record_start()?;
-            let last = report_server_state(client, &begins, true, waiting).await?;
+            let starting = server_data.record_start()?;
+            let last = report_server_state(client, &starting, true, waiting).await?;
             if is_same_decision(&decision, &last) {
                 return Ok(Ok(command));
             }
             // The decision changed, but the agent has already recorded the start, so start with the latest decision.
             if allows_start(&last) {
-                return Ok(Ok(prepare_command(client, &last, data(&begins), args, waiting).await?));
+                return Ok(Ok(prepare_command(client, &last, data(&starting), args, waiting).await?));
             }
         }
     }
@@ -220,7 +220,7 @@ async fn start_with_data_dir(
 /// server was removed or that peer addresses have changed. The delay is bounded even if the wall clock jumps.
 async fn must_wait_for_sync(
     client: &Client,
-    beside: &DataDir,
+    server_data: &DataDir,
     decision: &Value,
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
@@ -230,9 +230,10 @@ async fn must_wait_for_sync(
     if Duration::from_millis(age) >= STARTUP_SYNC_WINDOW || waiting.elapsed() >= STARTUP_SYNC_WINDOW {
         return Ok(false);
     }
-    let has_moved =
-        || beside.updated_peer_configs(args.configuration.outputs(), &endpoints_by_ordinal(decision, &node));
-    Ok(beside.rejoins_on_start() || !has_moved()?.is_empty())
+    let has_moved = || {
+        server_data.updated_peer_configs(args.configuration.outputs(), &endpoints_by_ordinal(decision, &node))
+    };
+    Ok(server_data.rejoins_on_start() || !has_moved()?.is_empty())
 }
 
 /// Returns the endpoints of all voters and of the local server, keyed by ordinal.
@@ -253,11 +254,11 @@ fn allows_start(decision: &Value) -> bool {
 /// Returns the endpoints of the servers that precede this one: founders with a lower ordinal during bootstrap, and
 /// otherwise the existing members.
 fn predecessor_endpoints(decision: &Value) -> Vec<Endpoints> {
-    let is_founded = decision["decision"] != "bootstrap";
+    let cluster_exists = decision["decision"] != "bootstrap";
     let group = ["members", "voters"].iter().find_map(|field| decision[*field].as_array());
-    let group = if is_founded { group } else { decision["founders"].as_array() };
+    let group = if cluster_exists { group } else { decision["founders"].as_array() };
     let me = &decision["me"]["ordinal"];
-    let is_earlier = |server: &&Value| is_founded || server["ordinal"].as_u64() < me.as_u64();
+    let is_earlier = |server: &&Value| cluster_exists || server["ordinal"].as_u64() < me.as_u64();
     let endpoints = group.into_iter().flatten().filter(is_earlier).map(|server| &server["endpoints"]);
     endpoints.filter_map(|endpoints| Endpoints::deserialize(endpoints).ok()).collect()
 }
@@ -300,8 +301,8 @@ async fn prepare_command(
 ) -> Result<Command, CliError> {
     let node: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
     let voters = endpoints_by_ordinal(decision, &node);
-    let filler = TemplateRenderer::new(decision.clone(), node, args.configuration.set());
-    let command = args.configuration.apply(&filler, &args.command, data.is_some(), waiting.output)?;
+    let renderer = TemplateRenderer::new(decision.clone(), node, args.configuration.set());
+    let command = args.configuration.apply(&renderer, &args.command, data.is_some(), waiting.output)?;
     if let Some(data) = data {
         for (path, text) in data.updated_peer_configs(args.configuration.outputs(), &voters)? {
             RenderedConfigFile { path, text, is_private: false }.write()?;
@@ -335,11 +336,11 @@ async fn configure_from_agent(
             driver.as_ref().map_or(Ok(Vec::new()), |driver| driver.values()).map_err(ExecError::from)?;
         args.configuration.apply_defaults(kind, dir, values);
     }
-    let words = driver.as_ref().and_then(|driver| driver.kind().facts().data);
-    args.configuration.set_reported_data_dir(&args.command, dir, words.is_some())?;
-    match (driver, words) {
-        (Some(driver), Some(words)) => {
-            let log_dir = args.configuration.log_dir(&args.command, words)?;
+    let log_settings = driver.as_ref().and_then(|driver| driver.kind().facts().data);
+    args.configuration.set_reported_data_dir(&args.command, dir, log_settings.is_some())?;
+    match (driver, log_settings) {
+        (Some(driver), Some(log_settings)) => {
+            let log_dir = args.configuration.log_dir(&args.command, log_settings)?;
             Ok(DataDir::driver_inspected(driver, ServerDataDirs { dir: dir.to_owned(), log_dir }, info.id))
         }
         // No driver can read this server's identity from its data, so `exec` stores it in its own file.

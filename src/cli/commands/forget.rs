@@ -71,14 +71,15 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
 async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.get_json("/v1/members").await?;
     let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
-    let is_meant = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
-    let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
+    let is_match = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
+    let matching: Vec<&api::Member> = members.members.iter().filter(is_match).collect();
     // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
-    let over: Vec<&api::Member> = meant.iter().copied().filter(|member| !member.status.is_active()).collect();
+    let inactive: Vec<&api::Member> =
+        matching.iter().copied().filter(|member| !member.status.is_active()).collect();
     let named = |member: &&api::Member| (member.id, format!("{} ({})", member.name, member.id));
-    Ok(match (meant.as_slice(), node.parse::<NodeId>()) {
+    Ok(match (matching.as_slice(), node.parse::<NodeId>()) {
         ([one], _) => Ok(vec![named(one)]),
-        ([_, _, ..], _) if !over.is_empty() => Ok(over.iter().map(named).collect()),
+        ([_, _, ..], _) if !inactive.is_empty() => Ok(inactive.iter().map(named).collect()),
         // A node that is no longer a member may still be known through its server's reports.
         ([], Ok(id)) => Ok(vec![(id, id.to_string())]),
         ([], Err(_)) => {

@@ -13,7 +13,7 @@ use crate::{
 
 pub(crate) fn run(output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let mut bytes = Zeroizing::new([0; Key::LEN]);
-    #[expect(clippy::disallowed_methods, reason = "a key has to come from the system's generator")]
+    #[expect(clippy::disallowed_methods, reason = "keys need a cryptographically secure RNG")]
     rand::rng().fill_bytes(bytes.as_mut_slice());
     let key = Key::new(bytes);
     if output.terminal {

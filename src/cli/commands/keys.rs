@@ -110,7 +110,7 @@ fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
 }
 
 fn json<T: serde::Serialize>(request: &T) -> Vec<u8> {
-    serde_json::to_vec(request).expect("a text serialises")
+    serde_json::to_vec(request).expect("requests contain only strings")
 }
 
 /// Reads the only key in `file`.

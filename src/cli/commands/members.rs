@@ -58,8 +58,7 @@ enum MembersFormat {
 /// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
 fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
     let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
-    PossibleValuesParser::new(words)
-        .map(|word| T::named(&word).expect("the parser passes on possible values only"))
+    PossibleValuesParser::new(words).map(|word| T::named(&word).expect("clap accepts only the listed values"))
 }
 
 pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
@@ -149,14 +148,14 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
 /// Formats a member's status followed by any problems, such as `alive, degraded`.
 fn format_status(member: &api::Member) -> String {
     let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
-    let troubles = [
+    let problems = [
         (member.degraded, ", degraded"),
         (is_active && member.server == Some(ServerState::Silent), ", server down"),
         (is_active && member.reach == Some(Reach::Stream), ", TCP only"),
         (is_active && member.reach == Some(Reach::Others), ", reachable only indirectly"),
     ];
-    let troubles = troubles.iter().filter(|(is_so, _)| *is_so).map(|(_, words)| *words);
-    member.status.to_string() + &troubles.collect::<String>()
+    let problems = problems.iter().filter(|(applies, _)| *applies).map(|(_, label)| *label);
+    member.status.to_string() + &problems.collect::<String>()
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.

@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
                 let text = notice.text.clone() + &remedy;
                 writeln!(output.out, "{:<10} {:<5} {}", ago(notice.at), notice.level, shown(&text))?;
             } else {
-                let line = serde_json::to_string(notice).expect("texts and numbers serialise infallibly");
+                let line = serde_json::to_string(notice).expect("a notice contains only strings and numbers");
                 writeln!(output.out, "{line}")?;
             }
         }

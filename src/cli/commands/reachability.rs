@@ -64,7 +64,7 @@ fn cell(from: &Origin, to: &Origin) -> String {
     if from.id == to.id {
         return ".".to_owned();
     }
-    match from.to.iter().find(|way| way.id == to.id) {
+    match from.to.iter().find(|target| target.id == to.id) {
         _ if !from.answers => "?".to_owned(),
         Some(Target { by: Some(Transport::Udp), rtt_s, .. }) => {
             rtt_s.map_or_else(|| "udp".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3))
@@ -85,9 +85,9 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
             continue;
         }
         for to in agents.iter().filter(|to| to.id != from.id) {
-            let way = from.to.iter().find(|way| way.id == to.id);
+            let target = from.to.iter().find(|target| target.id == to.id);
             let (name, other) = (&from.name, &to.name);
-            problems.extend(match way.map(|way| way.by) {
+            problems.extend(match target.map(|target| target.by) {
                 Some(Some(Transport::Tcp)) => Some(format!(
                     "{name} reaches {other} only over TCP: open the port for UDP in both directions."
                 )),
@@ -98,7 +98,7 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
                 None => Some(format!("{name} cannot reach {other}.")),
                 Some(Some(Transport::Udp) | None) => None,
             });
-            let bytes = way.and_then(|way| way.datagram_bytes);
+            let bytes = target.and_then(|target| target.datagram_bytes);
             if let Some(bytes) =
                 bytes.filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
             {

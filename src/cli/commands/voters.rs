@@ -115,7 +115,7 @@ async fn execute_change(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let (until, led_by) = (now() + args.timeout, now() + ELECTION_TIMEOUT);
+    let (until, elected_by) = (now() + args.timeout, now() + ELECTION_TIMEOUT);
     let node = match args.node.parse() {
         Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
@@ -125,17 +125,17 @@ async fn execute_change(
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
     loop {
-        let asked = request.send(None).await;
-        let response = match asked {
+        let result = request.send(None).await;
+        let response = match result {
             Ok(response) => response,
-            Err(error) if now() < until && should_retry_plan(&error, has_begun, led_by) => {
+            Err(error) if now() < until && should_retry_plan(&error, has_begun, elected_by) => {
                 request.switch_to_add_if_removed().await;
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
             Err(ClientError::Refused { status: 409, detail, .. })
-                if request.operation == "replace" && now() < led_by =>
+                if request.operation == "replace" && now() < elected_by =>
             {
                 print_progress(format!("waiting: {detail}"), &mut message, output)?;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -297,11 +297,11 @@ fn is_transient_error(error: &ClientError) -> bool {
 }
 
 /// Returns true if a failed request for a plan should be retried.
-fn should_retry_plan(error: &ClientError, has_begun: bool, led_by: Instant) -> bool {
+fn should_retry_plan(error: &ClientError, has_begun: bool, elected_by: Instant) -> bool {
     match error {
         // The leader may have just failed while the other servers still report it as leader.
         ClientError::Refused { status: 504, .. } => true,
-        ClientError::Refused { status: 503, .. } if !has_begun => now() < led_by,
+        ClientError::Refused { status: 503, .. } if !has_begun => now() < elected_by,
         // A change in progress can briefly block the next step, for example after an election or while members
         // reconnect.
         error @ (ClientError::Refused { .. }
@@ -371,7 +371,7 @@ pub(crate) async fn remove_local_server(
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command at the edge: the user's own limit of time")]
+#[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -84,7 +84,7 @@ fn summary(condition: Condition, client: &Client, response: &RawApiResponse) -> 
         Condition::Quorum => summary::quorum(&client.parse(path, response)?),
         Condition::Bootstrap => summary::bootstrap(&client.parse(path, response)?),
         Condition::Established | Condition::Vote => {
-            let bootstrap: api::founding::Bootstrap = client.parse(path, response)?;
+            let bootstrap: api::bootstrap::Bootstrap = client.parse(path, response)?;
             let cluster = bootstrap.cluster_id.map(|id| id.to_string()).unwrap_or_default();
             if condition == Condition::Vote {
                 format!("The local server is a voter in cluster {cluster}.")

@@ -25,7 +25,7 @@ fn format_short_duration(duration: Duration) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command at the edge: times are shown as of now")]
+#[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
 fn now() -> Time {
     // The conversion fails only for a clock outside the years -9999 to 9999.
     Time(SystemTime::now().try_into().unwrap_or_default())

@@ -94,15 +94,15 @@ pub(crate) fn members(members: &[Member]) -> String {
 }
 
 /// Summarises the bootstrap decision and what to do next.
-pub(crate) fn bootstrap(answer: &Bootstrap) -> String {
-    let cluster = answer.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
-    let voters = answer.voters.as_ref().map_or(0, Vec::len);
-    let message = match answer.decision {
-        DecisionName::Wait => format!("The server must wait: {}.", answer.why()),
-        DecisionName::Conflict => format!("Nothing is decided: {}.", answer.why()),
+pub(crate) fn bootstrap(response: &Bootstrap) -> String {
+    let cluster = response.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
+    let voters = response.voters.as_ref().map_or(0, Vec::len);
+    let message = match response.decision {
+        DecisionName::Wait => format!("The server must wait: {}.", response.why()),
+        DecisionName::Conflict => format!("Nothing is decided: {}.", response.why()),
         DecisionName::Bootstrap => {
-            let founders = answer.founders.as_ref().map_or(0, Vec::len);
-            let ordinal = answer.me.and_then(|me| me.ordinal).unwrap_or_default();
+            let founders = response.founders.as_ref().map_or(0, Vec::len);
+            let ordinal = response.me.and_then(|me| me.ordinal).unwrap_or_default();
             format!(
                 "Bootstrap cluster{cluster}: initialise this server as number {ordinal} of exactly these {founders} \
                  founders, then report it with `chronik-agent bootstrap complete`."
@@ -118,11 +118,12 @@ pub(crate) fn bootstrap(answer: &Bootstrap) -> String {
             format!("Cluster{cluster} exists: ask one of its {voters} voters to add this server.")
         }
     };
-    if answer.reasons.is_empty() || matches!(answer.decision, DecisionName::Wait | DecisionName::Conflict) {
+    if response.reasons.is_empty() || matches!(response.decision, DecisionName::Wait | DecisionName::Conflict)
+    {
         return message;
     }
     // If the decision lets the server start, any reasons are problems that need attention.
-    format!("{message} Needs attention: {}.", answer.why())
+    format!("{message} Needs attention: {}.", response.why())
 }
 
 #[cfg(test)]

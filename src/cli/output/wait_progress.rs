@@ -33,7 +33,7 @@ pub(crate) struct WaitProgress<'a, 'b> {
     timeout: Option<Duration>,
     since: SystemTime,
     started_at: Instant,
-    /// The current reason for waiting. `told` holds the last reason that was printed.
+    /// The current reason for waiting.
     reason: String,
     printed_reason: String,
     printed_at: Instant,
@@ -42,21 +42,18 @@ pub(crate) struct WaitProgress<'a, 'b> {
 
 impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Starts a wait with an optional timeout.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a command at the edge: people want to know since when it waits"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
     pub(crate) fn new(timeout: Option<Duration>, output: &'a mut Output<'b>) -> Self {
-        let (since, began) = (SystemTime::now(), now());
-        let lack = "the agent has not answered yet".to_owned();
+        let (since, started_at) = (SystemTime::now(), now());
+        let reason = "the agent has not answered yet".to_owned();
         Self {
             output,
             timeout,
             since,
-            started_at: began,
-            reason: lack,
+            started_at,
+            reason,
             printed_reason: String::new(),
-            printed_at: began,
+            printed_at: started_at,
             extended_at: None,
         }
     }
@@ -100,10 +97,10 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Fails if the error is not temporary or the timeout expires.
     pub(crate) async fn retry<T>(
         &mut self,
-        mut ask: impl AsyncFnMut() -> Result<T, ClientError>,
+        mut request: impl AsyncFnMut() -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         loop {
-            match self.report_during(ask()).await {
+            match self.report_during(request()).await {
                 Err(error) if error.is_transient() => {
                     self.set_reason(error.to_string());
                     if self.is_expired() {
@@ -112,7 +109,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
                     let pause = self.remaining().map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
                     self.report_during(tokio::time::sleep(pause)).await;
                 }
-                answered => return answered,
+                result => return result,
             }
         }
     }
@@ -122,15 +119,15 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
             return;
         }
         let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
-        let words = format!("waiting since {since}: {}", shown(&self.reason));
+        let message = format!("waiting since {since}: {}", shown(&self.reason));
         let is_new = self.reason != self.printed_reason;
         if is_new || self.extended_at.is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL) {
-            systemd::ask_for_time(&words, SYSTEMD_EXTENSION);
+            systemd::ask_for_time(&message, SYSTEMD_EXTENSION);
             self.extended_at = Some(now());
         }
         if is_new {
             // Keep waiting even if standard error is closed.
-            writeln!(self.output.err, "{words}").ok();
+            writeln!(self.output.err, "{message}").ok();
             self.printed_reason.clone_from(&self.reason);
             self.printed_at = now();
         }
@@ -165,7 +162,7 @@ pub(crate) async fn run_interruptible(
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command at the edge: the user's own limit of time")]
+#[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
 fn now() -> Instant {
     Instant::now()
 }

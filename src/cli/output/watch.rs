@@ -74,22 +74,24 @@ pub(crate) async fn next_response(
     output: &mut Output<'_>,
 ) -> Result<RawApiResponse, ClientError> {
     let wait = if output.terminal { REFRESH_INTERVAL } else { LONG_POLL_DURATION };
-    let with = if path.contains('?') { '&' } else { '?' };
-    let mut told = false;
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let mut disconnected = false;
     loop {
-        let poll = match last.index.filter(|_| !told) {
-            Some(index) => format!("{path}{with}index={index}&wait={}s", wait.as_secs()),
+        let poll = match last.index.filter(|_| !disconnected) {
+            Some(index) => format!("{path}{separator}index={index}&wait={}s", wait.as_secs()),
             None => path.to_owned(),
         };
         match client.get(&poll, wait).await {
-            Ok(response) if output.terminal || told || response.index != last.index => return Ok(response),
+            Ok(response) if output.terminal || disconnected || response.index != last.index => {
+                return Ok(response);
+            }
             Ok(_) => {}
             // The agent is probably restarting.
             Err(error) if error.is_transient() => {
-                if !told {
+                if !disconnected {
                     // Keep watching even if standard error is closed.
                     writeln!(output.err, "{error}").ok();
-                    told = true;
+                    disconnected = true;
                 }
                 tokio::time::sleep(REFRESH_INTERVAL).await;
             }

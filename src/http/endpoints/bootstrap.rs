@@ -102,15 +102,16 @@ pub(crate) async fn override_founders(
         request.founders.iter().map(|id| parse_field("founders", id)).collect::<Result<_, _>>()?;
     let consent = if request.i_will_lose_data { DataLoss::Allowed } else { DataLoss::Refused };
     let cluster_id = api.handle.override_founders(founders, consent, by).await?;
-    let said = |snapshot: &Snapshot| {
+    let find_proposal = |snapshot: &Snapshot| {
         snapshot.founding.offers.iter().find(|proposal| proposal.founding.id() == cluster_id).cloned()
     };
     let is_answered = |snapshot: &Snapshot| {
-        said(snapshot).is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
+        find_proposal(snapshot).is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
     };
     let answered = tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, api.handle.wait_for(is_answered)).await;
     let snapshot = answered.unwrap_or_else(|_| Ok(api.handle.snapshot()))?;
-    let missing = said(&snapshot).map(|said| directives::to_api_override(&said).missing).unwrap_or_default();
+    let missing =
+        find_proposal(&snapshot).map(|it| directives::to_api_override(&it).missing).unwrap_or_default();
     Ok(ok_response(json(&schema::OverrideResponse { cluster_id, complete: missing.is_empty(), missing })))
 }
 
@@ -139,7 +140,7 @@ pub(crate) async fn reset(
             let remedy = "forgetting it needs \"i_will_lose_data\":true";
             Err(Problem::conflict(&format!("cluster {id} is established: {remedy}")))
         }
-        Err(not_done) => Err(not_done.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -151,8 +152,8 @@ pub(crate) fn parse_field<T: FromStr<Err: Display>>(field: &str, text: &str) -> 
     text.parse().map_err(|error| invalid_field(field, &error))
 }
 
-/// Parses the voter at index `at` of the request, which must be identified in exactly one way. Combined with an id or
-/// endpoint, `ordinal` gives the voter's number instead of identifying it.
+/// Parses the voter at index `at` of the request, which must be identified in exactly one way. If `ordinal` accompanies
+/// an id or endpoint, it sets the voter's number.
 fn voter_report(at: usize, mut voter: schema::VoterRequest) -> Result<VoterReport, Problem> {
     let is_named = voter.id.is_some() || voter.endpoint.is_some();
     let number = if is_named { voter.ordinal.take() } else { None };
@@ -197,13 +198,13 @@ fn current_decision_response(api: &Api) -> Response {
 }
 
 pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::Bootstrap {
-    let facts = summary(bootstrap);
-    let mut answer = schema::Bootstrap {
+    let overview = summary(bootstrap);
+    let mut response = schema::Bootstrap {
         index: bootstrap.index,
-        decision: facts.decision,
-        cluster_id: facts.cluster_id,
-        established: facts.established,
-        config_index: facts.config_index,
+        decision: overview.decision,
+        cluster_id: overview.cluster_id,
+        established: overview.established,
+        config_index: overview.config_index,
         me: None,
         founders: None,
         voters: None,
@@ -222,17 +223,17 @@ pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::Bootstrap {
     match &bootstrap.decision {
         Decision::Wait { .. } => {}
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => {
-            answer.me = Some(cluster::local_role(group));
-            answer.founders = Some(cluster::founders(group));
-            answer.voters = Some(group.voters.iter().map(cluster::voter).collect());
-            answer.recover = group.recovers;
+            response.me = Some(cluster::local_role(group));
+            response.founders = Some(cluster::founders(group));
+            response.voters = Some(group.voters.iter().map(cluster::voter).collect());
+            response.recover = group.recovers;
             let is_admitted = matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
-            answer.voting = is_admitted.then_some(group.me.voter);
-            answer.members = is_admitted.then(|| group.members.iter().map(cluster::voter).collect());
+            response.voting = is_admitted.then_some(group.me.voter);
+            response.members = is_admitted.then(|| group.members.iter().map(cluster::voter).collect());
         }
-        Decision::Conflict(Conflict { clusters, .. }) => answer.clusters = Some(clusters.clone()),
+        Decision::Conflict(Conflict { clusters, .. }) => response.clusters = Some(clusters.clone()),
     }
-    answer
+    response
 }
 
 /// Summarises the bootstrap state for `GET /v1/info` and the metrics.

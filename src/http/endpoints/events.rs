@@ -39,13 +39,13 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         let detail = "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
         return Err(Problem::bad_request(detail.to_owned()));
     }
-    let place = api.acquire_long_poll_permit()?;
-    let told = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
+    let permit = api.acquire_long_poll_permit()?;
+    let cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
     let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
-    let listener = SseSubscriber { api, cursor: told, pending: first, _permit: place };
-    let events = stream::unfold(listener, async |mut listener: SseSubscriber| {
-        let event = listener.next().await?;
-        Some((Ok::<_, Infallible>(event), listener))
+    let subscriber = SseSubscriber { api, cursor, pending: first, _permit: permit };
+    let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
+        let event = subscriber.next().await?;
+        Some((Ok::<_, Infallible>(event), subscriber))
     });
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     // Disable nginx's response buffering, which would hold events back until several kilobytes accumulate.
@@ -67,9 +67,9 @@ impl SseSubscriber {
             if let Some(event) = self.pending.pop_front() {
                 return Some(event);
             }
-            let told = &self.cursor;
+            let cursor = &self.cursor;
             let snapshot = tokio::select! {
-                changed = self.api.handle.wait_for(|next| told.is_behind(next)) => changed.ok()?,
+                changed = self.api.handle.wait_for(|next| cursor.is_behind(next)) => changed.ok()?,
                 () = self.api.shared.shutdown.wait() => return None,
             };
             self.pending = self.cursor.catch_up(&self.api, &snapshot);
@@ -107,9 +107,9 @@ impl SseCursor {
     }
 
     fn event_id(&self, now: &Snapshot) -> String {
-        let [membership, quorum, founding] =
+        let [membership, quorum, bootstrap] =
             [self.membership_index(), self.quorum, self.bootstrap].map(Option::unwrap_or_default);
-        format!("{}-{membership}-{quorum}-{founding}", now.about.epoch)
+        format!("{}-{membership}-{quorum}-{bootstrap}", now.about.epoch)
     }
 
     fn is_behind(&self, now: &Snapshot) -> bool {
@@ -124,13 +124,13 @@ impl SseCursor {
         if self.membership_index() != Some(now.membership.index) {
             let before = self.members.replace(now.membership.clone());
             let all = || vec![event("members", &members::cached_body(api, now))];
-            let mut told = before.map_or_else(all, |before| member_change_events(api, &before, now));
+            let mut changes = before.map_or_else(all, |before| member_change_events(api, &before, now));
             // Only the last event carries the id, so a client that disconnects partway receives the full member list
             // again.
-            if let Some(last) = told.pop() {
-                told.push(last.id(self.event_id(now)));
+            if let Some(last) = changes.pop() {
+                changes.push(last.id(self.event_id(now)));
             }
-            events.extend(told);
+            events.extend(changes);
         }
         if self.quorum.replace(now.quorum.index) != Some(now.quorum.index) {
             events.push_back(event("quorum", &quorum::cached_body(cache, now)).id(self.event_id(now)));
@@ -144,11 +144,12 @@ impl SseCursor {
 
 /// Returns one event for each member that was added, changed or removed since `before`.
 fn member_change_events(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
-    let is_other = |member: &&Member| {
+    let has_changed = |member: &&Member| {
         before.members.get(&member.id).is_none_or(|before| !eq_ignoring_measurements(before, member))
     };
     let versions = members::versions(api);
-    let changed = members::to_api_members(now, &versions, now.membership.members.values().filter(is_other));
+    let changed =
+        members::to_api_members(now, &versions, now.membership.members.values().filter(has_changed));
     let gone = before.members.values().filter(|member| !now.membership.members.contains_key(&member.id));
     let gone = gone.map(|member| RemovedMember { id: member.id, name: member.name.clone() });
     let changed = changed.map(|member| event("member", &json(&member)));
@@ -225,14 +226,14 @@ mod tests {
         assert_eq!(state[2][2].as_bytes(), bootstrap::cached_body(cache, &same).trim_ascii_end());
         snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
         let changes = read_events(&mut body, 2).await;
-        assert_eq!(names(&changes), [["member", ""], ["gone", "5-8-0-1"]], "told whole, or again");
+        assert_eq!(names(&changes), [["member", ""], ["gone", "5-8-0-1"]], "only the last event has an id");
         assert!(
             changes[0][2].contains(r#""name":"node-2""#) && changes[0][2].contains(r#""status":"alive""#)
         );
         let gone = serde_json::json!({"id": fixture::id(3), "name": "node-3"}).to_string();
         assert_eq!(changes[1][2], gone);
         stop.send_replace(true);
-        assert!(body.frame().await.is_none(), "the server stops");
+        assert!(body.frame().await.is_none(), "shutdown ends the stream");
     }
 
     #[tokio::test]
@@ -245,17 +246,17 @@ mod tests {
         assert_eq!(names(&read_events(&mut body, 1).await), [["members", "5-8-0-1"]]);
         for foreign in ["4-8-0-1", "rubbish", "5"] {
             let mut body = subscribe(&api, Some(foreign)).await;
-            assert_eq!(read_events(&mut body, 3).await.len(), 3, "{foreign}: of another start, and told all");
+            assert_eq!(read_events(&mut body, 3).await.len(), 3, "{foreign}: expected the full state");
         }
     }
 
     #[tokio::test]
     async fn event_streams_count_towards_long_poll_limit() {
         let (api, _snapshots, _stop) = fixture::api();
-        let places = api.shared.limits.long_polls;
+        let limit = api.shared.limits.long_polls;
         let body = subscribe(&api, None).await;
-        assert_eq!(api.shared.long_poll_permits.available_permits(), places - 1);
+        assert_eq!(api.shared.long_poll_permits.available_permits(), limit - 1);
         drop(body);
-        assert_eq!(api.shared.long_poll_permits.available_permits(), places);
+        assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }
 }

@@ -72,7 +72,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
     let snapshot = api.snapshot(&query, index).await?;
     let compiled =
         [("dns", cfg!(feature = "dns")), ("aws", cfg!(feature = "aws")), ("tls", cfg!(feature = "tls"))];
-    let features = compiled.iter().filter(|(_, there)| *there);
+    let features = compiled.iter().filter(|(_, enabled)| *enabled);
     let capacity = api.shared.limits;
     let body = json(&api::Info {
         index: index(&snapshot),
@@ -99,16 +99,16 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
 
 fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
     let keys: Vec<String> = snapshot.encryption.keys.iter().map(ToString::to_string).collect();
-    let stranger = snapshot.encryption.stranger.as_ref();
+    let packet = snapshot.encryption.stranger.as_ref();
     api::keys::Encryption {
         enabled: !keys.is_empty(),
         sends: keys.first().cloned(),
         keys,
         trouble: snapshot.encryption.trouble.clone(),
-        last_undecryptable: stranger.map(|stranger| api::keys::Undecryptable {
-            from: stranger.from,
-            error: stranger.why.to_string(),
-            at: to_timestamp(&snapshot.about, stranger.at),
+        last_undecryptable: packet.map(|packet| api::keys::Undecryptable {
+            from: packet.from,
+            error: packet.why.to_string(),
+            at: to_timestamp(&snapshot.about, packet.at),
         }),
     }
 }

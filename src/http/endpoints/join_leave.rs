@@ -60,7 +60,7 @@ pub(crate) async fn forget(
         Err(HandleError::Refused(refused @ ForgetRefused::Unknown(_))) => {
             Err(Problem::new(StatusCode::NOT_FOUND, refused.to_string()))
         }
-        Err(not_done) => Err(not_done.into()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The local server's requests for its decision: `GET /v1/bootstrap` and `PUT /v1/server`.
+//! Handles the local server's requests for its bootstrap decision: `GET /v1/bootstrap` and `PUT /v1/server`.
 
 pub(crate) mod last_report;
 
@@ -42,20 +42,20 @@ fn index(snapshot: &Snapshot) -> u64 {
 /// or has no server id while a launcher manages the server.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["look", "server_id"])?;
-    let looks = parse_bool("look", query.one("look")?)?;
+    let is_peek = parse_bool("look", query.one("look")?)?;
     let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
     let snapshot = api.snapshot(&query, index).await?;
-    let looks = looks || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
+    let is_peek = is_peek || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
     let decision = snapshot.founding.decision_for(server_id.as_ref());
-    let told = match (looks, &decision) {
+    let recorded = match (is_peek, &decision) {
         // The response is sent only after it has been recorded on disk.
         (false, Decision::Bootstrap(_)) => Some(api.handle.ask_decision(server_id.clone()).await?),
         // Other founders must be able to see that the server waits. The response does not depend on that.
         (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
         _ => None,
     };
-    let latest = if told.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
-    let outdated = told.filter(|told| *told != latest.founding.decision);
+    let latest = if recorded.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
+    let outdated = recorded.filter(|recorded| *recorded != latest.founding.decision);
     // An outdated decision keeps the previous index, so that the next long poll returns immediately.
     let index = index(if outdated.is_some() { &snapshot } else { &latest });
     let body = match outdated {
@@ -100,12 +100,13 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
     let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
-    let was_told = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
+    let was_recorded = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
     let may_initialise = !report.once && !report.has_state;
     api.handle.attest(report).await?;
     let decision = api.handle.snapshot().founding.decision_for(Some(&id));
-    // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled the report.
-    if may_initialise && !was_told && matches!(decision, Decision::Bootstrap(_)) {
+    // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled
+    // the report.
+    if may_initialise && !was_recorded && matches!(decision, Decision::Bootstrap(_)) {
         return Ok(api.handle.ask_decision(Some(id)).await?);
     }
     Ok(decision)
@@ -148,9 +149,13 @@ fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
 }
 
-/// Returns the JSON decision for the server with id `asker`, from the cache if it equals the default decision.
-fn decision_body_for(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>, asker: Option<&ServerId>) -> Bytes {
-    let decision = snapshot.founding.decision_for(asker);
+/// Returns the JSON decision for the server `server_id`, from the cache if it equals the default decision.
+fn decision_body_for(
+    cache: &ApiResponseCache,
+    snapshot: &Arc<Snapshot>,
+    server_id: Option<&ServerId>,
+) -> Bytes {
+    let decision = snapshot.founding.decision_for(server_id);
     if decision == snapshot.founding.decision {
         return cached_body(cache, snapshot);
     }

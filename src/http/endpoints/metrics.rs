@@ -223,29 +223,33 @@ fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -
     ] {
         page.gauge(name, help, [(NO_LABELS, value)])?;
     }
-    let away = snapshot.notices.quorum_away(snapshot.taken).as_secs_f64();
-    page.counter("quorum_lost_seconds", "Total time without a quorum.", [(NO_LABELS, away)])
+    let lost = snapshot.notices.quorum_away(snapshot.taken).as_secs_f64();
+    page.counter("quorum_lost_seconds", "Total time without a quorum.", [(NO_LABELS, lost)])
 }
 
 fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
-    let facts = bootstrap::summary(&snapshot.founding);
+    let overview = bootstrap::summary(&snapshot.founding);
     let decisions = DecisionName::ALL
         .iter()
-        .map(|decision| ([("decision", decision.as_str())], u32::from(facts.decision == *decision)));
+        .map(|decision| ([("decision", decision.as_str())], u32::from(overview.decision == *decision)));
     page.gauge("bootstrap_decision", "1 for the current bootstrap decision, 0 for the others.", decisions)?;
     let codes = bootstrap::reason_codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
     page.gauge("bootstrap_reason", "1 for each active wait, conflict or fault reason code.", codes)?;
-    let cluster = facts.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
+    let cluster = overview.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
     page.gauge("cluster_info", "1 if a cluster is known; the label holds its id.", cluster)?;
-    let is_conflict = facts.decision == DecisionName::Conflict;
+    let is_conflict = overview.decision == DecisionName::Conflict;
     for (name, help, value) in [
         (
             "conflict",
             "Whether there is a split brain, or another agent has this agent's id.",
             is_conflict.into(),
         ),
-        ("established", "Whether a server has reported that the cluster exists.", facts.established.into()),
-        ("config_index", "Index of the latest known voter configuration.", facts.config_index),
+        (
+            "established",
+            "Whether a server has reported that the cluster exists.",
+            overview.established.into(),
+        ),
+        ("config_index", "Index of the latest known voter configuration.", overview.config_index),
     ] {
         page.gauge(name, help, [(NO_LABELS, value)])?;
     }

@@ -39,9 +39,9 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     shown.truncate(MOST);
     let reports = api.handle.survey_ways(shown.iter().map(|member| member.id).collect()).await?;
     let others: Vec<&Member> = shown.into_iter().filter(|member| member.id != me).collect();
-    let own = others.iter().copied().filter_map(way_to).filter_map(|way| {
-        let addr = members.members.get(&way.to)?.addr;
-        Some(Target { datagram_bytes: largest_datagram(addr), ..to_api_target(&way, members)? })
+    let own = others.iter().copied().filter_map(way_to).filter_map(|path| {
+        let addr = members.members.get(&path.to)?.addr;
+        Some(Target { datagram_bytes: largest_datagram(addr), ..to_api_target(&path, members)? })
     });
     let mut from: Vec<Origin> = members
         .members
@@ -50,9 +50,9 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         .into_iter()
         .collect();
     from.extend(others.iter().map(|member| {
-        let ways = reports.get(&member.id).into_iter().flat_map(|report| &report.ways);
-        let ways = ways.filter_map(|way| to_api_target(way, members));
-        to_api_origin(member, reports.contains_key(&member.id), ways.collect())
+        let paths = reports.get(&member.id).into_iter().flat_map(|report| &report.ways);
+        let paths = paths.filter_map(|path| to_api_target(path, members));
+        to_api_origin(member, reports.contains_key(&member.id), paths.collect())
     }));
     let index = members.index;
     Ok(IndexedResponse::with_content_etag(index, json(&Reachability { from, left_out }))
@@ -63,18 +63,18 @@ fn to_api_origin(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
     Origin { id: member.id, name: member.name.clone(), answers, to }
 }
 
-fn to_api_target(way: &ProbedPath, members: &Membership) -> Option<Target> {
-    let by = way.by.map(|by| match by {
+fn to_api_target(path: &ProbedPath, members: &Membership) -> Option<Target> {
+    let by = path.by.map(|by| match by {
         Reach::Datagram => Transport::Udp,
         Reach::Stream => Transport::Tcp,
         Reach::Others => Transport::Others,
     });
-    let rtt_s = way.rtt_us.map(|us| Duration::from_micros(us).as_secs_f64());
-    let name = members.members.get(&way.to)?.name.clone();
-    Some(Target { id: way.to, name, by, rtt_s, datagram_bytes: None })
+    let rtt_s = path.rtt_us.map(|us| Duration::from_micros(us).as_secs_f64());
+    let name = members.members.get(&path.to)?.name.clone();
+    Some(Target { id: path.to, name, by, rtt_s, datagram_bytes: None })
 }
 
-/// Returns the largest UDP payload that can be sent to `to_api_target` unfragmented. It is based on the kernel's path MTU, which
+/// Returns the largest UDP payload that can be sent to `to` unfragmented. It is based on the kernel's path MTU, which
 /// the kernel learns from earlier traffic.
 fn largest_datagram(to: SocketAddr) -> Option<u32> {
     // Connecting a UDP socket sends no packets.

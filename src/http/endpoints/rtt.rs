@@ -48,17 +48,17 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
         return Err(Problem::bad_request(detail));
     }
     let end = |member: &Member| RttEnd { id: member.id, name: member.name.clone() };
-    let mut answer = Rtt { from: end(from), to: end(to), rtt_s: None, basis: None, relative_error: None };
+    let mut response = Rtt { from: end(from), to: end(to), rtt_s: None, basis: None, relative_error: None };
     let myself = snapshot.about.id;
     let measured = [(from, to), (to, from)].into_iter().find(|(one, _)| one.id == myself);
     if let Some(rtt) = measured.and_then(|(_, other)| other.rtt) {
-        (answer.rtt_s, answer.basis) = (Some(rtt.as_secs_f64()), Some(RttBasis::Measured));
+        (response.rtt_s, response.basis) = (Some(rtt.as_secs_f64()), Some(RttBasis::Measured));
     } else if let (Some(one), Some(other)) = (from.coordinate, to.coordinate) {
-        answer.rtt_s = Some(one.round_trip(&other).as_secs_f64());
-        answer.basis = Some(RttBasis::Estimated);
-        answer.relative_error = Some(api::share(one.error().max(other.error())));
+        response.rtt_s = Some(one.round_trip(&other).as_secs_f64());
+        response.basis = Some(RttBasis::Estimated);
+        response.relative_error = Some(api::share(one.error().max(other.error())));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
@@ -104,26 +104,26 @@ mod tests {
     #[test]
     fn prefers_measured_rtt_to_estimate() {
         let (mut snapshot, third) = (fixture::snapshot(7), fixture::id(3).to_string());
-        let asked = |snapshot: &Snapshot, from, to| {
+        let query = |snapshot: &Snapshot, from, to| {
             serde_json::to_value(rtt(snapshot, from, Some(to)).unwrap()).unwrap()
         };
         let end = |number| serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")});
         let measured = serde_json::json!({
             "from": end(1), "to": end(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
         });
-        assert_eq!(asked(&snapshot, None, "node-2"), measured);
-        assert_eq!(asked(&snapshot, Some("node-2"), "node-1")["basis"], "measured");
+        assert_eq!(query(&snapshot, None, "node-2"), measured);
+        assert_eq!(query(&snapshot, Some("node-2"), "node-1")["basis"], "measured");
         let unknown = serde_json::json!({
             "from": end(2), "to": end(3), "rtt_s": null, "basis": null, "relative_error": null,
         });
-        assert_eq!(asked(&snapshot, Some("node-2"), &third), unknown);
+        assert_eq!(query(&snapshot, Some("node-2"), &third), unknown);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
         members.get_mut(&fixture::id(3)).unwrap().coordinate = Coordinate::new([0.0; 3], 0.002, 0.4).ok();
         let estimated = serde_json::json!({
             "from": end(2), "to": end(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
         });
-        assert_eq!(asked(&snapshot, Some("node-2"), "node-3"), estimated);
+        assert_eq!(query(&snapshot, Some("node-2"), "node-3"), estimated);
     }
 
     #[test]

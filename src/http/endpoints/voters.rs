@@ -37,8 +37,8 @@ use crate::{
 const RECOVER_BODY_HINT: &str =
     r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
 const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
-/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and 5
-/// s to apply a change.
+/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and
+/// 5 s to apply a change.
 const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
 
 fn index(snapshot: &Snapshot) -> u64 {
@@ -159,8 +159,8 @@ async fn forward_change_request(
 ) -> Result<Response, Problem> {
     let (leader, name) = find_leader_agent(api, &api.handle.snapshot())?;
     let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
-    let asked = api.handle.wish(leader, (operation, node), request.ticket);
-    let silent = |_| {
+    let response = api.handle.wish(leader, (operation, node), request.ticket);
+    let timed_out = |_| {
         let detail = format!(
             "the leader's agent, {name}, did not respond within {} s: retry",
             LEADER_RESPONSE_TIMEOUT.as_secs()
@@ -168,7 +168,7 @@ async fn forward_change_request(
         Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
     };
     let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
-        timeout(LEADER_RESPONSE_TIMEOUT, asked).await.map_err(silent)??;
+        timeout(LEADER_RESPONSE_TIMEOUT, response).await.map_err(timed_out)??;
     let verdict = match verdict {
         ChangeResultKind::Done => VoterChangeStatus::Done,
         ChangeResultKind::Plan => VoterChangeStatus::Plan,

@@ -17,19 +17,15 @@ use crate::http::{listener::ApiConnectionInfo, response::problem::Problem};
 
 /// Accepts a request only if its host is an allowed name for this agent and it is same-origin or has no `Origin`.
 /// Requests over a Unix socket always pass, because browsers cannot open one.
-pub(crate) fn check(
-    request: &Request,
-    arrival: ApiConnectionInfo,
-    allowed: &[String],
-) -> Result<(), Problem> {
+pub(crate) fn check(request: &Request, info: ApiConnectionInfo, allowed: &[String]) -> Result<(), Problem> {
     // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
-    let local = arrival.local.filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
+    let local = info.local.filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
     local.map_or(Ok(()), |local| require_allowed_host(request, local, allowed))
 }
 
 fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-    let asked = match request.uri().authority() {
+    let requested = match request.uri().authority() {
         Some(authority) => authority.as_str(),
         None => header(HOST).unwrap_or(""),
     };
@@ -38,17 +34,17 @@ fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) ->
     if is_plain && request.uri().authority().is_none() && header(ORIGIN).is_none() {
         return Ok(());
     }
-    if !is_allowed_host(asked, local, allowed) {
+    if !is_allowed_host(requested, local, allowed) {
         return Err(Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
-                "host {asked:?} is not allowed: connect to localhost or {local}, or start the agent with \
+                "host {requested:?} is not allowed: connect to localhost or {local}, or start the agent with \
                  --http-allow-host and that name"
             ),
         ));
     }
     match header(ORIGIN) {
-        Some(origin) if origin.split_once("://").is_none_or(|(_, origin)| origin != asked) => {
+        Some(origin) if origin.split_once("://").is_none_or(|(_, origin)| origin != requested) => {
             Err(Problem::new(
                 StatusCode::FORBIDDEN,
                 format!("cross-origin requests from {origin} are not allowed: use the command line"),
@@ -58,10 +54,10 @@ fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) ->
     }
 }
 
-/// Returns true if the host in `asked` is a loopback name, the connection's local address, or an allowed name. Ports
-/// are ignored, because port forwarding changes them.
-fn is_allowed_host(asked: &str, local: IpAddr, allowed: &[String]) -> bool {
-    let Ok(authority) = asked.parse::<Authority>() else {
+/// Returns true if the host in `requested` is a loopback name, the connection's local address, or an allowed name.
+/// Ports are ignored, because port forwarding changes them.
+fn is_allowed_host(requested: &str, local: IpAddr, allowed: &[String]) -> bool {
+    let Ok(authority) = requested.parse::<Authority>() else {
         return false;
     };
     let host = authority.host().trim_end_matches('.').to_lowercase();
@@ -81,17 +77,17 @@ mod tests {
     #[test]
     fn only_http_1_0_without_origin_may_omit_host_header() {
         let local = "10.0.0.5".parse().unwrap();
-        let asks = |version, headers: &[(HeaderName, &str)]| {
+        let accepts = |version, headers: &[(HeaderName, &str)]| {
             let request =
                 headers.iter().fold(Request::get("/livez").version(version), |request, (name, value)| {
                     request.header(name, *value)
                 });
             require_allowed_host(&request.body(axum::body::Body::empty()).unwrap(), local, &[]).is_ok()
         };
-        assert!(asks(Version::HTTP_10, &[]));
-        assert!(!asks(Version::HTTP_11, &[]));
-        assert!(!asks(Version::HTTP_10, &[(HOST, "evil.example")]));
-        assert!(!asks(Version::HTTP_10, &[(ORIGIN, "http://evil.example")]));
+        assert!(accepts(Version::HTTP_10, &[]));
+        assert!(!accepts(Version::HTTP_11, &[]));
+        assert!(!accepts(Version::HTTP_10, &[(HOST, "evil.example")]));
+        assert!(!accepts(Version::HTTP_10, &[(ORIGIN, "http://evil.example")]));
     }
 
     #[test]

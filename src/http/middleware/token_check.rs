@@ -21,29 +21,29 @@ pub(crate) const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 /// Returns a 401 response if the request requires the token and lacks it, and `None` otherwise.
 pub(crate) fn reject_if_unauthorized(
     request: &Request,
-    reach: ListenerExposure,
+    exposure: ListenerExposure,
     token: Option<&Token>,
 ) -> Option<Response> {
-    if !needs_token(request, reach) || has_token(request, token, reach) {
+    if !needs_token(request, exposure) || has_token(request, token, exposure) {
         return None;
     }
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
                   or run the command with --http-token-file FILE";
     let mut refused = Problem::new(StatusCode::UNAUTHORIZED, detail).into_response();
-    let how = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
-    refused.headers_mut().insert(WWW_AUTHENTICATE, how);
+    let challenge = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
+    refused.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     Some(refused)
 }
 
-fn needs_token(request: &Request, reach: ListenerExposure) -> bool {
+fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    !reads || (reach == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
+    !reads || (exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
 }
 
 /// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
 /// configuration validation rejects an exposed address without a token.
-fn has_token(request: &Request, token: Option<&Token>, reach: ListenerExposure) -> bool {
-    let Some(token) = token else { return reach == ListenerExposure::Local };
+fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposure) -> bool {
+    let Some(token) = token else { return exposure == ListenerExposure::Local };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();
     given.any(|given| token.matches_header(given.as_bytes()))
 }

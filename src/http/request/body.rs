@@ -19,19 +19,19 @@ use crate::http::{
 /// Length limit of a parser error, which may quote most of the body.
 const MAX_ERROR_LEN: usize = 600;
 
-/// Reads and parses a JSON request body. `shape` is an example of a valid body, which is included in error responses.
+/// Reads and parses a JSON request body. `hint` is an example of a valid body, which is included in error responses.
 pub(crate) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
-    shape: &str,
+    hint: &str,
 ) -> Result<T, Problem> {
     require_json(headers)?;
-    let body = receive(headers, body, shape).await?;
+    let body = receive(headers, body, hint).await?;
     let parsed = text::decode(&body).and_then(|body| Ok(serde_json::from_str(&body)?));
     parsed.map_err(|error| {
         let error = error.to_string();
         Problem::bad_request(format!(
-            "cannot read the body: {}; {shape}",
+            "cannot read the body: {}; {hint}",
             text::abridged(&error, MAX_ERROR_LEN)
         ))
     })
@@ -51,11 +51,11 @@ fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
     ))
 }
 
-async fn receive(headers: &HeaderMap, body: Body, shape: &str) -> Result<Bytes, Problem> {
+async fn receive(headers: &HeaderMap, body: Body, hint: &str) -> Result<Bytes, Problem> {
     let too_large = || {
         Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the body is larger than {MAX_BODY_BYTES} bytes: {shape}"),
+            format!("the body is larger than {MAX_BODY_BYTES} bytes: {hint}"),
         )
     };
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());

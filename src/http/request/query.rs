@@ -20,7 +20,7 @@ const POLL_KEYS: [&str; 2] = ["index", "wait"];
 #[derive(Debug)]
 pub(crate) struct Query(Vec<(String, String)>);
 
-/// A long poll: the response is sent once the resource's index differs from `index`, or after `parse_wait` at the latest.
+/// A long poll: the response is sent once the resource's index differs from `index`, or after `wait` at the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LongPollParams {
     pub(crate) index: u64,

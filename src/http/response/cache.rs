@@ -47,17 +47,17 @@ impl ApiResponseCache {
         if known.is_for(snapshot) {
             return known;
         }
-        let mut answers = Arc::new(CachedResponseBodies::for_snapshot(snapshot));
+        let mut entry = Arc::new(CachedResponseBodies::for_snapshot(snapshot));
         self.0.send_if_modified(|latest| {
             if latest.is_for(snapshot) {
                 // A concurrent request has already created the entry.
-                answers = latest.clone();
+                entry = latest.clone();
             } else if latest.for_snapshot.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
-                *latest = answers.clone();
+                *latest = entry.clone();
             }
             false
         });
-        answers
+        entry
     }
 }
 
@@ -68,15 +68,15 @@ mod tests {
 
     #[test]
     fn serialises_body_once_per_snapshot() {
-        let rendered = ApiResponseCache::new();
+        let cache = ApiResponseCache::new();
         let [old, new] = [7, 8].map(|index| Arc::new(fixture::snapshot(index)));
         let render = |snapshot, text: &'static str| {
-            rendered.entry(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
+            cache.entry(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
         };
         assert_eq!(render(&old, "old"), "old");
         assert_eq!(render(&old, "again"), "old");
         assert_eq!(render(&new, "new"), "new");
-        assert_eq!(render(&old, "late"), "late", "an older snapshot takes no place");
+        assert_eq!(render(&old, "late"), "late", "an older snapshot is not cached");
         assert_eq!(render(&new, "again"), "new");
     }
 }

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use serde::Serialize;
 
 /// Serialises a value as one line of JSON with a trailing newline.
-pub(crate) fn json(answer: &impl Serialize) -> Bytes {
-    let mut text =
-        serde_json::to_vec(answer).expect("the answers have text keys only and serialise infallibly");
+pub(crate) fn json(value: &impl Serialize) -> Bytes {
+    let mut text = serde_json::to_vec(value).expect("all map keys serialise as strings");
     text.push(b'\n');
     text.into()
 }

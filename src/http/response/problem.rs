@@ -56,8 +56,8 @@ impl From<Unwritten> for Problem {
 }
 
 impl<R: Display> From<HandleError<R>> for Problem {
-    fn from(not_done: HandleError<R>) -> Self {
-        match not_done {
+    fn from(error: HandleError<R>) -> Self {
+        match error {
             HandleError::Stopped(stopped) => stopped.into(),
             HandleError::Unwritten(unwritten) => unwritten.into(),
             HandleError::Refused(refused) => Self::conflict(&refused),

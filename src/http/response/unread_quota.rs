@@ -17,13 +17,13 @@ use crate::{http::limits::MAX_QUOTA_EXEMPT_BYTES, os::quota::Quota};
 
 /// Charges a large response to the quota until its body is dropped, or replaces it with a 503 if the quota is
 /// exhausted. All clients share one quota.
-pub(crate) fn charge_quota(response: Response, untaken: &Arc<Quota>) -> Response {
+pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
     let Some(length) = response.body().size_hint().exact().filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
     else {
         return response;
     };
     let amount = usize::try_from(length).unwrap_or(usize::MAX);
-    let Ok(held) = untaken.reserve(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
+    let Ok(reservation) = quota.reserve(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
         let detail = "too many large responses are waiting to be read by clients; retry, or request fewer members \
                  with `?status=` or `?tag=`";
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();
@@ -32,7 +32,7 @@ pub(crate) fn charge_quota(response: Response, untaken: &Arc<Quota>) -> Response
     parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
     let counted = body.map_frame(move |frame| {
         // Capture the reservation, so that it is released when the body is dropped.
-        let _held = &held;
+        let _reservation = &reservation;
         frame
     });
     Response::from_parts(parts, Body::new(counted))

@@ -39,17 +39,17 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
     args.voter.iter_mut().for_each(|id| *id = api::former_id::resolve(&members, *id));
-    let is_meant = |member: &&api::Member| {
+    let is_selected = |member: &&api::Member| {
         let all =
             args.voter.is_empty() && member.role == Role::Server && member.status == MemberStatus::Alive;
         all || args.voter.contains(&member.id)
     };
-    let meant: Vec<&api::Member> = members.members.iter().filter(is_meant).collect();
-    if let Some(unknown) = args.voter.iter().find(|id| meant.iter().all(|member| member.id != **id)) {
+    let selected: Vec<&api::Member> = members.members.iter().filter(is_selected).collect();
+    if let Some(unknown) = args.voter.iter().find(|id| selected.iter().all(|member| member.id != **id)) {
         writeln!(output.err, "unknown agent {unknown}: `chronik-agent members` lists the known agents")?;
         return Ok(Outcome::Failed);
     }
-    let names: Vec<String> = meant.iter().map(|member| member.name.to_string()).collect();
+    let names: Vec<String> = selected.iter().map(|member| member.name.to_string()).collect();
     let known = client.peek_bootstrap().await?.cluster_id;
     match known {
         None => writeln!(
@@ -68,7 +68,7 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let ids: BTreeSet<NodeId> = meant.iter().map(|member| member.id).collect();
+    let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
     let cluster_id = match known {
         Some(known) => known,
         None => derive_cluster_id(&client, &members.cluster, &ids).await?,
@@ -80,8 +80,8 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         voters: ids.iter().map(voter).collect(),
         adopt: true,
     };
-    let answer: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
-    writeln!(output.out, "cluster {cluster_id} is adopted; the decision is {}", answer.decision)?;
+    let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    writeln!(output.out, "cluster {cluster_id} is adopted; the decision is {}", response.decision)?;
     Ok(Outcome::Done)
 }
 

@@ -46,10 +46,10 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
         member.map_or_else(|| format!("{id} (unknown)"), |member| format!("{} ({id})", member.name))
     };
     let founders: Vec<String> = args.founders.iter().map(name).collect();
-    let ends = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
+    let replaced = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
     writeln!(
         output.err,
-        "This bootstraps a new cluster{ends}: its founders are {}. It takes effect once each of them has accepted \
+        "This bootstraps a new cluster{replaced}: its founders are {}. It takes effect once each of them has accepted \
          it; a server that was started in another cluster stays in that cluster until its data directory \
          is emptied.",
         founders.join(", ")
@@ -58,15 +58,16 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
         return Ok(Outcome::Failed);
     }
     let response = send_override(&client, &args).await?;
-    let news: Vec<ClusterId> = response.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
-    if news.is_empty() {
+    let reported: Vec<ClusterId> =
+        response.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
+    if reported.is_empty() {
         return report_override_result(&response, output);
     }
     print_missing_founders(&response, output)?;
     writeln!(
         output.err,
         "Repeating the override also retires the clusters that these founders know: it bootstraps a new cluster{}.",
-        describe_replaced_clusters(&client.peek_bootstrap().await?, &news)
+        describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
     if args.yes {
         writeln!(output.err, "to confirm, run the same command again")?;
@@ -79,11 +80,11 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
 }
 
 /// Returns a phrase that lists the clusters an override replaces: those known to this agent, and those that founders
-/// reported in `news`.
-fn describe_replaced_clusters(known: &Bootstrap, news: &[ClusterId]) -> String {
-    let overrides = known.words.overrides.iter().map(|offer| offer.cluster_id);
+/// have `reported`.
+fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
+    let overrides = known.words.overrides.iter().map(|directive| directive.cluster_id);
     let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());
-    let all: BTreeSet<ClusterId> = clusters.chain(overrides).chain(news.iter().copied()).collect();
+    let all: BTreeSet<ClusterId> = clusters.chain(overrides).chain(reported.iter().copied()).collect();
     if all.is_empty() {
         return String::new();
     }

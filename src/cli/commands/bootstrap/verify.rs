@@ -25,7 +25,7 @@ const MAX_INPUT_BYTES: usize = 2 << 20;
 /// The flags of `bootstrap verify`.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `parse_certificate`; `-`
+    /// File containing the output of `bootstrap --format json` or `GET /v1/bootstrap`, or just its `certificate`; `-`
     /// for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -50,8 +50,8 @@ pub(crate) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome,
     let ids =
         args.ids.as_ref().map(|file| read(file).and_then(|text| parse_ids(&text)).map_err(failed(file)));
     let ids = ids.transpose()?;
-    let strangers = print_verification(&certificate, ids.as_ref(), output)?;
-    Ok(if strangers == 0 { Outcome::Done } else { Outcome::Failed })
+    let untrusted = print_verification(&certificate, ids.as_ref(), output)?;
+    Ok(if untrusted == 0 { Outcome::Done } else { Outcome::Failed })
 }
 
 fn read(file: &Path) -> Result<String, VerifyInputError> {
@@ -69,9 +69,9 @@ fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
     let inner = if value.get("acceptances").is_some() {
         value
     } else {
-        let answer: CertificateEnvelope =
+        let envelope: CertificateEnvelope =
             serde_json::from_value(value).map_err(|_| VerifyInputError::Missing)?;
-        answer.certificate
+        envelope.certificate
     };
     serde_json::from_value(inner).map_err(VerifyInputError::NotProven)
 }
@@ -85,7 +85,7 @@ fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
     ids.map(|(line, id)| id.parse().map_err(|error| VerifyInputError::Id { line, error })).collect()
 }
 
-/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `parse_ids`.
+/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `ids`.
 fn print_verification(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,
@@ -127,11 +127,11 @@ fn print_verification(
          voters are still the same."
     )?;
     let all = signers.iter().copied().chain(certificate.ids()).collect::<BTreeSet<_>>();
-    let strangers = ids.map_or(0, |ids| all.difference(ids).count());
-    if strangers > 0 {
-        writeln!(output.err, "{strangers} of these nodes are not among the ids that you gave")?;
+    let untrusted = ids.map_or(0, |ids| all.difference(ids).count());
+    if untrusted > 0 {
+        writeln!(output.err, "{untrusted} of these nodes are not among the ids that you gave")?;
     }
-    Ok(strangers)
+    Ok(untrusted)
 }
 
 #[cfg(test)]

@@ -143,8 +143,8 @@ impl DemoHost {
         {
             return Err(DemoError::NoServer(program));
         }
-        let places = DemoHostAddrs::find(count).map_err(DemoError::Ports)?;
-        let seeds: Vec<_> = places.iter().map(|at| at.gossip.to_string()).collect();
+        let addrs = DemoHostAddrs::find(count).map_err(DemoError::Ports)?;
+        let seeds: Vec<_> = addrs.iter().map(|at| at.gossip.to_string()).collect();
         let host = |(number, at): (usize, &DemoHostAddrs)| {
             let name = format!("node-{}", number + 1);
             let mut flags = vec![
@@ -163,12 +163,12 @@ impl DemoHost {
             }
             Self::start(name, *at, flags, dir, server)
         };
-        places.iter().enumerate().map(host).collect()
+        addrs.iter().enumerate().map(host).collect()
     }
 
     fn start(
         name: String,
-        places: DemoHostAddrs,
+        addrs: DemoHostAddrs,
         flags: Vec<String>,
         dir: &Path,
         server: Option<DemoServerKind>,
@@ -177,8 +177,8 @@ impl DemoHost {
         let failed = |error| DemoError::Directory { path: dir.display().to_string(), error };
         fs::create_dir_all(&dir).map_err(failed)?;
         let agent = Self::agent(&flags, &dir)?;
-        let beside = server.map(|server| Self::server_process(server, &places, &dir)).transpose()?;
-        Ok(Self { name, addrs: places, flags, dir, server, agent, server_process: beside })
+        let server_process = server.map(|server| Self::server_process(server, &addrs, &dir)).transpose()?;
+        Ok(Self { name, addrs, flags, dir, server, agent, server_process })
     }
 
     fn agent(flags: &[String], dir: &Path) -> Result<DemoProcess, DemoError> {

@@ -41,8 +41,8 @@ pub(crate) enum DemoOutputKind {
 
 impl Screen {
     /// Creates a screen that redraws in place on a terminal, and appends lines otherwise.
-    pub(crate) fn new(on: DemoOutputKind, hints: Vec<String>) -> Self {
-        Self { output_kind: on, hints, drawn: BTreeMap::new() }
+    pub(crate) fn new(output_kind: DemoOutputKind, hints: Vec<String>) -> Self {
+        Self { output_kind, hints, drawn: BTreeMap::new() }
     }
 
     /// Draws `rows` if they have changed since the last call.
@@ -96,8 +96,8 @@ mod tests {
         }
     }
 
-    fn screen(on: DemoOutputKind) -> Screen {
-        Screen::new(on, vec!["q ends all".to_owned()])
+    fn screen(output_kind: DemoOutputKind) -> Screen {
+        Screen::new(output_kind, vec!["q ends all".to_owned()])
     }
 
     #[test]

@@ -74,8 +74,8 @@ impl ServerConfigArgs {
     /// Checks that there is exactly one `--output` for each template that produces a file.
     pub(crate) fn check(&self) -> Result<(), ExecError> {
         let files = self.templates.iter().filter(|template| template.generates_file()).count();
-        let places = self.outputs.len();
-        match files.cmp(&places) {
+        let outputs = self.outputs.len();
+        match files.cmp(&outputs) {
             std::cmp::Ordering::Equal => Ok(()),
             std::cmp::Ordering::Greater => Err(ExecError::Usage(
                 "--template generates a file: give its path with --output, once for each template",
@@ -167,7 +167,8 @@ impl ServerConfigArgs {
         used.map_or(Ok(()), |used| attested.check(&used))
     }
 
-    /// Selects the templates of `kind` unless the user has named others, and gives them the data directory and the driver's values.
+    /// Selects the templates of `kind` unless the user has named others, and gives them the data directory and the
+    /// driver's values.
     pub(crate) fn apply_defaults(
         &mut self,
         kind: Option<Kind>,
@@ -189,12 +190,12 @@ impl ServerConfigArgs {
     /// Renders and validates the whole configuration, then writes the files. Returns the command to run.
     pub(crate) fn apply(
         &self,
-        filler: &TemplateRenderer,
+        renderer: &TemplateRenderer,
         words: &[OsString],
         has_data: bool,
         output: &mut Output<'_>,
     ) -> Result<Command, CliError> {
-        let plan = self.plan(filler, words, has_data)?;
+        let plan = self.plan(renderer, words, has_data)?;
         plan.notes.iter().try_for_each(|note| writeln!(output.err, "{note}"))?;
         plan.files.iter().try_for_each(config_file::RenderedConfigFile::write)?;
         Ok(plan.launch.into_command())
@@ -202,12 +203,12 @@ impl ServerConfigArgs {
 
     fn plan(
         &self,
-        filler: &TemplateRenderer,
+        renderer: &TemplateRenderer,
         words: &[OsString],
         has_data: bool,
     ) -> Result<ServerLaunchPlan, ExecError> {
         let mut plan = ServerLaunchPlan {
-            launch: self.render_command(filler, words)?,
+            launch: self.render_command(renderer, words)?,
             files: Vec::new(),
             notes: Vec::new(),
         };
@@ -219,13 +220,13 @@ impl ServerConfigArgs {
         paired.sort_by_key(|(template, _)| !matches!(template, Template::File(_)));
         for (template, path) in paired {
             plan.launch.programs = template.rules().programs;
-            let mut filler = filler.clone();
-            (template.rules().set_defaults)(&plan.launch, &plan.files, &mut filler)?;
+            let mut renderer = renderer.clone();
+            (template.rules().set_defaults)(&plan.launch, &plan.files, &mut renderer)?;
             self.add_template(
                 &mut plan,
                 template,
                 path.map_or(Path::new(""), PathBuf::as_path),
-                &filler,
+                &renderer,
                 has_data,
             )?;
         }
@@ -238,42 +239,42 @@ impl ServerConfigArgs {
         plan: &mut ServerLaunchPlan,
         template: &Template,
         path: &Path,
-        filler: &TemplateRenderer,
+        renderer: &TemplateRenderer,
         has_data: bool,
     ) -> Result<(), ExecError> {
         let ServerLaunchPlan { launch, files, notes } = plan;
         let rules = template.rules();
         let (name, text) = template.read()?;
-        let filled = filler.render(&name, &text);
+        let rendered = renderer.render(&name, &text);
         // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
         // Quorum recovery discards that list.
         let is_stale = self.rewrite
             || rules.is_always_rewritten
-            || filler.is_recovering() && rules.is_rewritten_on_recovery;
+            || renderer.is_recovering() && rules.is_rewritten_on_recovery;
         let is_kept = has_data && !is_stale && path.exists();
         let text = if is_kept {
             let kept = config_file::read_previous(path);
-            if filled.is_ok_and(|text| text != kept) {
+            if rendered.is_ok_and(|text| text != kept) {
                 let path = path.display();
                 notes.push(format!("{path} is kept, since the server holds data: --rewrite overwrites it"));
             }
             kept
         } else {
-            filled?
+            rendered?
         };
         for (name, value) in rules.variables {
             if !launch.env.contains_key(OsStr::new(name)) {
-                let value = filler.render(&format!("variable {name}"), value)?;
+                let value = renderer.render(&format!("variable {name}"), value)?;
                 if !value.is_empty() {
                     launch.env.insert(name.into(), value.into());
                 }
             }
         }
-        let attested = self.attested.as_ref();
+        let reported_dir = self.attested.as_ref();
         let mut start = ConfigMergeContext {
             launch,
-            renderer: filler,
-            reported_dir: attested,
+            renderer,
+            reported_dir,
             has_data,
             path,
             text: text.clone(),
@@ -293,15 +294,15 @@ impl ServerConfigArgs {
         }
         for (file_name, text) in rules.initial_files.iter().filter(|_| !has_data) {
             let dir = data_dir::find_dir_setting(&[], &self.set, "data_dir").unwrap_or_default();
-            let text = filler.render(&name, text)?;
+            let text = renderer.render(&name, text)?;
             files.push(config_file::RenderedConfigFile {
                 path: dir.join(file_name),
                 text,
                 is_private: false,
             });
         }
-        if let Some(words) = rules.join_instructions.filter(|_| filler.needs_admission()) {
-            notes.push(filler.render(&name, words)?);
+        if let Some(instructions) = rules.join_instructions.filter(|_| renderer.needs_admission()) {
+            notes.push(renderer.render(&name, instructions)?);
         }
         Ok(())
     }
@@ -332,29 +333,30 @@ impl ServerConfigArgs {
     /// Builds the command, rendering `{{ }}` templates in its arguments and environment variables.
     fn render_command(
         &self,
-        filler: &TemplateRenderer,
+        renderer: &TemplateRenderer,
         words: &[OsString],
     ) -> Result<ServerCommandLine, ExecError> {
-        let mut filled = Vec::new();
+        let mut rendered = Vec::new();
         for (at, word) in words.iter().enumerate() {
             let place = if at == 0 { "the command".to_owned() } else { format!("argument {at}") };
-            let text = render_if_template(filler, &place, word)?;
+            let text = render_if_template(renderer, &place, word)?;
             // Drop an argument whose conditional renders as empty, such as
             // `{% if decision == "join" %}--join{% endif %}`.
             let is_left_out = text.is_empty() && word.to_string_lossy().contains("{%");
             if !is_left_out {
-                filled.push(text);
+                rendered.push(text);
             }
         }
-        let mut launch = ServerCommandLine { argv: filled, ..ServerCommandLine::default() };
+        let mut launch = ServerCommandLine { argv: rendered, ..ServerCommandLine::default() };
         for (name, value) in std::env::vars_os() {
-            let filled = render_if_template(filler, &format!("variable {}", name.to_string_lossy()), &value)?;
-            launch.env.insert(name, filled);
+            let rendered =
+                render_if_template(renderer, &format!("variable {}", name.to_string_lossy()), &value)?;
+            launch.env.insert(name, rendered);
         }
         for (name, value) in &self.env {
             launch.env.insert(
                 name.into(),
-                render_if_template(filler, &format!("--env {name}"), OsStr::new(value))?,
+                render_if_template(renderer, &format!("--env {name}"), OsStr::new(value))?,
             );
         }
         Ok(launch)
@@ -362,13 +364,13 @@ impl ServerConfigArgs {
 }
 
 fn render_if_template(
-    filler: &TemplateRenderer,
+    renderer: &TemplateRenderer,
     place: &str,
     text: &OsStr,
 ) -> Result<OsString, TemplateError> {
     match text.to_str() {
         Some(text) if text.contains("{{") || text.contains("{%") => {
-            filler.render(place, text).map(OsString::from)
+            renderer.render(place, text).map(OsString::from)
         }
         Some(_) | None => Ok(text.to_owned()),
     }

@@ -11,16 +11,15 @@ use crate::{
 pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDirective {
     let initial_config = &proposal.founding;
     let missing = initial_config.founders().iter().filter_map(|founder| {
-        let said = proposal.missing.get(&founder.id)?.as_ref();
-        let knows =
-            said.map(
-                |said| if let OverrideReply::Unnamed(clusters) = said { clusters.clone() } else { [].into() },
-            );
+        let reply = proposal.missing.get(&founder.id)?.as_ref();
+        let knows = reply.map(|reply| {
+            if let OverrideReply::Unnamed(clusters) = reply { clusters.clone() } else { [].into() }
+        });
         Some(schema::MissingFounder {
             id: founder.id,
             name: founder.name.clone(),
-            why: said.map(ToString::to_string),
-            unsaid: said == Some(&OverrideReply::Unsaid),
+            why: reply.map(ToString::to_string),
+            unsaid: reply == Some(&OverrideReply::Unsaid),
             knows: knows.unwrap_or_default().into_iter().collect(),
         })
     });
