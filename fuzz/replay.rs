@@ -1,17 +1,17 @@
-//! Fuzz targets as ordinary tests: every input of a target's corpus, and as many inputs again that are made from them.
+//! Runs fuzz targets as ordinary tests, on each target's corpus and on random mutations of it.
 
 use std::{fs, path::PathBuf, time::Duration};
 
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// Inputs made of each corpus, beside those in it: enough to notice what a change broke. The search is the fuzzer's.
+/// Number of mutated inputs per target: enough to catch regressions. Finding new bugs is left to the fuzzer.
 const MUTATED_INPUTS: usize = 2_000;
-/// Longest input made.
+/// Maximum length of a mutated input.
 const MAX_INPUT_LEN: usize = 4096;
-/// Time from which an input is too slow: the fuzzer allows a second, and a development build on a busy machine has more.
+/// Time limit for one input. The fuzzer allows one second; a debug build on a busy machine needs more.
 const MAX_RUN_TIME: Duration = Duration::from_secs(2);
 
-/// Prints the input at which a target panicked.
+/// Prints the input on which a target panicked.
 struct PanicInputPrinter<'a> {
     target: &'a str,
     input: &'a [u8],
@@ -21,13 +21,13 @@ impl Drop for PanicInputPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let hex: String = self.input.iter().map(|byte| format!("{byte:02x}")).collect();
-            println!("{} stopped at {hex}", self.target);
+            println!("{} panicked on input {hex}", self.target);
         }
     }
 }
 
-/// Feeds `target` with the corpus of this name, and with inputs that are made of it.
-#[expect(clippy::disallowed_methods, reason = "real time is what a slow input takes")]
+/// Runs `target` on the corpus called `name`, and on mutations of it.
+#[expect(clippy::disallowed_methods, reason = "slow inputs are measured in real time")]
 pub(crate) fn replay(name: &str, target: fn(&[u8])) {
     let run = |input: &[u8]| {
         let running = PanicInputPrinter { target: name, input };
@@ -54,7 +54,7 @@ fn read_corpus(name: &str) -> Vec<Vec<u8>> {
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// An input with some bytes changed, cut, repeated, or put before those of another.
+/// Returns a random corpus input with bytes changed or inserted, truncated, or spliced with another input.
 fn mutate_input(corpus: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     let mut input = corpus[rng.random_range(0..corpus.len())].clone();
     for _ in 0..rng.random_range(1..6) {

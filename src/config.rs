@@ -48,8 +48,8 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The agent's complete, validated configuration.
 ///
-/// It dereferences to the [`ConfigBuilder`] it was built from, and adds the final values of settings that depend on the host or
-/// on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
+/// It dereferences to the [`ConfigBuilder`] it was built from, and adds the final values of settings that depend on the
+/// host or on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
     pub(crate) draft: ConfigBuilder,
@@ -69,7 +69,7 @@ pub struct Config {
     pub origins: BTreeMap<&'static str, String>,
 }
 
-/// Exposes the draft's settings as fields of the configuration.
+/// Exposes the builder's settings as fields of the configuration.
 impl Deref for Config {
     type Target = ConfigBuilder;
 
@@ -123,7 +123,7 @@ impl Config {
     }
 }
 
-/// Adds the default endpoints for the kind of server, except those that the draft already sets.
+/// Adds the default endpoints for the kind of server, except those that the builder already sets.
 fn with_default_endpoints(mut draft: ConfigBuilder) -> ConfigBuilder {
     for endpoint in draft.server.iter().flat_map(|server| server.kind().facts().endpoints) {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(config.bootstrap_expect, None);
         assert!(config.retry_join.is_empty());
         let draft = Config::new(ConfigBuilder::default(), &host()).unwrap();
-        assert_eq!(format!("{draft:?}"), format!("{config:?}"), "a draft has the same defaults");
+        assert_eq!(format!("{draft:?}"), format!("{config:?}"), "the builder has the same defaults");
     }
 
     #[test]

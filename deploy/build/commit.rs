@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path, process::Command};
 
-/// Returns the commit of the package in `root`, and tells cargo which files change with it. Returns `None` if the sources are neither
-/// a packaged crate nor a git checkout, or if git is not installed.
+/// Returns the commit of the package in `root`, and tells cargo which files change with it. Returns `None` if the
+/// sources are neither a packaged crate nor a git checkout, or if git is not installed.
 pub(crate) fn find(root: &Path) -> Option<String> {
     let record = root.join(".cargo_vcs_info.json");
     if record.exists() {
@@ -14,7 +14,8 @@ pub(crate) fn find(root: &Path) -> Option<String> {
     }
 }
 
-/// Reads the file that `cargo package` writes. Two string fields do not justify compiling a JSON parser for the build host.
+/// Reads the file that `cargo package` writes. Two string fields do not justify compiling a JSON parser for the build
+/// host.
 fn from_vcs_info(json: &str) -> Option<String> {
     let field = |name| json.split('"').skip_while(|part| *part != name).nth(2);
     // A package below the root of its repository was copied into another project, whose commit this is.

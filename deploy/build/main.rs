@@ -9,7 +9,8 @@ use std::{env, path::Path};
 fn main() {
     let commit = commit::find(Path::new(&env_var("CARGO_MANIFEST_DIR")));
     let suffix = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
-    // No CHRONIK_AGENT_ prefix: `cargo run` passes this variable to the agent, which would warn about an unknown setting.
+    // No CHRONIK_AGENT_ prefix: `cargo run` passes this variable to the agent, which would warn about an unknown
+    // setting.
     println!("cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}", env_var("CARGO_PKG_VERSION"));
 }
 

@@ -62,12 +62,13 @@ const ELECTION_MAX_MS: u64 = 2_000;
 const RAFT: &str = "raft";
 
 fn main() -> ExitCode {
-    let ended = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(ExampleError::Io);
-    match ended.and_then(|runtime| runtime.block_on(run_example(&mut io::stdout()))) {
+    let runtime_result =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(ExampleError::Io);
+    match runtime_result.and_then(|runtime| runtime.block_on(run_example(&mut io::stdout()))) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failed) => {
+        Err(error) => {
             // If standard error is closed, there is nothing left to do.
-            writeln!(io::stderr(), "embedded: {failed}").ok();
+            writeln!(io::stderr(), "embedded: {error}").ok();
             ExitCode::FAILURE
         }
     }
@@ -75,31 +76,32 @@ fn main() -> ExitCode {
 
 /// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, and shuts down.
 pub(crate) async fn run_example(out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
-    let home =
+    let state_root =
         TempStateRoot(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
-    timeout(EXAMPLE_TIMEOUT, run_scenario(&home.0, out)).await.map_err(|_| ExampleError::TooSlow)?
+    timeout(EXAMPLE_TIMEOUT, run_scenario(&state_root.0, out)).await.map_err(|_| ExampleError::TooSlow)?
 }
 
-async fn run_scenario(home: &Path, out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
+async fn run_scenario(state_root: &Path, out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
     let mut candidates = Vec::new();
     for name in ["n1", "n2", "n3"] {
         let seed = candidates.first().map(Candidate::gossip_addr);
-        let candidate = Server::start(name, &home.join(name), seed).await?;
+        let candidate = Server::start(name, &state_root.join(name), seed).await?;
         let (gossip, raft) = (candidate.gossip_addr(), candidate.listener.local_addr()?);
         writeln!(out, "{name}: gossip address {gossip}, Raft address {raft}")?;
         candidates.push(candidate);
     }
-    let mut founding: JoinSet<_> = candidates.into_iter().map(Candidate::bootstrap).collect();
+    let mut bootstraps: JoinSet<_> = candidates.into_iter().map(Candidate::bootstrap).collect();
     let mut servers = BTreeMap::new();
-    while let Some(founded) = founding.join_next().await {
-        let (server, why) = founded??;
-        writeln!(out, "{}: {why}", server.name)?;
+    while let Some(joined) = bootstraps.join_next().await {
+        let (server, description) = joined??;
+        writeln!(out, "{}: {description}", server.name)?;
         servers.insert(server.id, server);
     }
     for server in servers.values() {
-        let founded = |seen: &Snapshot| matches!(seen.founding.decision, Decision::Resume(_));
-        let again = server.handle.wait_for(|seen| founded(seen) && seen.quorum.missing.is_empty()).await?;
-        let quorum = &again.quorum;
+        let has_resumed = |seen: &Snapshot| matches!(seen.founding.decision, Decision::Resume(_));
+        let snapshot =
+            server.handle.wait_for(|seen| has_resumed(seen) && seen.quorum.missing.is_empty()).await?;
+        let quorum = &snapshot.quorum;
         let (alive, voters) = (quorum.voters_alive, quorum.voters);
         writeln!(out, "{}: decision is now `resume`; {alive} of {voters} voters are alive", server.name)?;
     }
@@ -205,7 +207,7 @@ impl Server {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::bind(any_port).await?;
         let raft = listener.local_addr()?;
-        let draft = ConfigBuilder {
+        let builder = ConfigBuilder {
             cluster: "embedded".parse()?,
             node_name: Some(name.parse()?),
             profile: Profile::Local,
@@ -222,7 +224,7 @@ impl Server {
             join: seed.into_iter().collect(),
             ..ConfigBuilder::default()
         };
-        let config = Config::new(draft, &Host::here())?;
+        let config = Config::new(builder, &Host::here())?;
         let agent = Agent::bind(config).await?;
         let handle = agent.handle();
         let mut tasks = JoinSet::new();
@@ -288,8 +290,9 @@ impl Candidate {
         report_established(&self.handle, &raft, &group).await?;
         let founders: Vec<_> = group.founders.iter().map(|founder| founder.name.as_str()).collect();
         let what = if initialise { "bootstrap" } else { "resume" };
-        let why = format!("`{what}` cluster {}: {}; Raft id {id}", group.cluster_id, founders.join(", "));
-        Ok((Server { name: self.name, id, handle: self.handle, raft, state, tasks: self.tasks }, why))
+        let description =
+            format!("`{what}` cluster {}: {}; Raft id {id}", group.cluster_id, founders.join(", "));
+        Ok((Server { name: self.name, id, handle: self.handle, raft, state, tasks: self.tasks }, description))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Warnings and errors go to standard error. The exit code is 0 if addresses were found, 2 if there were none, 4 if the
 //! provider failed, and 64 for a usage error.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command, and they are its output")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program prints its output")]
 
 use std::{env, process::ExitCode};
 

@@ -16,8 +16,8 @@ use crate::{
 /// Size limit of a document: [`MAX_ADDRS`] names of the maximum length, which is 253.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 
-/// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with a few
-/// labels for each address.
+/// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with
+/// a few labels for each address.
 const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 
 /// Number of invalid entries that are reported individually.
@@ -67,11 +67,12 @@ struct ParsedAddressList {
 }
 
 impl ParsedAddressList {
-    /// Parses a document: lines of addresses or DNS records, a JSON list of addresses, or Prometheus groups with `targets`.
+    /// Parses a document: lines of addresses or DNS records, a JSON list of addresses, or Prometheus groups with
+    /// `targets`.
     ///
     /// # Errors
-    /// Completes "the document ": it has no valid address. `[]` is not an error, but an empty document is, because it may be
-    /// half written or come from a program that failed.
+    /// Fails if there is no valid address, with a message that completes "the document ". `[]` is not an error, but an
+    /// empty document is, because it may be half written or come from a program that failed.
     fn read(document: &[u8]) -> Result<Self, String> {
         let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
         let mut listed = Self::default();
@@ -126,8 +127,8 @@ impl ParsedAddressList {
             [_, _, "IN", "CNAME" | "NS", _] => {}
             // The dashes are those of a YAML list.
             _ => {
-                let words = address::split_list(line).filter(|word| !matches!(*word, "-" | "---"));
-                words.for_each(|word| self.add_entry(word, Some(number)));
+                let entries = address::split_list(line).filter(|entry| !matches!(*entry, "-" | "---"));
+                entries.for_each(|entry| self.add_entry(entry, Some(number)));
             }
         }
     }
@@ -136,7 +137,7 @@ impl ParsedAddressList {
     fn add_json(&mut self, list: &Value) -> Result<usize, String> {
         let fault = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' \
          [{\"targets\": […]}]";
-        let mut words = 0;
+        let mut entries = 0;
         for item in list.as_array().ok_or(fault)? {
             let targets = match item.as_object() {
                 Some(group) => group.get("targets").and_then(Value::as_array).ok_or(fault)?,
@@ -144,39 +145,40 @@ impl ParsedAddressList {
             };
             for target in targets {
                 self.add_entry(target.as_str().ok_or(fault)?.trim(), None);
-                words += 1;
+                entries += 1;
             }
         }
-        Ok(words)
+        Ok(entries)
     }
 
-    fn add_entry(&mut self, word: &str, line: Option<usize>) {
+    fn add_entry(&mut self, entry: &str, line: Option<usize>) {
         if self.is_truncated {
             return;
         }
-        let word = address::authority(word);
-        match word.parse() {
-            Ok(_) if self.seen.contains(word) => {}
+        let entry = address::authority(entry);
+        match entry.parse() {
+            Ok(_) if self.seen.contains(entry) => {}
             Ok(_) if self.addrs.len() == MAX_ADDRS => self.is_truncated = true,
             Ok(addr) => {
-                self.seen.insert(word.to_owned());
+                self.seen.insert(entry.to_owned());
                 self.addrs.push(addr);
             }
             Err(_) if self.invalid >= MAX_REPORTED => self.invalid += 1,
             Err(fault) => {
                 self.invalid += 1;
                 let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-                let fault = match address::parse_port(word) {
+                let fault = match address::parse_port(entry) {
                     Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
                     Err(_) => fault.to_string(),
                 };
-                self.warnings.push(format!("{place}`{}` {fault}", one_line_excerpt(word)));
+                self.warnings.push(format!("{place}`{}` {fault}", one_line_excerpt(entry)));
             }
         }
     }
 }
 
-/// Removes a comment: from `#` or ` //` to the end of the line, or a whole line that begins with `//` or, as in `dig`, with `;`.
+/// Removes a comment: from `#` or ` //` to the end of the line, or a whole line that begins with `//` or, as in `dig`,
+/// with `;`.
 fn without_comment(line: &str) -> &str {
     let line = line.trim_start();
     if line.starts_with(';') || line.starts_with("//") {
@@ -232,7 +234,7 @@ mod tests {
             assert_eq!(read(document), Ok((one.map(str::to_owned).to_vec(), vec![])), "{document}");
         }
         let first = Ok((vec!["fd00::1 1".to_owned()], vec![]));
-        assert_eq!(read("[fd00::1]:1"), first, "a bracket begins an address, too");
+        assert_eq!(read("[fd00::1]:1"), first, "an IPv6 address also begins with a bracket");
         for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
             assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
         }

@@ -123,14 +123,14 @@ impl Session {
             Some(region) => Region::new(region.clone()),
             None => region::find(&settings, &metadata).await?,
         };
-        let places = CredentialSources {
+        let sources = CredentialSources {
             settings: &settings,
             region: region.clone(),
             trust: &trust,
             metadata,
             service,
         };
-        let credentials = credentials::find(&spec.credentials, &places).await?;
+        let credentials = credentials::find(&spec.credentials, &sources).await?;
         let expiry = credentials.expiry();
         let loader = aws_config::defaults(BehaviorVersion::latest())
             .region(region.clone())
@@ -142,15 +142,15 @@ impl Session {
         let sdk = trust.apply(loader).load().await;
         let given = endpoint(spec);
         let client = match &spec.target {
-            AwsQueryTarget::Instances(sought) => {
+            AwsQueryTarget::Instances(filter) => {
                 let config = aws_sdk_ec2::config::Builder::from(&sdk);
                 let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
-                Client::Ec2(aws_sdk_ec2::Client::from_conf(config.build()), sought.clone())
+                Client::Ec2(aws_sdk_ec2::Client::from_conf(config.build()), filter.clone())
             }
-            AwsQueryTarget::Tasks(sought) => {
+            AwsQueryTarget::Tasks(filter) => {
                 let config = aws_sdk_ecs::config::Builder::from(&sdk);
                 let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
-                Client::Ecs(aws_sdk_ecs::Client::from_conf(config.build()), sought.clone())
+                Client::Ecs(aws_sdk_ecs::Client::from_conf(config.build()), filter.clone())
             }
         };
         let url = given.or_else(|| sdk.endpoint_url().map(str::to_owned));
@@ -178,20 +178,20 @@ fn build_imds_client() -> imds::Client {
     let builder = imds::Client::builder().configure(&direct);
     let builder = match env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         Some(_) => builder,
-        None => builder.endpoint(IMDS_ENDPOINT).expect("it is a URL"),
+        None => builder.endpoint(IMDS_ENDPOINT).expect("the constant is a valid URL"),
     };
     builder.build()
 }
 
-#[expect(clippy::disallowed_methods, reason = "credentials end by the wall clock")]
+#[expect(clippy::disallowed_methods, reason = "credentials expire by the wall clock")]
 fn now() -> SystemTime {
     SystemTime::now()
 }
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, AwsPollError> {
-        let kept = self.session.borrow().clone().filter(Session::has_valid_credentials);
-        let session = match kept {
+        let cached = self.session.borrow().clone().filter(Session::has_valid_credentials);
+        let session = match cached {
             Some(session) => session,
             None => {
                 let session = Session::open(&self.spec).await?;
@@ -201,11 +201,11 @@ impl Provider {
         };
         let port = self.spec.port.map_or(self.default_port, u16::from);
         let seeds = match &session.client {
-            Client::Ec2(client, sought) => {
-                instances::list(client, sought, port, &session.endpoint_info).await
+            Client::Ec2(client, filter) => {
+                instances::list(client, filter, port, &session.endpoint_info).await
             }
-            Client::Ecs(client, sought) => {
-                ecs_tasks::list(client, sought, port, &session.endpoint_info).await
+            Client::Ecs(client, filter) => {
+                ecs_tasks::list(client, filter, port, &session.endpoint_info).await
             }
         };
         if matches!(&seeds, Err(AwsPollError { session: error::AwsSessionAction::Renew, .. })) {
@@ -218,13 +218,13 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let late = || {
+        let timed_out = || {
             AwsPollError::new(
                 FailureKind::Unavailable,
                 &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"),
             )
         };
-        let seeds = timeout(POLL_TIMEOUT, Box::pin(self.poll())).await.unwrap_or_else(|_| Err(late()));
+        let seeds = timeout(POLL_TIMEOUT, Box::pin(self.poll())).await.unwrap_or_else(|_| Err(timed_out()));
         into_discover_result(seeds)
     }
 

@@ -15,36 +15,36 @@ const STDERR_TAIL_BYTES: usize = 4096;
 /// Maximum number of characters shown from the last line of standard error.
 const MAX_ERROR_CHARS: usize = 200;
 
-/// Runs a command through the shell, and returns its standard output, which may be at most `longest` bytes.
+/// Runs a command through the shell, and returns its standard output, which may be at most `max_bytes` bytes.
 ///
 /// # Errors
 /// Returns a message that completes "the command ", and includes the last line of standard error.
-pub(crate) async fn run(command: &str, time: Duration, longest: usize) -> Result<Vec<u8>, String> {
+pub(crate) async fn run(command: &str, time_limit: Duration, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut group = ShellProcessGroup::start(command, Stdio::piped())
         .map_err(|e| format!("cannot be started (it needs `sh`): {e}"))?;
-    let (output, complaint) = (group.0.stdout.take(), group.0.stderr.take());
-    let outcome = timeout(time, async {
-        let (output, complaint) = tokio::try_join!(read(output, longest), read_tail(complaint))?;
+    let (output, stderr) = (group.0.stdout.take(), group.0.stderr.take());
+    let outcome = timeout(time_limit, async {
+        let (output, stderr) = tokio::try_join!(read(output, max_bytes), read_tail(stderr))?;
         let status = group.0.wait().await.map_err(|e| format!("cannot be waited for: {e}"))?;
         if status.success() {
             return Ok(output);
         }
-        let complaint = last_line(&complaint).map(|line| format!(": {line}")).unwrap_or_default();
-        Err(format!("failed ({status}){complaint}"))
+        let stderr = last_line(&stderr).map(|line| format!(": {line}")).unwrap_or_default();
+        Err(format!("failed ({status}){stderr}"))
     });
     outcome.await.unwrap_or_else(|_| {
-        Err(format!("or one of its child processes did not finish within {time:?} and was killed"))
+        Err(format!("or one of its child processes did not finish within {time_limit:?} and was killed"))
     })
 }
 
-async fn read(output: Option<impl AsyncRead + Unpin>, longest: usize) -> Result<Vec<u8>, String> {
+async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     if let Some(output) = output {
-        let read = output.take(longest as u64 + 1).read_to_end(&mut bytes).await;
+        let read = output.take(max_bytes as u64 + 1).read_to_end(&mut bytes).await;
         read.map_err(|e| format!("cannot be read: {e}"))?;
     }
-    if bytes.len() > longest {
-        return Err(format!("printed more than {} MiB and was killed", longest >> 20));
+    if bytes.len() > max_bytes {
+        return Err(format!("printed more than {} MiB and was killed", max_bytes >> 20));
     }
     Ok(bytes)
 }
@@ -64,8 +64,8 @@ async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, St
     }
 }
 
-fn last_line(complaint: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(complaint);
+fn last_line(stderr: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(stderr);
     let line = text.lines().rev().map(one_line).find(|line| !line.is_empty())?;
     Some(line.chars().take(MAX_ERROR_CHARS).collect())
 }
@@ -114,7 +114,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG_TIMEOUT, gone).await.expect("none is left");
+        timeout(LONG_TIMEOUT, gone).await.expect("all processes exit");
     }
 
     #[tokio::test]
@@ -130,8 +130,8 @@ mod tests {
         }
         // The caller cancels while the command is still running.
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let given_up = run(&command, LONG_TIMEOUT, 10);
-        assert!(timeout(Duration::from_millis(200), given_up).await.is_err());
+        let cancelled = run(&command, LONG_TIMEOUT, 10);
+        assert!(timeout(Duration::from_millis(200), cancelled).await.is_err());
         wait_for_processes_to_exit(&mark).await;
     }
 }

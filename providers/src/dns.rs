@@ -1,8 +1,8 @@
 //! Implements `provider=dns`, which discovers seeds from SRV records, or from A and AAAA records.
 //!
 //! hickory-resolver sends each query to one name server ([`exchange`]). This module adds failover between name servers
-//! ([`servers`]), stricter reading of responses ([`answer`]) and the lookup of seeds ([`lookup`], [`search`]). Each of
-//! these explains why hickory's `Resolver` is not enough. Nothing is cached between polls.
+//! ([`failover`]), stricter reading of responses ([`response`]) and the lookup of seeds ([`lookup`], [`search`]). Each
+//! of these explains why hickory's `Resolver` is not enough. Nothing is cached between polls.
 
 mod exchange;
 mod failover;
@@ -90,23 +90,23 @@ impl Provider {
         servers: &NameServerPool,
         conf: Option<&ResolvConf>,
     ) -> Result<DnsLookupResult, String> {
-        let DnsSourceSpec { query, search_mode: reading, .. } = &self.records;
+        let DnsSourceSpec { query, search_mode, .. } = &self.records;
         let names = conf.map_or_else(
             || vec![query.name().clone()],
-            |conf| search::candidate_names(query.name(), *reading, conf),
+            |conf| search::candidate_names(query.name(), *search_mode, conf),
         );
-        let mut misses = Vec::new();
+        let mut errors = Vec::new();
         for name in names {
             match look_up(&query.with_name(name), servers, self.default_port).await {
                 Ok(found) => return Ok(found),
-                Err(miss) => misses.push(miss),
+                Err(error) => errors.push(error),
             }
         }
-        search::combine_errors(misses).map_err(|miss| match (miss, conf) {
+        search::combine_errors(errors).map_err(|error| match (error, conf) {
             (DnsLookupError::NotFound(message), Some(conf)) => {
-                search::add_search_hint(message, query.name(), *reading, conf)
+                search::add_search_hint(message, query.name(), *search_mode, conf)
             }
-            (miss, _) => miss.message().to_owned(),
+            (error, _) => error.message().to_owned(),
         })
     }
 }

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::text::unquoted;
 
-/// Resolves a path as its author meant it: removes surrounding whitespace and quotes, and expands a leading `~` or `$HOME`.
+/// Resolves a path as its author meant it: removes surrounding whitespace and quotes, and expands a leading `~` or
+/// `$HOME`.
 ///
 /// A path that exists exactly as written is returned unchanged, because earlier versions may have stored state there.
 ///

@@ -78,7 +78,7 @@ struct Provider {
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
         let path = self.spec.path.clone();
-        let Ok(turn) = Arc::clone(&self.read_permit).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {
             return Err(format!(
                 "{} is still being read by an earlier poll: is its disk responding?",
                 path.display()
@@ -86,7 +86,7 @@ impl Provider {
         };
         let read = tokio::task::spawn_blocking(move || {
             let read = read(&path);
-            drop(turn);
+            drop(permit);
             read
         });
         let document = read.await.map_err(|e| e.to_string())?;

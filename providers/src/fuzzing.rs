@@ -49,7 +49,10 @@ fn has_valid_column(error: &SpecError, text: &str) -> bool {
 }
 
 /// Asserts that each warning or error of a poll is a single line of bounded length, whatever the response contained.
-#[cfg_attr(not(any(feature = "dns", feature = "aws")), expect(dead_code, reason = "static asks nobody"))]
+#[cfg_attr(
+    not(any(feature = "dns", feature = "aws")),
+    expect(dead_code, reason = "only dns and aws parse responses")
+)]
 fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
     let is_line = |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() < 16_384;
     match answer {
@@ -61,12 +64,12 @@ fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
 /// Fuzzes DNS response handling: an SRV lookup if the first byte is odd, and a host lookup otherwise.
 #[cfg(feature = "dns")]
 pub fn dns(data: &[u8]) {
-    let (asked, answers) = match data {
+    let (kind, answers) = match data {
         [first, rest @ ..] if first % 2 == 1 => (dns::fuzzing::FuzzLookupKind::Service, rest),
         [_, rest @ ..] => (dns::fuzzing::FuzzLookupKind::Host, rest),
         [] => (dns::fuzzing::FuzzLookupKind::Host, data),
     };
-    assert_lines(&dns::fuzzing::look_up_with_responses(asked, answers));
+    assert_lines(&dns::fuzzing::look_up_with_responses(kind, answers));
 }
 
 /// Fuzzes EC2 response handling, with pages separated by zero bytes. Also parses the whole input as ECS task metadata.

@@ -9,16 +9,16 @@ use tokio::process::{Child, Command};
 pub(crate) struct ShellProcessGroup(pub(crate) Child);
 
 impl ShellProcessGroup {
-    /// Starts a shell command with its standard output piped. `complaints` is its standard error.
+    /// Starts a shell command with its standard output piped. Its standard error goes to `stderr`.
     ///
     /// # Errors
     /// Fails if the process cannot be spawned, for example because there is no `sh`.
-    pub(crate) fn start(command: &str, complaints: Stdio) -> io::Result<Self> {
+    pub(crate) fn start(command: &str, stderr: Stdio) -> io::Result<Self> {
         let command = Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(complaints)
+            .stderr(stderr)
             // A separate process group allows its children to be killed too.
             .process_group(0)
             .kill_on_drop(true)

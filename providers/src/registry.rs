@@ -105,8 +105,8 @@ impl Spec {
         self.schema.provider
     }
 
-    /// Reads the local files that a poll would read, and returns warnings about their content. Runs no command and does not use the
-    /// network.
+    /// Reads the local files that a poll would read, and returns warnings about their content. Runs no command and does
+    /// not use the network.
     ///
     /// # Errors
     /// A file cannot be read.

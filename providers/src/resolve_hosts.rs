@@ -56,15 +56,15 @@ impl HostNameResolver {
     /// Fails with the joined warnings if no address was found.
     pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Seeds, String> {
         let default_port = self.default_port;
-        let lookups = stream::iter(list.iter().cloned().enumerate()).map(move |(place, addr)| async move {
+        let lookups = stream::iter(list.iter().cloned().enumerate()).map(move |(index, addr)| async move {
             let answer = lookup(&addr.host, addr.port_or(default_port)).await;
-            (place, answer)
+            (index, answer)
         });
         let answers = self.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
         let mut answers = BTreeMap::from_iter(answers);
         let mut seeds = Seeds::default();
-        for (place, addr) in list.iter().enumerate() {
-            match answers.remove(&place) {
+        for (index, addr) in list.iter().enumerate() {
+            match answers.remove(&index) {
                 Some(Ok(addrs)) => seeds.addrs.extend(addrs),
                 Some(Err(problem)) => seeds.warnings.push(format!("{}: {problem}", addr.host)),
                 None => seeds.warnings.push(format!("{}: the name servers have not answered yet", addr.host)),
@@ -141,14 +141,14 @@ mod tests {
     /// Simulates lookups that take the given numbers of milliseconds, and returns the indexes of those that finish in
     /// time.
     async fn finished_in_time(names: &HostNameResolver, took: &[u64]) -> Vec<usize> {
-        let lookups = stream::iter(took.iter().enumerate()).map(async |(place, took)| {
+        let lookups = stream::iter(took.iter().enumerate()).map(async |(index, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>()).await.ok();
-            (place, Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]))
+            (index, Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]))
         });
         let answers = names.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
-        let mut places: Vec<_> = answers.into_iter().map(|(place, _)| place).collect();
-        places.sort_unstable();
-        places
+        let mut indexes: Vec<_> = answers.into_iter().map(|(index, _)| index).collect();
+        indexes.sort_unstable();
+        indexes
     }
 
     #[tokio::test]
@@ -158,11 +158,11 @@ mod tests {
             hard_timeout: Duration::from_secs(10),
             ..HostNameResolver::new(1)
         };
-        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0], "the first poll has what is there");
-        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0, 1], "the next one all");
+        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0], "the first poll skips slow lookups");
+        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0, 1], "the next poll waits for all");
         assert_eq!(finished_in_time(&names, &[0, 0]).await, [0, 1]);
-        assert_eq!(finished_in_time(&names, &[200, 60_000]).await, [0], "nothing is there before");
+        assert_eq!(finished_in_time(&names, &[200, 60_000]).await, [0], "it waits for the first address");
         let names = HostNameResolver { hard_timeout: Duration::from_millis(100), ..names };
-        assert_eq!(finished_in_time(&names, &[0, 60_000]).await, [0], "and there is an end");
+        assert_eq!(finished_in_time(&names, &[0, 60_000]).await, [0], "the hard timeout ends the wait");
     }
 }

@@ -1,7 +1,7 @@
 //! The bounded reader for users' files, standard input and command output.
 //!
-//! It enforces a size limit, decodes UTF-8 and UTF-16, removes byte order marks and converts line endings to `\n`. Errors
-//! name the cause and never quote the content, which may be a secret.
+//! It enforces a size limit, decodes UTF-8 and UTF-16, removes byte order marks and converts line endings to `\n`.
+//! Errors name the cause and never quote the content, which may be a secret.
 
 use std::{
     borrow::Cow,
@@ -56,7 +56,8 @@ pub fn read_pem(path: &Path) -> io::Result<String> {
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
-/// Appends all of `source` to `bytes`. A caller that reads a secret reserves the buffer first, so that no copy is left behind.
+/// Appends all of `source` to `bytes`. A caller that reads a secret reserves the buffer first, so that no copy is left
+/// behind.
 ///
 /// # Errors
 /// Reading fails, or there are more than `limit` bytes.
@@ -161,7 +162,8 @@ fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<St
     Ok(text)
 }
 
-/// Decodes UTF-16, which is recognised by its byte order mark or by two leading ASCII characters. `None` for anything else.
+/// Decodes UTF-16, which is recognised by its byte order mark or by two leading ASCII characters. `None` for anything
+/// else.
 fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
     let unit = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {

@@ -41,7 +41,7 @@ pub enum Reach {
 }
 
 impl Reach {
-    /// Returns the address families reachable from a socket bound to `limit_warnings`. A socket bound to `[::]` also reaches
+    /// Returns the address families reachable from a socket bound to `bound`. A socket bound to `[::]` also reaches
     /// IPv4.
     #[must_use]
     pub fn of(bound: SocketAddr) -> Self {
@@ -95,8 +95,9 @@ impl Discover for ValidatingProvider {
             kind,
             message: truncate_message(message),
         };
-        let late = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
-        let answer = timeout(self.timeout, self.provider.discover()).await.unwrap_or_else(|_| Err(late()));
+        let timed_out = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
+        let answer =
+            timeout(self.timeout, self.provider.discover()).await.unwrap_or_else(|_| Err(timed_out()));
         let answer = answer.map_err(|error| fail(error.kind, &error.message))?;
         check(answer, self.reach).map_err(|problem| fail(FailureKind::Unavailable, &problem))
     }
@@ -232,7 +233,7 @@ mod tests {
             ["[fd00::1]:1", "10.0.0.2:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"]
         );
         assert_eq!((answer.valid_for, answer.warnings), (Some(Duration::from_secs(1)), vec![]));
-        assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()), "an empty list is no error");
+        assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()), "an empty list is not an error");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `provider=aws`: filters, regions, credentials and permissions, against moto and doubles of EC2 and instance metadata.
+//! Tests `provider=aws`: filters, regions, credentials and permissions, against moto and doubles of EC2 and instance
+//! metadata.
 
 mod credential_sources;
 mod test_environment;
@@ -299,7 +300,7 @@ fn spec_profile_overrides_environment_keys() {
     };
     let named = ask("profile=there");
     assert_eq!((named.code, named.stderr_lines.len()), (0, 0), "{named:?}");
-    assert_eq!(ask("").code, 2, "without it the environment is first");
+    assert_eq!(ask("").code, 2, "without profile=, the environment wins");
     let missing = ask("profile=nope");
     assert!(single_error_line(&missing, 4).contains("`nope`"), "{missing:?}");
 }

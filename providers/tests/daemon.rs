@@ -47,8 +47,8 @@ impl Daemon {
         });
         match receive.recv_timeout(START_TIMEOUT) {
             Ok(Ok(line)) => (Self(child), line),
-            Ok(Err(log)) => panic!("{program} ended:\n{log}"),
-            Err(_) => panic!("{program} did not say `{ready}` within {START_TIMEOUT:?}"),
+            Ok(Err(log)) => panic!("{program} exited:\n{log}"),
+            Err(_) => panic!("{program} did not log `{ready}` within {START_TIMEOUT:?}"),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Daemon {
     /// Returns the server's process ID.
     #[cfg_attr(
         not(feature = "dns"),
-        expect(dead_code, reason = "name servers alone have a network of their own")
+        expect(dead_code, reason = "only the DNS tests enter a network namespace")
     )]
     pub(crate) fn id(&self) -> u32 {
         self.0.id()

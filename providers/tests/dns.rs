@@ -99,7 +99,7 @@ async fn resolves_a_and_aaaa_records() {
     assert_eq!(
         ask("_gossip._udp.svc.test", "port=1").await,
         failure("_gossip._udp.svc.test. has neither an A nor an AAAA record"),
-        "with a port the name is a host's"
+        "with a port, the name is a host name"
     );
 }
 
@@ -135,7 +135,7 @@ async fn resolves_through_caching_forwarder() {
     for _ in 0..2 {
         let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test")).await.unwrap();
         assert_eq!((seeds.addrs, seeds.warnings), (gossip_seeds().addrs, vec![]));
-        assert!(seeds.valid_for <= Some(Duration::from_secs(20)), "ages in the cache");
+        assert!(seeds.valid_for <= Some(Duration::from_secs(20)), "the cache counts the TTL down");
     }
     assert_eq!(discover_once(&dnsmasq.spec("_many._udp.svc.test")).await.unwrap().addrs.len(), 120);
 }
@@ -168,7 +168,7 @@ async fn handles_misbehaving_name_servers() {
     assert_eq!(garbage, silent("garbage"));
     assert_eq!(second, one, "the first packet is lost");
     assert_eq!(refused, failure(&message("refused", "returned REFUSED")));
-    assert_eq!(cut, one, "truncated, so asked again by TCP");
+    assert_eq!(cut, one, "truncated, so retried over TCP");
     let half = seeds(&["10.9.0.1:7946"], 7, &[&message("aonly", "did not respond")]);
     assert_eq!(aonly, Ok(half.clone()), "A is answered, AAAA is not");
     let mut warnings = half.warnings.clone();

@@ -58,14 +58,14 @@ pub(crate) struct FaultNameServer {
 impl FaultNameServer {
     /// Starts a server that misbehaves.
     pub(crate) fn start() -> Self {
-        let mended = Arc::new(AtomicBool::new(false));
+        let faults_disabled = Arc::new(AtomicBool::new(false));
         let port = free_port();
         let udp = UdpSocket::bind(("127.0.0.1", port)).unwrap();
         let tcp = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let is_mended = Arc::clone(&mended);
-        thread::spawn(move || serve_udp(&udp, &is_mended));
+        let udp_faults_disabled = Arc::clone(&faults_disabled);
+        thread::spawn(move || serve_udp(&udp, &udp_faults_disabled));
         thread::spawn(move || serve_tcp(&tcp));
-        Self { port, faults_disabled: mended }
+        Self { port, faults_disabled }
     }
 
     /// Returns a spec that queries this server for `LABELS.bad.test`.
@@ -79,12 +79,12 @@ impl FaultNameServer {
     }
 }
 
-fn serve_udp(udp: &UdpSocket, mended: &AtomicBool) {
+fn serve_udp(udp: &UdpSocket, faults_disabled: &AtomicBool) {
     let mut seen = BTreeSet::new();
     let mut buffer = [0; 1500];
     while let Ok((length, from)) = udp.recv_from(&mut buffer) {
         let query = &buffer[..length];
-        let reply = if mended.load(Ordering::SeqCst) {
+        let reply = if faults_disabled.load(Ordering::SeqCst) {
             correct_reply(query)
         } else {
             faulty_reply(query, &mut seen, Transport::Udp)

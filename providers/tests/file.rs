@@ -76,17 +76,17 @@ async fn follows_config_map_symlink_swap() {
 async fn reports_unreadable_or_invalid_file() {
     let folder = folder("told");
     let path = folder.join("seeds");
-    let says = async |path: &Path, fault: &str| {
+    let assert_fails = async |path: &Path, fault: &str| {
         let error = fail(provider(path, "").as_ref()).await;
         assert_eq!(error.message, format!("{} {fault}", path.display()));
     };
-    says(&folder, "cannot be read: it is a directory, not a file").await;
+    assert_fails(&folder, "cannot be read: it is a directory, not a file").await;
     // Reading a pipe without a writer would block a thread forever, and a device may never reach end of file.
-    says(Path::new("/dev/null"), "cannot be read: it is a device, not a file").await;
+    assert_fails(Path::new("/dev/null"), "cannot be read: it is a device, not a file").await;
     fs::write(&path, "x".repeat((4 << 20) + 1)).unwrap();
-    says(&path, "cannot be read: it is larger than the limit of 4 MiB").await;
+    assert_fails(&path, "cannot be read: it is larger than the limit of 4 MiB").await;
     fs::write(&path, b"\x7fELF\xff").unwrap();
-    says(&path, "cannot be read: line 1 is not valid UTF-8; save it as UTF-8").await;
+    assert_fails(&path, "cannot be read: line 1 is not valid UTF-8; save it as UTF-8").await;
     fs::write(&path, "10.0.0.1\n10.0.0.2:http\n").unwrap();
     let seeds = provider(&path, "").discover().await.unwrap();
     let warning = "line 2: `10.0.0.2:http` has a bad port: a port is a number from 1 to 65535";

@@ -1,7 +1,7 @@
-//! Every provider against real servers on loopback: knot and dnsmasq for DNS, moto for EC2, and doubles that misbehave.
-//! Servers listen on free ports, and a test waits for a line of a server's log or for its answer.
+//! Tests every provider against real servers on loopback: knot and dnsmasq for DNS, moto for EC2, and doubles that
+//! misbehave. Servers listen on free ports, and a test waits for a line of a server's log or for its response.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
 
 #[cfg(feature = "aws")]
 mod aws;

@@ -1,4 +1,4 @@
-//! `provider=static`.
+//! Tests `provider=static`.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -22,10 +22,10 @@ use crate::{
 /// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
 ///
 /// ```
-/// use chronik_agent::config::{Config, Draft, Host};
+/// use chronik_agent::config::{Config, ConfigBuilder, Host};
 ///
-/// let draft = Draft { join: vec!["10.0.0.1:7946".parse()?], ..Draft::default() };
-/// let config = Config::new(draft, &Host::here())?;
+/// let builder = ConfigBuilder { join: vec!["10.0.0.1:7946".parse()?], ..ConfigBuilder::default() };
+/// let config = Config::new(builder, &Host::here())?;
 /// # Ok::<_, Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug, Clone)]
@@ -104,7 +104,7 @@ impl Default for ConfigBuilder {
             join_only: false,
             seed_gate: SeedGate::Patient,
             role: Role::Server,
-            cluster: "chronik".parse().expect("the name keeps the rule, as a test shows"),
+            cluster: "chronik".parse().expect("the default cluster name is valid"),
             node_name: None,
             endpoints: Vec::new(),
             server: None,

@@ -40,11 +40,8 @@ mod tests {
 
     #[test]
     fn parses_hook_and_hides_its_arguments() {
-        let reaction: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
-        assert_eq!(
-            (reaction.event, reaction.to_string().as_str()),
-            (EventName::QuorumLost, "quorum-lost=curl …")
-        );
+        let hook: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
+        assert_eq!((hook.event, hook.to_string().as_str()), (EventName::QuorumLost, "quorum-lost=curl …"));
         assert_eq!(
             "quorum-lots=x".parse::<EventHook>().unwrap_err().split(": ").last(),
             Some("did you mean `quorum-lost`?")

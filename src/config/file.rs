@@ -171,8 +171,8 @@ impl Parser<'_> {
 
     /// Detects a setting that was appended below a `[table]` header, where TOML makes it part of that table.
     ///
-    /// This is an error if the setting protects the cluster, or if the line is invalid in the table. Otherwise it is a warning, because
-    /// names such as `role` and `cluster` are also legitimate tags.
+    /// This is an error if the setting protects the cluster, or if the line is invalid in the table. Otherwise it is a
+    /// warning, because names such as `role` and `cluster` are also legitimate tags.
     fn check_placement(
         &mut self,
         table: &Flag,

@@ -19,9 +19,10 @@ pub struct Flag {
     pub(super) arity: FlagArity,
     /// The help text, without the default. `{server_kinds}` is replaced by the names in the server registry.
     pub(super) help: &'static str,
-    /// A description of the default for the help text. If `None`, the value in `ConfigBuilder::default()` is shown, if any.
+    /// A description of the default for the help text. If `None`, the value in `ConfigBuilder::default()` is shown, if
+    /// any.
     pub(super) default: Option<&'static str>,
-    /// A function that parses the raw values and stores the result in the draft.
+    /// A function that parses the raw values and stores the result in the builder.
     pub(super) set: fn(&mut ConfigBuilder, &RawFlagValues) -> Result<(), ConfigError>,
     /// A function that formats the value in command-line syntax, with secrets masked. Its result is empty if the flag
     /// is unset.
@@ -189,8 +190,8 @@ impl RawFlagValues {
     }
 }
 
-/// Retries a value that is invalid as written: without surrounding whitespace, then in lower case unless it may hold a path or a
-/// command.
+/// Retries a value that is invalid as written: without surrounding whitespace, then in lower case unless it may hold a
+/// path or a command.
 fn parse_leniently<T>(value: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     let value = value.trim();
     let lower = || (!value.contains(['/', '=', ':'])).then(|| value.to_ascii_lowercase());

@@ -52,7 +52,7 @@ impl Config {
     }
 }
 
-/// Returns true if a flag that can contain secrets differs between two drafts, comparing the masked parts too.
+/// Returns true if a flag that can contain secrets differs between two builders, comparing the masked parts too.
 fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,

@@ -42,7 +42,7 @@ impl RuntimeOverrides {
 
     fn origins(&self) -> impl Iterator<Item = (&'static str, String)> {
         let flags = [("tag", !self.tags.is_empty()), ("log-level", self.log_level.is_some())];
-        flags.into_iter().filter(|(_, is_said)| *is_said).map(|(flag, _)| (flag, OVERRIDE_ORIGIN.to_owned()))
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, OVERRIDE_ORIGIN.to_owned()))
     }
 }
 

@@ -19,12 +19,12 @@ pub(super) fn check(variables: &[String], options: &Options) -> Result<(), Confi
     let flags = FLAGS.iter().map(|flag| flag.name).chain(["config"]);
     let critical: Vec<_> = flags.filter(|flag| is_safety_critical(flag, options)).map(variable).collect();
     // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
-    let slips = unknown_variables(variables).filter(|name| !name.ends_with("_IP"));
-    let slips = slips.filter_map(|name| {
+    let typos = unknown_variables(variables).filter(|name| !name.ends_with("_IP"));
+    let typos = typos.filter_map(|name| {
         Some((name, critical.iter().find(|known| levenshtein(name, known) <= MAX_TYPO_DISTANCE)?))
     });
-    let slips: Vec<_> = slips.map(|(name, known)| format!("{name} (did you mean `{known}`?)")).collect();
-    if slips.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(slips.join(", "))) }
+    let typos: Vec<_> = typos.map(|(name, known)| format!("{name} (did you mean `{known}`?)")).collect();
+    if typos.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(typos.join(", "))) }
 }
 
 /// Returns true if omitting this flag could make the agent run without encryption or authentication, bootstrap a second

@@ -8,7 +8,7 @@ use crate::{
     servers::{ServerFlag, TlsFiles},
 };
 
-/// Runs all consistency checks on the draft.
+/// Runs all consistency checks on the settings.
 pub(super) fn check(draft: &ConfigBuilder) -> Result<(), ConfigError> {
     check_founders(draft)?;
     check_role(draft)?;

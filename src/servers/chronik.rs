@@ -101,11 +101,11 @@ impl Chronik {
         let version: Version = self.get(VERSION).await?;
         // Requested from the leader too, because only this request verifies the API key.
         let leader = self.leader().await?;
-        self.member_views.send_modify(|agreement| agreement.handle_local(view.clone()));
-        let agreement = self.member_views.borrow();
-        let mut problems = agreement.problems();
+        self.member_views.send_modify(|views| views.handle_local(view.clone()));
+        let views = self.member_views.borrow();
+        let mut problems = views.problems();
         let leader = match leader {
-            _ if agreement.is_disputed_leader() => None,
+            _ if views.is_disputed_leader() => None,
             Some(leader) if !view.voters.contains(&leader) => {
                 problems.push(format!(
                     "node {me} missed a membership change: its leader, node {leader}, is not among its voters; \
@@ -170,16 +170,16 @@ impl Chronik {
         parse(&self.client, path, &reply.body)
     }
 
-    async fn probe_members(&self, answer: &ServerPollResult) -> MemberHealth {
-        let others = answer.members.iter().filter(|member| member.member != answer.identity.member);
+    async fn probe_members(&self, poll: &ServerPollResult) -> MemberHealth {
+        let others = poll.members.iter().filter(|member| member.member != poll.identity.member);
         let probes = others.map(async |member| Some((member.number?, self.probe_peer(member).await)));
         let mut peers: BTreeMap<u16, ChronikPeerProbe> =
             join_all(probes).await.into_iter().flatten().collect();
-        if !answer.version.as_deref().is_some_and(|version| VERSIONS_THAT_DISCARD_LOG.contains(&version)) {
+        if !poll.version.as_deref().is_some_and(|version| VERSIONS_THAT_DISCARD_LOG.contains(&version)) {
             peers.retain(|_, peer| *peer != ChronikPeerProbe::Stopped);
         }
         let mut health = MemberHealth::default();
-        health.up.insert(answer.identity.member.clone());
+        health.up.insert(poll.identity.member.clone());
         for (id, peer) in &peers {
             match peer {
                 ChronikPeerProbe::Up(_) => health.up.extend([id.to_string()]),
@@ -187,7 +187,7 @@ impl Chronik {
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => {}
             }
         }
-        self.member_views.send_modify(|agreement| agreement.handle_peers(peers));
+        self.member_views.send_modify(|views| views.handle_peers(peers));
         health
     }
 
@@ -253,7 +253,8 @@ impl Chronik {
         }
     }
 
-    /// Proposes to add or remove node `id` and waits until the leader has applied that. Chronik replies before the commit.
+    /// Proposes to add or remove node `id` and waits until the leader has applied that. Chronik replies before the
+    /// commit.
     async fn propose(
         &self,
         path: &str,
@@ -273,7 +274,8 @@ impl Chronik {
                 return Err(self.client.fault(path, Fault::refused(&changed.message)));
             }
             is_accepted = true;
-            // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an agent.
+            // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an
+            // agent.
             while !self
                 .get::<ChronikMemberView>(HEALTH)
                 .await
@@ -345,7 +347,7 @@ impl Driver for Chronik {
     fn ask(&self) -> ServerPollFuture<'_> {
         Box::pin(async {
             match self.read_state().await {
-                Ok(answer) => Ok(answer),
+                Ok(poll) => Ok(poll),
                 Err(error) => Err(self.diagnose(error).await),
             }
         })
@@ -355,12 +357,12 @@ impl Driver for Chronik {
         Some(CAPABILITIES)
     }
 
-    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
-        Box::pin(async { self.probe_members(answer).await.up })
+    fn sight<'a>(&'a self, poll: &'a ServerPollResult) -> UpMembersFuture<'a> {
+        Box::pin(async { self.probe_members(poll).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        Box::pin(self.probe_members(answer))
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+        Box::pin(self.probe_members(poll))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

@@ -90,7 +90,8 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Polls the local server for its state. Returns within four seconds, and limits the size of the response.
     fn ask(&self) -> ServerPollFuture<'_>;
 
-    /// Like [`Self::ask`], given the server ids that the agents have reported. For servers that cannot always name their cluster.
+    /// Polls the local server like [`Self::ask`]. If the server cannot report its cluster id, the driver may infer it
+    /// from the server ids that the agents have reported.
     fn ask_among<'a>(&'a self, _known: &'a [ServerId]) -> ServerPollFuture<'a> {
         self.ask()
     }
@@ -117,24 +118,27 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Returns the ids of the members in `answer` that are currently up, as seen from this host. By default this relies
+    /// Returns the ids of the members in `poll` that are currently up, as seen from this host. By default this relies
     /// on what the server reported; a driver may probe the members itself. Returns within two seconds.
-    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
-        let up = answer.members.iter().filter(|member| member.is_up == Some(true));
+    fn sight<'a>(&'a self, poll: &'a ServerPollResult) -> UpMembersFuture<'a> {
+        let up = poll.members.iter().filter(|member| member.is_up == Some(true));
         Box::pin(std::future::ready(up.map(|member| member.member.clone()).collect()))
     }
 
-    /// Classifies each member of `answer` as up, down or unknown. Returns within two seconds.
+    /// Classifies each member of `poll` as up, down or unknown. Returns within two seconds.
     ///
-    /// The default treats every member outside [`Self::sight`] as down. Override it if a check can be inconclusive.
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        Box::pin(async { MemberHealth { up: self.sight(answer).await, ..MemberHealth::default() } })
+    /// The default treats every member that [`Self::sight`] does not return as down. Override it if a check can be
+    /// inconclusive.
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+        Box::pin(async { MemberHealth { up: self.sight(poll).await, ..MemberHealth::default() } })
     }
 
-    /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four seconds.
+    /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four
+    /// seconds.
     ///
-    /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as incomplete.
-    /// `health --for replicated` uses each agent's own result. The default suits servers whose voters all hold all the data.
+    /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as
+    /// incomplete. `health --for replicated` uses each agent's own result. The default suits servers whose voters all
+    /// hold all the data.
     fn replication<'a>(
         &'a self,
         _: &'a ServerPollResult,
@@ -142,14 +146,15 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(Ok(Replication::Complete)))
     }
 
-    /// Starts to restore missing replicas. The leader's agent calls this repeatedly while replication is pending, so it must be
-    /// idempotent and work from the server's current state alone. Returns within six seconds.
+    /// Starts to restore missing replicas. The leader's agent calls this repeatedly while replication is pending, so it
+    /// must be idempotent and work from the server's current state alone. Returns within six seconds.
     fn restore_replicas<'a>(&'a self, _: &'a ServerPollResult) -> ServerChangeFuture<'a> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Tries to clear a leader that keeps refusing a change although all members are up, by transferring its leadership.
-    /// Returns `None` if that does not help with this kind of server or this `refusal`. The future ends within six seconds.
+    /// Tries to clear a leader that keeps refusing a change although all members are up, by transferring its
+    /// leadership. Returns `None` if that does not help with this kind of server or this `refusal`. The future ends
+    /// within six seconds.
     fn clear_stuck_leader<'a>(
         &'a self,
         _: &'a ServerPollResult,

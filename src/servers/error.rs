@@ -75,8 +75,8 @@ impl Fault {
     }
 
     /// Creates a refusal from the server's own message, truncated and without control characters.
-    pub(super) fn refused(words: &str) -> Self {
-        Self::Refused(words.chars().filter(|char| !char.is_control()).take(MAX_REFUSAL_CHARS).collect())
+    pub(super) fn refused(message: &str) -> Self {
+        Self::Refused(message.chars().filter(|char| !char.is_control()).take(MAX_REFUSAL_CHARS).collect())
     }
 
     /// Creates the fault for a response that is malformed or comes from another kind of server.

@@ -46,8 +46,8 @@ use crate::{
 /// The peer port, under the endpoint names that templates accept.
 const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], port: 2380 };
 
-/// The limits that hold on every supported version: one learner, one change at a time, and no new member while a voter is
-/// disconnected. Versions 3.5.30 and 3.6.11 relax the last one, but still refuse with one of three voters down.
+/// The limits that hold on every supported version: one learner, one change at a time, and no new member while a voter
+/// is disconnected. Versions 3.5.30 and 3.6.11 relax the last one, but still refuse with one of three voters down.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 
@@ -71,7 +71,7 @@ impl Etcd {
     }
 
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
-        let answer = self.local.read_from_api().await?;
+        let poll = self.local.read_from_api().await?;
         let urls = |address| vec![self.local.peers.url(address)];
         let request = |member, peer_urls| self.parse_id(member).map(|id| MemberRequest { id, peer_urls });
         match change {
@@ -80,8 +80,8 @@ impl Etcd {
             }
             MemberChange::Promote { member } => self.submit(PROMOTE, &request(member, vec![])?).await,
             // A leader that removes itself from a cluster of two can stop before the other member learns of the commit.
-            MemberChange::Remove { member, .. } if *member == answer.identity.member => {
-                let leader = self.transfer_leadership(&answer).await?;
+            MemberChange::Remove { member, .. } if *member == poll.identity.member => {
+                let leader = self.transfer_leadership(&poll).await?;
                 Err(self.refusal(&format!(
                     "leadership moved to {}, whose agent removes this member",
                     leader.name
@@ -90,9 +90,8 @@ impl Etcd {
             MemberChange::Remove { member, .. } => self.submit(REMOVE, &request(member, vec![])?).await,
             MemberChange::Swap { .. } => Err(self.refusal("etcd cannot make two changes at once")),
             MemberChange::Move { member, address } => {
-                let is_learner =
-                    answer.members.iter().any(|listed| listed.member == *member && !listed.votes);
-                if !is_learner || answer.version.as_deref().is_some_and(can_update_learner) {
+                let is_learner = poll.members.iter().any(|listed| listed.member == *member && !listed.votes);
+                if !is_learner || poll.version.as_deref().is_some_and(can_update_learner) {
                     return self.submit(UPDATE, &request(member, urls(address))?).await;
                 }
                 // Only refusing would block all other changes, because address updates go first.
@@ -108,9 +107,9 @@ impl Etcd {
     /// Transfers leadership from the local member to a running voter, and returns that voter.
     async fn transfer_leadership<'a>(
         &self,
-        answer: &'a ServerPollResult,
+        poll: &'a ServerPollResult,
     ) -> Result<&'a ServerMember, ServerRequestError> {
-        let target = successor(answer, &self.probe(answer).await);
+        let target = successor(poll, &self.probe(poll).await);
         let target =
             target.ok_or_else(|| self.refusal("cannot transfer leadership: no other voter is running"))?;
         self.submit(MOVE_LEADER, &MoveLeaderRequest { target: self.parse_id(&target.member)? }).await?;
@@ -151,9 +150,9 @@ impl Etcd {
 ///
 /// A voter whose health is unknown is the second choice. That is safe, because Raft abandons a transfer to a member
 /// that does not catch up.
-fn successor<'a>(answer: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
-    let me = &answer.identity.member;
-    let voters = answer.members.iter().filter(|voter| voter.votes && voter.member != *me);
+fn successor<'a>(poll: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
+    let me = &poll.identity.member;
+    let voters = poll.members.iter().filter(|voter| voter.votes && voter.member != *me);
     voters
         .filter(|voter| health.up.contains(&voter.member) || health.unknown.contains_key(&voter.member))
         .min_by_key(|voter| (!health.up.contains(&voter.member), voter.member < *me, &voter.member))
@@ -220,13 +219,13 @@ impl Driver for Etcd {
         Some(CAPABILITIES)
     }
 
-    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
-        Box::pin(async { self.probe(answer).await.up })
+    fn sight<'a>(&'a self, poll: &'a ServerPollResult) -> UpMembersFuture<'a> {
+        Box::pin(async { self.probe(poll).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        let Identity { group, member: me } = &answer.identity;
-        let others: Vec<_> = answer.members.iter().filter(|member| member.member != *me).collect();
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+        let Identity { group, member: me } = &poll.identity;
+        let others: Vec<_> = poll.members.iter().filter(|member| member.member != *me).collect();
         Box::pin(async move {
             let mut health = self.local.peers.probe(group, &others).await;
             health.up.insert(me.clone());
@@ -239,10 +238,10 @@ impl Driver for Etcd {
     /// local to the leader.
     fn clear_stuck_leader<'a>(
         &'a self,
-        answer: &'a ServerPollResult,
+        poll: &'a ServerPollResult,
         refusal: &ServerRequestError,
     ) -> Option<ServerChangeFuture<'a>> {
-        let transfer = async { self.transfer_leadership(answer).await.map(|_| ()) };
+        let transfer = async { self.transfer_leadership(poll).await.map(|_| ()) };
         is_refusal(refusal, "unhealthy cluster")
             .then(|| self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
     }
@@ -270,7 +269,7 @@ mod tests {
     fn leadership_goes_to_the_next_running_voter() {
         let members = r#"[{"id":1},{"id":2},{"id":3,"isLearner":true},{"id":4}]"#;
         let members: Vec<messages::Member> = serde_json::from_str(members).unwrap();
-        let answer = ServerPollResult {
+        let poll = ServerPollResult {
             identity: Identity { group: "a".to_owned(), member: "2".to_owned() },
             version: None,
             leader: None,
@@ -284,7 +283,7 @@ mod tests {
         {
             let up = up.chars().map(String::from).collect();
             let unknown = unknown.chars().map(|id| (id.to_string(), String::new())).collect();
-            let found = successor(&answer, &MemberHealth { up, unknown });
+            let found = successor(&poll, &MemberHealth { up, unknown });
             assert_eq!(found.map(|voter| voter.member.as_str()), expected);
         }
     }

@@ -16,13 +16,14 @@ pub enum LocalServerState {
     Down,
     /// The server is running in a different cluster from the one that it was configured for.
     WrongCluster,
-    /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, or there has been no poll yet.
+    /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, or there has been no poll
+    /// yet.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// The health findings that accompany [`Seen`](super::Seen).
+/// The health findings that accompany [`PolledServerStatus`](super::PolledServerStatus).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServerHealth {
     pub(crate) state: LocalServerState,
@@ -39,7 +40,8 @@ pub(crate) struct ServerHealth {
 pub struct MemberHealth {
     /// Members that are known to be running.
     pub up: BTreeSet<String>,
-    /// Members whose check was inconclusive, each with the error. The member's own agent may still confirm that it is up.
+    /// Members whose check was inconclusive, each with the error. The member's own agent may still confirm that it is
+    /// up.
     pub unknown: BTreeMap<String, String>,
 }
 

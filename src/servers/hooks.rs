@@ -148,17 +148,17 @@ impl Hooks {
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         match change {
             MemberChange::Admit { name, address, number, .. } => {
-                let asked = ServerHookInput {
+                let request = ServerHookInput {
                     name: Some(name),
                     address: Some(address),
                     number: *number,
                     ..ServerHookInput::default()
                 };
-                self.run(ADMIT, asked).await.map(|_| ())
+                self.run(ADMIT, request).await.map(|_| ())
             }
             MemberChange::Remove { member, .. } => {
-                let asked = ServerHookInput { member: Some(member), ..ServerHookInput::default() };
-                self.run(REMOVE, asked).await.map(|_| ())
+                let request = ServerHookInput { member: Some(member), ..ServerHookInput::default() };
+                self.run(REMOVE, request).await.map(|_| ())
             }
             MemberChange::Promote { .. } | MemberChange::Swap { .. } | MemberChange::Move { .. } => {
                 let problem = "hooks cannot promote a member or change its address".to_owned();
@@ -167,14 +167,14 @@ impl Hooks {
         }
     }
 
-    async fn run(&self, program: &str, asked: ServerHookInput<'_>) -> Result<Vec<u8>, ServerRequestError> {
+    async fn run(&self, program: &str, request: ServerHookInput<'_>) -> Result<Vec<u8>, ServerRequestError> {
         let endpoints = self.own.iter().map(|(name, address)| (name.as_str(), address.as_str())).collect();
-        let input = serde_json::to_vec(&ServerHookInput { endpoints, ..asked })
-            .expect("texts by texts serialise infallibly");
-        let ended =
+        let input = serde_json::to_vec(&ServerHookInput { endpoints, ..request })
+            .expect("strings and numbers always serialise");
+        let result =
             subprocess::run(Command::new(self.dir.join(program)), &input, HOOK_TIMEOUT, MAX_OUTPUT_BYTES)
                 .await;
-        ended.map_err(|failure| self.fault(program, failure.into()))
+        result.map_err(|failure| self.fault(program, failure.into()))
     }
 
     fn fault(&self, program: &str, fault: Fault) -> ServerRequestError {

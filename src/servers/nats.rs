@@ -120,13 +120,13 @@ impl Nats {
         Ok(ServerPollResult { leader: Some(leader), members, ..local_only_result(&server.info, None) })
     }
 
-    async fn check_replication(&self, answer: &ServerPollResult) -> Result<Replication, Fault> {
-        if answer.leader.is_none() {
+    async fn check_replication(&self, poll: &ServerPollResult) -> Result<Replication, Fault> {
+        if poll.leader.is_none() {
             return Err(Fault::Leaderless);
         }
         let mut server = self.connect().await?;
-        let running = members_not_down(&answer.members);
-        let members = answer.members.iter().map(|member| member_id(&member.member)).collect();
+        let running = members_not_down(&poll.members);
+        let members = poll.members.iter().map(|member| member_id(&member.member)).collect();
         let problem = match inventory(&mut server, &running).await? {
             Err(problem) => Some(problem),
             Ok(first) if first.first_problem(&first, &members).is_none() => None,
@@ -179,7 +179,8 @@ async fn inventory(
     Ok(Inventory::new(server.gather(JSZ, &options, running, REQUEST_TIMEOUT).await?, running))
 }
 
-/// Moves single-replica streams off `member`, and fails until none is left. Removing it would recreate them elsewhere, empty.
+/// Moves single-replica streams off `member`, and fails until none is left. Removing it would recreate them elsewhere,
+/// empty.
 async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str>) -> Result<(), Fault> {
     let inventory = inventory(server, running).await?.map_err(Fault::Refused)?;
     let streams = inventory.unreplicated_on(member);
@@ -254,9 +255,9 @@ impl Driver for Nats {
 
     /// Replaces peer ids with server names. A restarted leader knows only the peer id of a member that it has not heard
     /// from since.
-    fn recognise(&self, answer: &mut ServerPollResult, known: &mut dyn Iterator<Item = &ServerId>) {
+    fn recognise(&self, poll: &mut ServerPollResult, known: &mut dyn Iterator<Item = &ServerId>) {
         let unnamed = |member: &&mut ServerMember| member.member.starts_with(PEER_ID_PREFIX);
-        let mut unnamed: Vec<_> = answer.members.iter_mut().filter(unnamed).collect();
+        let mut unnamed: Vec<_> = poll.members.iter_mut().filter(unnamed).collect();
         if unnamed.is_empty() {
             return;
         }
@@ -272,18 +273,18 @@ impl Driver for Nats {
         Some(CAPABILITIES)
     }
 
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let problem = "it sent a recent heartbeat but did not answer a status request";
-        let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
+        let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
         let unknown = unknown.map(|member| (member.member.clone(), problem.to_owned())).collect();
-        Box::pin(async move { MemberHealth { up: self.sight(answer).await, unknown } })
+        Box::pin(async move { MemberHealth { up: self.sight(poll).await, unknown } })
     }
 
     fn replication<'a>(
         &'a self,
-        answer: &'a ServerPollResult,
+        poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
-        self.with_timeout(SERVER_POLL_TIMEOUT, self.check_replication(answer))
+        self.with_timeout(SERVER_POLL_TIMEOUT, self.check_replication(poll))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

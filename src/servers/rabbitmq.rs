@@ -1,5 +1,5 @@
-//! The RabbitMQ driver. It connects to the Erlang distribution port, like `rabbitmqctl`. A node without data joins the cluster
-//! automatically, so the driver only removes members and restores replicas.
+//! The RabbitMQ driver. It connects to the Erlang distribution port, like `rabbitmqctl`. A node without data joins the
+//! cluster automatically, so the driver only removes members and restores replicas.
 
 mod config;
 pub(super) mod descriptor;
@@ -130,15 +130,16 @@ impl RabbitMq {
         }
     }
 
-    async fn inventory(&self, answer: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
-        answer.leader.as_ref().ok_or(Fault::Leaderless)?;
+    async fn inventory(&self, poll: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
+        poll.leader.as_ref().ok_or(Fault::Leaderless)?;
         let mut node = self.connect().await?;
-        let members = answer.members.iter().map(|member| member.member.clone()).collect();
-        let inventory = Inventory::read(&mut node, members, &self.sight(answer).await, None).await?;
+        let members = poll.members.iter().map(|member| member.member.clone()).collect();
+        let inventory = Inventory::read(&mut node, members, &self.sight(poll).await, None).await?;
         Ok((node, inventory))
     }
 
-    /// Runs the stages of a removal. Each is planned from the server's state, so a later call resumes where this one stopped.
+    /// Runs the stages of a removal. Each is planned from the server's state, so a later call resumes where this one
+    /// stopped.
     async fn remove(&self, leaving: &str) -> Result<(), Fault> {
         let mut node = self.connect().await?;
         loop {
@@ -231,10 +232,10 @@ impl Driver for RabbitMq {
 
     /// Classifies the members as up, down or unknown. RabbitMQ reports a peer with a different cookie or TLS setting as
     /// not running, so those peers are checked directly.
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         Box::pin(async {
-            let up = self.sight(answer).await;
-            let absent = answer.members.iter().filter(|member| !up.contains(&member.member));
+            let up = self.sight(poll).await;
+            let absent = poll.members.iter().filter(|member| !up.contains(&member.member));
             let checks = absent.map(|member| async {
                 let address = member.addresses.first()?;
                 let error =
@@ -248,10 +249,10 @@ impl Driver for RabbitMq {
 
     fn replication<'a>(
         &'a self,
-        answer: &'a ServerPollResult,
+        poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
         Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, async {
-            Ok(self.inventory(answer).await?.1.replication())
+            Ok(self.inventory(poll).await?.1.replication())
         }))
     }
 

@@ -1,5 +1,5 @@
-//! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected replicas, and
-//! the local Sentinel also remembers those that are down.
+//! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected
+//! replicas, and the local Sentinel also remembers those that are down.
 
 mod client;
 mod config;
@@ -109,15 +109,15 @@ impl Redis {
         let members = all.into_iter().map(|it| member(it, it == me || up.contains(it))).collect();
         let writable = master.as_ref().filter(|info| info.role == Role::Master { accepts_writes: true });
         let problem = "no master accepts writes; start a majority of the servers, each with its Sentinel";
-        // Naming a leader makes the member list authoritative. A replica that died before Sentinel discovered it would drop out of
-        // that list without being replaced.
+        // Naming a leader makes the member list authoritative. A replica that died before Sentinel discovered it would
+        // drop out of that list without being replaced.
         let is_settled =
             writable.is_some_and(|info| monitor.knows_replicas_of(info)) && !monitor.master.is_failing_over;
         Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(problem)))
     }
 
-    /// Returns the state of the master that Sentinel has `elected`, if it is up and the local server agrees with Sentinel.
-    /// Resolves the two disagreements that Sentinel cannot.
+    /// Returns the state of the master that Sentinel has `elected`, if it is up and the local server agrees with
+    /// Sentinel. Resolves the two disagreements that Sentinel cannot.
     async fn agreed_master(
         &self,
         me: &str,
@@ -138,8 +138,8 @@ impl Redis {
             };
         }
         if !is_linked {
-            // Sentinel never reconfigures a replica that it had not discovered when the master died. Check both servers, because
-            // during a failover it may be the local Sentinel that is out of date.
+            // Sentinel never reconfigures a replica that it had not discovered when the master died. Check both
+            // servers, because during a failover it may be the local Sentinel that is out of date.
             let (old, new) = tokio::join!(self.info_at(master), self.info_at(elected));
             if old.is_err_and(|error| !error.fault.is_inconclusive())
                 && new.is_ok_and(|info| info.is_master())
@@ -152,8 +152,8 @@ impl Redis {
         Ok(None)
     }
 
-    /// Promotes the local server and makes its Sentinel forget all others. The failover raises the configuration epoch above that
-    /// of any Sentinel that returns.
+    /// Promotes the local server and makes its Sentinel forget all others. The failover raises the configuration epoch
+    /// above that of any Sentinel that returns.
     async fn recover(&self) -> Result<(), ServerRequestError> {
         let (_, sentinel) = self.own()?;
         let name = self.sentinel_view().await?.master.name;

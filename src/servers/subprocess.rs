@@ -113,8 +113,8 @@ pub(crate) async fn run(
         .spawn()
         .map_err(|error| SubprocessError::Inconclusive(error.to_string()))?;
     let mut group = SubprocessGroup { child };
-    let ended = tokio::time::timeout(within, run_to_completion(&mut group, input, max)).await;
-    ended.map_err(|_| SubprocessError::Late(within))?
+    let result = tokio::time::timeout(within, run_to_completion(&mut group, input, max)).await;
+    result.map_err(|_| SubprocessError::Late(within))?
 }
 
 async fn run_to_completion(
@@ -131,15 +131,15 @@ async fn run_to_completion(
         Ok(())
     };
     // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
-    let ((), output, words) = tokio::try_join!(write_input, read_limited(stdout.take(), max), async {
+    let ((), output, stderr_tail) = tokio::try_join!(write_input, read_limited(stdout.take(), max), async {
         Ok(read_tail(stderr.take()).await)
     })?;
     let status = group.wait().await.map_err(|error| SubprocessError::Failed(error.to_string()))?;
     if status.success() {
         return Ok(output);
     }
-    let words = String::from_utf8_lossy(&words);
-    let last = words.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
+    let stderr_tail = String::from_utf8_lossy(&stderr_tail);
+    let last = stderr_tail.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
     let last: String = last.take(MAX_ERROR_CHARS).collect();
     let why = if last.is_empty() { status.to_string() } else { format!("{status}: {last}") };
     let is_inconclusive = status.code().is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));

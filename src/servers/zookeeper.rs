@@ -80,15 +80,16 @@ impl ZooKeeper {
         #[expect(clippy::disallowed_methods, reason = "a network timeout")]
         let started = std::time::Instant::now();
         // Read the configuration first, so that each status is at least as recent.
-        let list = configuration(&self.client).await?;
+        let membership = configuration(&self.client).await?;
         // A TLS handshake with a JVM that is short of CPU can take seconds, so the members get all the remaining time.
         let within = POLL_TIMEOUT.saturating_sub(started.elapsed()).max(PROBE_TIMEOUT);
-        let others = list.servers.iter().filter(|server| server.id != list.local_id);
-        let others = others.map(async |server| (server.id, self.peer_status(&list, server, within).await));
+        let others = membership.servers.iter().filter(|server| server.id != membership.local_id);
+        let others =
+            others.map(async |server| (server.id, self.peer_status(&membership, server, within).await));
         let (own, others) = join(status(&self.client, within), join_all(others)).await;
         let own = own?;
         let version = own.version.clone();
-        let statuses: BTreeMap<_, _> = others.into_iter().chain([(list.local_id, Ok(own))]).collect();
+        let statuses: BTreeMap<_, _> = others.into_iter().chain([(membership.local_id, Ok(own))]).collect();
         // A follower does not report its leader.
         let leader = statuses.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
         let mut errors = statuses.values().filter_map(|status| status.as_ref().err());
@@ -104,22 +105,22 @@ impl ZooKeeper {
             ..ServerMember::from(server)
         };
         Ok(ServerPollResult {
-            identity: Identity { group: String::new(), member: list.local_id.to_string() },
+            identity: Identity { group: String::new(), member: membership.local_id.to_string() },
             version,
             leader: leader.map(|(id, _)| id.to_string()),
-            index: Some(list.version),
-            list_version: Some(list.version),
-            members: list.servers.iter().map(member).collect(),
+            index: Some(membership.version),
+            list_version: Some(membership.version),
+            members: membership.servers.iter().map(member).collect(),
             troubles: Vec::new(),
         })
     }
 
     fn peer_client(
         &self,
-        list: &ZooKeeperMembership,
+        membership: &ZooKeeperMembership,
         server: &Server,
     ) -> Result<ZooKeeperClient, ServerRequestError> {
-        let (host, port) = list.client_address(server, self.client.url.is_secure).ok_or_else(|| {
+        let (host, port) = membership.client_address(server, self.client.url.is_secure).ok_or_else(|| {
             self.client.fault(CONFIGURATION, Fault::not_understood(format!("{server} has no client port")))
         })?;
         Ok(ZooKeeperClient {
@@ -132,11 +133,11 @@ impl ZooKeeper {
     /// closed too.
     async fn peer_status(
         &self,
-        list: &ZooKeeperMembership,
+        membership: &ZooKeeperMembership,
         server: &Server,
         within: Duration,
     ) -> Result<Status, ServerRequestError> {
-        let port = self.peer_client(list, server)?;
+        let port = self.peer_client(membership, server)?;
         let status = status(&port, within).await;
         if let Err(ServerRequestError { fault: Fault::Unreachable(error), .. }) = &status
             && let Some(election) =
@@ -150,10 +151,10 @@ impl ZooKeeper {
         status
     }
 
-    /// Repeats the inconclusive check of a member to get its error, which an [`ServerPollResult`] cannot carry.
+    /// Repeats the inconclusive check of a member to get its error, which a [`ServerPollResult`] cannot carry.
     async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
-        let list = configuration(&self.client).await.ok()?;
-        self.peer_status(&list, list.server(member.number?)?, PROBE_TIMEOUT).await.err()
+        let membership = configuration(&self.client).await.ok()?;
+        self.peer_status(&membership, membership.server(member.number?)?, PROBE_TIMEOUT).await.err()
     }
 
     /// Waits until another member serves a newer configuration than `before`, without the local server.
@@ -162,8 +163,8 @@ impl ZooKeeper {
         let ports: Vec<_> = others.filter_map(|server| self.peer_client(before, server).ok()).collect();
         loop {
             sleep(HANDOVER_POLL).await;
-            let lists = join_all(ports.iter().map(configuration)).await;
-            if lists
+            let memberships = join_all(ports.iter().map(configuration)).await;
+            if memberships
                 .iter()
                 .flatten()
                 .any(|it| it.version > before.version && it.server(before.local_id).is_none())
@@ -178,22 +179,23 @@ impl ZooKeeper {
         change: &MemberChange,
         version: Option<u64>,
     ) -> Result<(), ServerRequestError> {
-        let list = configuration(&self.client).await?;
+        let membership = configuration(&self.client).await?;
         let refused = |problem: &str| self.client.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
-        let version = version.unwrap_or(list.version);
-        if list.version != version {
+        let version = version.unwrap_or(membership.version);
+        if membership.version != version {
             return Err(refused("the configuration has changed since it was read"));
         }
         let listed = |member: &str| {
-            let server = member.parse().ok().and_then(|id| list.server(id)).cloned();
+            let server = member.parse().ok().and_then(|id| membership.server(id)).cloned();
             server.ok_or_else(|| refused(&format!("member {member} is not in the configuration")))
         };
         let (joining, leaving) = match change {
             MemberChange::Admit { address, endpoints, number, votes, .. } => {
                 let number =
                     number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
-                let joiner =
-                    list.joining_server(number, address, endpoints, *votes).map_err(|it| refused(&it))?;
+                let joiner = membership
+                    .joining_server(number, address, endpoints, *votes)
+                    .map_err(|it| refused(&it))?;
                 (Some(joiner), None)
             }
             MemberChange::Promote { member } => (Some(Server { votes: true, ..listed(member)? }), None),
@@ -208,16 +210,16 @@ impl ZooKeeper {
         let change = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
             leaving: leaving.map(|id| id.to_string()),
-            members: joining.as_ref().and_then(|joining| list.full_replacement(joining, leaving)),
+            members: joining.as_ref().and_then(|joining| membership.full_replacement(joining, leaving)),
             version,
         };
         let result = reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
-        // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor and drops
-        // its clients, often before it has replied.
-        if leaving == Some(list.local_id)
+        // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor
+        // and drops its clients, often before it has replied.
+        if leaving == Some(membership.local_id)
             && matches!(result, Err(ServerRequestError { fault: Fault::Broken(_), .. }))
         {
-            self.await_handover(&list).await;
+            self.await_handover(&membership).await;
             return Ok(());
         }
         result
@@ -280,8 +282,8 @@ impl Driver for ZooKeeper {
         Some(CAPABILITIES)
     }
 
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        let unknown = answer.members.iter().filter(|member| member.is_up.is_none());
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+        let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
         let unknown = join_all(unknown.map(|member| async move {
             let error = timeout(PROBE_TIMEOUT, self.probe_error(member)).await.ok().flatten();
             let error =
@@ -289,7 +291,7 @@ impl Driver for ZooKeeper {
             (member.member.clone(), error)
         }));
         Box::pin(async {
-            MemberHealth { up: self.sight(answer).await, unknown: unknown.await.into_iter().collect() }
+            MemberHealth { up: self.sight(poll).await, unknown: unknown.await.into_iter().collect() }
         })
     }
 
@@ -305,7 +307,7 @@ impl Driver for ZooKeeper {
 
 async fn configuration(port: &ZooKeeperClient) -> Result<ZooKeeperMembership, ServerRequestError> {
     match port.four_letter_command(CONFIGURATION, CONF_TIMEOUT).await?.parse() {
-        Ok(list) => Ok(list),
+        Ok(membership) => Ok(membership),
         Err(problem) => {
             // A read-only or standalone server lists no members; its mode is the better diagnosis.
             let by_mode = status(port, PROBE_TIMEOUT).await.err();

@@ -59,18 +59,18 @@ pub(crate) struct CredentialSources<'a> {
 /// Resolves credentials from the source that the spec selects.
 pub(crate) async fn find(
     given: &spec::Credentials,
-    places: &CredentialSources<'_>,
+    sources: &CredentialSources<'_>,
 ) -> Result<Credentials, AwsPollError> {
     match given {
         spec::Credentials::Keys(keys) => {
             read(keys).map_err(|e| AwsPollError::new(FailureKind::Rejected, &e.to_string()))
         }
         // The default chain would prefer keys in the environment, even when given a profile name.
-        spec::Credentials::Profile(name) => match places.profile().await? {
+        spec::Credentials::Profile(name) => match sources.profile().await? {
             Ok(credentials) => Ok(credentials),
             Err(reason) => Err(profile_error(name, &reason)),
         },
-        spec::Credentials::Chain => places.first_available().await,
+        spec::Credentials::Chain => sources.first_available().await,
     }
 }
 
@@ -148,10 +148,11 @@ impl CredentialSources<'_> {
         }
         match self.settings.credential_source() {
             Some(ProfileCredentialSource::Process { command, profile, roles }) => {
-                let place = format!("the credential_process of the profile `{profile}`");
+                let source_name = format!("the credential_process of the profile `{profile}`");
                 let printed = credential_process::run(&command).await;
-                let printed = printed
-                    .map_err(|e| AwsPollError::new(FailureKind::Unavailable, &format!("{place} {e}")))?;
+                let printed = printed.map_err(|e| {
+                    AwsPollError::new(FailureKind::Unavailable, &format!("{source_name} {e}"))
+                })?;
                 self.assume_roles(printed, &roles).await.map(Ok)
             }
             Some(ProfileCredentialSource::Login { profile }) => {
@@ -167,7 +168,7 @@ impl CredentialSources<'_> {
                     .profile_files(self.settings.files.clone())
                     .profile_name(name)
                     .build();
-                let place = if self.settings.has_role() {
+                let source_name = if self.settings.has_role() {
                     format!(
                         "{}, called to assume the role of the profile `{name}`,",
                         self.settings.describe_sts()
@@ -175,7 +176,7 @@ impl CredentialSources<'_> {
                 } else {
                     format!("the profile `{name}`")
                 };
-                query_source(&place, &provider).await
+                query_source(&source_name, &provider).await
             }
         }
     }
@@ -197,10 +198,12 @@ impl CredentialSources<'_> {
             if let Some(id) = &role.external_id {
                 provider = provider.external_id(id);
             }
-            let place = format!("{}, called to assume the role {},", self.settings.describe_sts(), role.arn);
+            let source_name =
+                format!("{}, called to assume the role {},", self.settings.describe_sts(), role.arn);
             let provider = provider.build_from_provider(credentials).await;
-            credentials =
-                query_source(&place, &provider).await?.map_err(|reason| profile_error(&role.arn, &reason))?;
+            credentials = query_source(&source_name, &provider)
+                .await?
+                .map_err(|reason| profile_error(&role.arn, &reason))?;
         }
         Ok(credentials)
     }
@@ -214,11 +217,11 @@ impl CredentialSources<'_> {
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
         let provider = WebIdentityTokenCredentialsProvider::builder().configure(&self.config()).build();
-        let place = format!(
+        let source_name = format!(
             "{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,",
             self.settings.describe_sts()
         );
-        query_source(&place, &provider).await.map(Result::ok)
+        query_source(&source_name, &provider).await.map(Result::ok)
     }
 
     /// Loads the credentials of an ECS task or an EKS pod.
@@ -271,11 +274,11 @@ fn read_env_credentials() -> Result<Credentials, Option<String>> {
 /// Queries one credential source. Fails if the source is configured but does not supply credentials.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the SDK may add kinds of failure")]
 async fn query_source(
-    place: &str,
+    source_name: &str,
     provider: &impl ProvideCredentials,
 ) -> Result<CredentialLookup, AwsPollError> {
     use FailureKind::{Rejected, Unavailable};
-    let fail = |kind, message: &str| Err(AwsPollError::new(kind, &format!("{place} {message}")));
+    let fail = |kind, message: &str| Err(AwsPollError::new(kind, &format!("{source_name} {message}")));
     let Ok(answer) = timeout(SOURCE_TIMEOUT, provider.provide_credentials()).await else {
         return fail(
             Unavailable,

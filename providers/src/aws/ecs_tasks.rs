@@ -42,12 +42,12 @@ struct EcsTaskListing {
 /// caller forget the remaining seeds.
 pub(crate) async fn list(
     client: &Client,
-    sought: &EcsTaskFilter,
+    filter: &EcsTaskFilter,
     port: u16,
     way: &AwsEndpointInfo,
 ) -> Result<Seeds, AwsPollError> {
-    let mut poll = EcsTaskPoll { client, filter: sought, way, calls: 0 };
-    let clusters = match &sought.cluster {
+    let mut poll = EcsTaskPoll { client, filter, way, calls: 0 };
+    let clusters = match &filter.cluster {
         Some(cluster) => vec![cluster.clone()],
         None => poll.clusters().await?,
     };
@@ -56,7 +56,7 @@ pub(crate) async fn list(
         let arns = poll.list_task_arns(&cluster).await?;
         for arns in arns.chunks(100) {
             for task in poll.describe(&cluster, arns).await? {
-                listing.add(&task, sought, port);
+                listing.add(&task, filter, port);
             }
         }
     }
@@ -93,9 +93,9 @@ impl EcsTaskPoll<'_> {
         let (mut arns, mut token) = (BTreeSet::new(), None);
         loop {
             self.count_call()?;
-            let question = self.client.list_tasks().cluster(cluster).desired_status(DesiredStatus::Running);
-            let question = question.set_family(self.filter.family.clone()).set_next_token(token);
-            let page = question.send().await.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
+            let request = self.client.list_tasks().cluster(cluster).desired_status(DesiredStatus::Running);
+            let request = request.set_family(self.filter.family.clone()).set_next_token(token);
+            let page = request.send().await.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
             arns.extend(page.task_arns.unwrap_or_default());
             token = page.next_token.filter(|next| !next.is_empty());
             if token.is_none() {
@@ -106,19 +106,19 @@ impl EcsTaskPoll<'_> {
 
     async fn describe(&mut self, cluster: &str, arns: &[String]) -> Result<Vec<Task>, AwsPollError> {
         self.count_call()?;
-        let question = self.client.describe_tasks().cluster(cluster).set_tasks(Some(arns.to_vec()));
-        let answer = question.include(TaskField::Tags).send().await;
-        Ok(answer.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?.tasks.unwrap_or_default())
+        let request = self.client.describe_tasks().cluster(cluster).set_tasks(Some(arns.to_vec()));
+        let response = request.include(TaskField::Tags).send().await;
+        Ok(response.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?.tasks.unwrap_or_default())
     }
 }
 
 impl EcsTaskListing {
-    fn add(&mut self, task: &Task, sought: &EcsTaskFilter, port: u16) {
+    fn add(&mut self, task: &Task, filter: &EcsTaskFilter, port: u16) {
         let has = |(key, value): (&String, &String)| {
             task.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
         };
         // A task that is about to start has no address yet.
-        if !sought.tags.iter().all(has) || task.last_status() != Some("RUNNING") {
+        if !filter.tags.iter().all(has) || task.last_status() != Some("RUNNING") {
             return;
         }
         self.tasks += 1;
@@ -132,13 +132,13 @@ impl EcsTaskListing {
 
     fn into_seeds(self) -> Seeds {
         let Self { instances, tasks } = self;
-        let bare = tasks - instances.len().min(tasks);
+        let without_address = tasks - instances.len().min(tasks);
         let warning = format!(
-            "{bare} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, or look for their \
+            "{without_address} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, or look for their \
              instances with service=ec2"
         );
         let addrs = instances.keys().copied().collect();
-        let warnings = (bare > 0).then_some(warning).into_iter().collect();
+        let warnings = (without_address > 0).then_some(warning).into_iter().collect();
         Seeds { addrs, valid_for: None, warnings, instances }
     }
 }

@@ -76,11 +76,11 @@ impl AwsPollError {
     /// Creates a failure from the SDK error of an API call.
     pub(crate) fn from_sdk_error<E: ProvideErrorMetadata + Error + 'static>(
         error: &SdkError<E>,
-        way: &AwsEndpointInfo,
+        endpoint: &AwsEndpointInfo,
     ) -> Self {
         use FailureKind::{Rejected, Unavailable};
-        let (text, name) = (format_error_chain(error), way.service.name());
-        let unreachable = |why: &str| match proxy::describe_proxy(&way.url) {
+        let (text, name) = (format_error_chain(error), endpoint.service.name());
+        let unreachable = |why: &str| match proxy::describe_proxy(&endpoint.url) {
             Some(proxy) => (
                 Unavailable,
                 format!("{name} cannot be reached through {proxy}: check the proxy and NO_PROXY"),
@@ -95,7 +95,7 @@ impl AwsPollError {
                     service.err(),
                     (raw.status().as_u16(), error.request_id()),
                     skew,
-                    way.service,
+                    endpoint.service,
                 );
             }
             SdkError::TimeoutError(_) => (Unavailable, format!("no answer from {name} in time")),
@@ -103,7 +103,7 @@ impl AwsPollError {
                 unreachable("is there a route to it (NAT gateway, VPC endpoint)?")
             }
             SdkError::DispatchFailure(e) if e.is_io() && text.contains(BAD_CERTIFICATE) => {
-                let bundle = &way.bundle;
+                let bundle = &endpoint.bundle;
                 let message = format!(
                     "the certificate of {name} is not trusted: is there a CA bundle at {bundle}, or a proxy in between? \
                      Set AWS_CA_BUNDLE to use your own bundle"
@@ -201,7 +201,7 @@ struct AwsErrorClass {
 fn classify_error_code(code: &str, status: u16, message: &str, service: Service) -> AwsErrorClass {
     use AwsSessionAction::{Keep, Renew};
     use FailureKind::{Rejected, Throttled, Unavailable};
-    let is_untimely = ["Signature expired", "not yet current"].iter().any(|words| message.contains(words));
+    let is_clock_error = ["Signature expired", "not yet current"].iter().any(|words| message.contains(words));
     let (kind, session, text) = match code {
         "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {
             let text = format!("not allowed: the role or user needs the permission {}", service.permission());
@@ -213,7 +213,7 @@ fn classify_error_code(code: &str, status: u16, message: &str, service: Service)
         "RequestInTheFuture" | "RequestTimeTooSkewed" => {
             (Rejected, Renew, "this host's clock is wrong: set it (NTP)")
         }
-        "SignatureDoesNotMatch" | "InvalidSignatureException" if is_untimely => {
+        "SignatureDoesNotMatch" | "InvalidSignatureException" if is_clock_error => {
             (Rejected, Renew, "this host's clock is wrong: set it (NTP)")
         }
         "AuthFailure" => {

@@ -39,7 +39,7 @@ impl HttpConnector for Ec2 {
         let page = &self.pages[number % self.pages.len()];
         let (status, body) = page.split_first().unwrap_or((&0, &[]));
         let status = [200, 200, 200, 400, 401, 403, 500, 503][usize::from(*status) % 8];
-        let status = u16::try_into(status).expect("a status");
+        let status = u16::try_into(status).expect("the status is valid");
         HttpConnectorFuture::ready(Ok(HttpResponse::new(status, body.to_vec().into())))
     }
 }
@@ -64,9 +64,9 @@ pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
         .http_client(ec2)
         .build();
     let client = Client::from_conf(config);
-    let pairs = pairs::parse("tag.a=b addr_type=public_v6").expect("these are pairs");
+    let pairs = pairs::parse("tag.a=b addr_type=public_v6").expect("the spec is valid");
     let mut keys = Keys::new(&SCHEMA, pairs).expect("the provider takes these keys");
-    let spec = Ec2InstanceFilter::read(&mut keys).expect("their values are good");
+    let spec = Ec2InstanceFilter::read(&mut keys).expect("the values are valid");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.expect("a runtime without sockets");
     let seeds = runtime.block_on(instances::list(&client, &spec, 7946, &AwsEndpointInfo::default()));

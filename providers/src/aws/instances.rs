@@ -45,7 +45,7 @@ pub(crate) async fn list(
     client: &Client,
     spec: &Ec2InstanceFilter,
     port: u16,
-    way: &AwsEndpointInfo,
+    endpoint: &AwsEndpointInfo,
 ) -> Result<Seeds, AwsPollError> {
     let mut listing = Ec2InstanceListing::default();
     let mut tokens = BTreeSet::new();
@@ -58,7 +58,7 @@ pub(crate) async fn list(
             .set_next_token(token.take())
             .send()
             .await
-            .map_err(|e| AwsPollError::from_sdk_error(&e, way))?;
+            .map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
         for instance in page.reservations().iter().flat_map(|reservation| reservation.instances()) {
             listing.add(instance, spec.addr_type);
         }

@@ -57,11 +57,11 @@ pub(crate) async fn find(settings: &Settings, metadata: &imds::Client) -> Result
     Err(AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})")))
 }
 
-fn check(place: &str, value: String) -> Result<Region, AwsPollError> {
+fn check(origin: &str, value: String) -> Result<Region, AwsPollError> {
     if is_region(&value) {
         return Ok(Region::new(value));
     }
-    let message = format!("{place} is {value:?}, which is not a valid region: write one like us-east-1");
+    let message = format!("{origin} is {value:?}, which is not a valid region: write one like us-east-1");
     Err(AwsPollError::new(FailureKind::Rejected, &message))
 }
 
@@ -99,14 +99,14 @@ async fn fetch_task_region(uri: &str) -> Result<Region, String> {
     let request =
         format!("GET {}/task HTTP/1.0\r\nHost: {authority}\r\n\r\n", uri.path().trim_end_matches('/'));
     stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-    let mut answer = Vec::new();
-    stream.take(MAX_ECS_RESPONSE_BYTES).read_to_end(&mut answer).await.map_err(|e| e.to_string())?;
-    parse_task_region(&String::from_utf8_lossy(&answer))
+    let mut response = Vec::new();
+    stream.take(MAX_ECS_RESPONSE_BYTES).read_to_end(&mut response).await.map_err(|e| e.to_string())?;
+    parse_task_region(&String::from_utf8_lossy(&response))
 }
 
 /// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
-pub(super) fn parse_task_region(answer: &str) -> Result<Region, String> {
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not valid HTTP")?;
+pub(super) fn parse_task_region(response: &str) -> Result<Region, String> {
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("the response is not valid HTTP")?;
     let status = head.split_whitespace().nth(1).unwrap_or_default();
     if status != "200" {
         return Err(format!("HTTP {status}"));
@@ -126,16 +126,16 @@ mod tests {
 
     #[test]
     fn parses_region_from_task_metadata() {
-        let ask = |answer: &str| parse_task_region(answer).map(|region| region.to_string());
+        let ask = |response: &str| parse_task_region(response).map(|region| region.to_string());
         let arn = "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
         assert_eq!(ask(arn), Ok("eu-north-1".to_owned()));
-        for (answer, error) in [
+        for (response, error) in [
             ("", "the response is not valid HTTP"),
             ("HTTP/1.1 404 Not Found\r\n\r\n", "HTTP 404"),
             ("HTTP/1.1 200 OK\r\n\r\n{}", "the response has no TaskARN"),
             ("HTTP/1.1 200 OK\r\n\r\n{\"TaskARN\":\"arn:aws\"}", "the TaskARN arn:aws has no region"),
         ] {
-            assert_eq!(ask(answer), Err(error.to_owned()));
+            assert_eq!(ask(response), Err(error.to_owned()));
         }
     }
 }

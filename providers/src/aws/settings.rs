@@ -19,13 +19,13 @@ const MAX_SOURCES: usize = 8;
 
 /// Reads an environment variable. An empty or whitespace-only value counts as unset, because Helm charts and unit files
 /// produce those for omitted settings.
-#[expect(clippy::disallowed_methods, reason = "the variables of every AWS tool; no settings of ours")]
+#[expect(clippy::disallowed_methods, reason = "standard AWS variables, not agent settings")]
 pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
 /// Returns true if a variable is set but is empty or only whitespace.
-#[expect(clippy::disallowed_methods, reason = "the variables of every AWS tool; no settings of ours")]
+#[expect(clippy::disallowed_methods, reason = "standard AWS variables, not agent settings")]
 fn is_blank(name: &str) -> bool {
     std::env::var(name).is_ok_and(|value| value.trim().is_empty())
 }
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(
             origin("q"),
             process("cmd a", "p", &["arn:r", "arn:q"]),
-            "the nearest to the command first"
+            "roles are assumed outwards from the command"
         );
         assert_eq!(origin("s"), Some(ProfileCredentialSource::Login { profile: "s".to_owned() }));
         for other in ["l", "c", "k", "nope"] {

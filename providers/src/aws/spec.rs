@@ -16,8 +16,8 @@ use crate::{
 /// The provider's name, as in `provider=NAME`.
 pub(crate) const NAME: &str = "aws";
 
-/// The accepted keys, documented in the README. The access key id is not secret in itself, but is redacted because logs
-/// do not need it.
+/// The accepted keys, documented in `docs/reference/providers.md`. The access key id is not secret in itself, but is
+/// redacted because logs do not need it.
 pub(crate) const SCHEMA: Schema = Schema {
     provider: NAME,
     keys: &[
@@ -195,7 +195,7 @@ impl AddrType {
 impl Query {
     /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let sought = match keys.take_optional("service").as_deref() {
+        let target = match keys.take_optional("service").as_deref() {
             None | Some("ec2") => AwsQueryTarget::Instances(Ec2InstanceFilter::read(&mut keys)?),
             Some("ecs") => AwsQueryTarget::Tasks(EcsTaskFilter::read(&mut keys)?),
             Some(other) => {
@@ -204,7 +204,7 @@ impl Query {
             }
         };
         Ok(Self {
-            target: sought,
+            target,
             region: region(&mut keys)?,
             endpoint: endpoint(&mut keys)?,
             credentials: credentials(&mut keys)?,

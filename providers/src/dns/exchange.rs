@@ -5,7 +5,7 @@
 //! `Resolver` and its cache, so every poll reaches the name server. Each query has its own pool, because a shared pool
 //! would merge a plain query with an EDNS query in flight. The pool's tasks and sockets end when the query is dropped.
 //!
-//! [`Connector`] preserves two facts that the pool discards. `servers/tests.rs` shows each loss:
+//! [`Connector`] preserves two facts that the pool discards. `failover/tests.rs` shows each loss:
 //!
 //! - The flags of an empty response, without which a lame server appears to confirm that there are no records
 //!   (`hickory_alone_stops_at_the_first_bad_server`).

@@ -1,7 +1,7 @@
 //! Queries a list of name servers with failover. As in the C library, servers are tried in order, moving on after an
 //! error or an empty response. If a server is slow, the next one is queried in parallel instead of after a timeout.
 //!
-//! hickory has failover of its own, but it is not enough. `servers/tests.rs` shows each case:
+//! hickory has failover of its own, but it is not enough. `failover/tests.rs` shows each case:
 //!
 //! - It gives up at the first SERVFAIL, REFUSED or lame response (`hickory_alone_stops_at_the_first_bad_server`).
 //! - Querying in order, it spends its whole timeout on a silent server. Querying in parallel, it lets a later server's
@@ -82,7 +82,7 @@ impl NameServerPool {
     pub(crate) fn new(
         network: Arc<dyn Network>,
         transport: Transport,
-        pace: DnsQueryTimeouts,
+        timeouts: DnsQueryTimeouts,
         addrs: impl IntoIterator<Item = SocketAddr>,
     ) -> Self {
         let servers = addrs.into_iter().map(|addr| Server {
@@ -90,7 +90,7 @@ impl NameServerPool {
             lacks_edns: AtomicBool::new(false),
             is_unresponsive: AtomicBool::new(false),
         });
-        Self { network, transport, timeouts: pace, servers: servers.collect() }
+        Self { network, transport, timeouts, servers: servers.collect() }
     }
 
     /// Queries the servers for the records of a name until one gives a conclusive answer.
@@ -208,7 +208,7 @@ fn describe_io_error(outcome: Option<Outcome>) -> String {
 }
 
 /// Returns the conventional name of a DNS response code, as name servers and their tools print it.
-#[expect(clippy::wildcard_enum_match_arm, reason = "names that hickory spells as others do")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "hickory's other names match the conventional ones")]
 fn code_name(code: ResponseCode) -> String {
     match code {
         ResponseCode::FormErr => "FORMERR".to_owned(),

@@ -48,7 +48,7 @@ pub(crate) enum FuzzLookupKind {
 
 /// Runs a lookup against the responses encoded in `data`. Each is a length byte, in units of four bytes, followed by
 /// that much data.
-pub(crate) fn look_up_with_responses(asked: FuzzLookupKind, data: &[u8]) -> Result<Seeds, DiscoverError> {
+pub(crate) fn look_up_with_responses(kind: FuzzLookupKind, data: &[u8]) -> Result<Seeds, DiscoverError> {
     let mut answers = Vec::new();
     let mut rest = data;
     while let Some((length, after)) = rest.split_first() {
@@ -59,8 +59,8 @@ pub(crate) fn look_up_with_responses(asked: FuzzLookupKind, data: &[u8]) -> Resu
     let network = FuzzDnsNetwork { answers, sent: AtomicUsize::new(0) };
     let server = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 53);
     let servers = NameServerPool::new(Arc::new(network), Transport::Udp, DEFAULT_TIMEOUTS, [server]);
-    let name = |text| Name::from_ascii(text).expect("it is a name");
-    let query = match asked {
+    let name = |text| Name::from_ascii(text).expect("the name is valid");
+    let query = match kind {
         FuzzLookupKind::Service => Query::Service(name("_a._udp.bad.test.")),
         FuzzLookupKind::Host => Query::Hosts(name("a.bad.test."), None),
     };

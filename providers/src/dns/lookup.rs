@@ -98,19 +98,19 @@ pub(crate) async fn service(
         }
     }
     let mut missing: BTreeSet<Name> = targets.keys().cloned().collect();
-    let lookups = stream::iter(targets).map(async |(target, offers)| {
+    let lookups = stream::iter(targets).map(async |(target, ports)| {
         let hosts = addresses(servers, &target).await;
-        (target, offers, hosts)
+        (target, ports, hosts)
     });
     let mut answers =
         pin!(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).take_until(sleep(TARGETS_TIMEOUT)));
-    while let Some((target, offers, hosts)) = answers.next().await {
+    while let Some((target, ports, hosts)) = answers.next().await {
         missing.remove(&target);
         for WithTtl { data: ip, ttl } in hosts.records {
             found.record_ttl(ttl);
-            found.addrs.extend(offers.iter().map(|offer| PrioritizedAddr {
-                priority: offer.priority,
-                addr: SocketAddr::new(ip, offer.port),
+            found.addrs.extend(ports.iter().map(|entry| PrioritizedAddr {
+                priority: entry.priority,
+                addr: SocketAddr::new(ip, entry.port),
             }));
         }
         found.warnings.extend(hosts.problem.map(|problem| problem.message().to_owned()));
@@ -159,15 +159,15 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
         match answer {
             Ok(records) => found.extend(records.into_iter().filter_map(ip)),
             // A host without an IPv6 address is not an error.
-            Err(miss @ DnsLookupError::NotFound(_)) => absent = Some(miss),
-            Err(miss @ DnsLookupError::Failed(_)) => failed = Some(miss),
+            Err(error @ DnsLookupError::NotFound(_)) => absent = Some(error),
+            Err(error @ DnsLookupError::Failed(_)) => failed = Some(error),
         }
     }
     let nothing = || DnsLookupError::NotFound(format!("{name} has neither an A nor an AAAA record"));
     let problem = match (failed, absent) {
-        (Some(miss), _) => Some(miss),
+        (Some(error), _) => Some(error),
         (None, _) if !found.is_empty() => None,
-        (None, Some(miss)) if miss.message().ends_with(NXDOMAIN) => Some(miss),
+        (None, Some(error)) if error.message().ends_with(NXDOMAIN) => Some(error),
         (None, _) => Some(nothing()),
     };
     Addresses { records: found, problem }

@@ -2,7 +2,7 @@
 //! either broken or attempting cache poisoning (RFC 2181, 5.4.1).
 //!
 //! hickory's `Resolver` returns such records and caps TTLs (`hickory_alone_returns_unrelated_records_and_caps_ttls` in
-//! `servers/tests.rs`). It follows CNAME chains in the same layer, so that is done here as well.
+//! `failover/tests.rs`). It follows CNAME chains in the same layer, so that is done here as well.
 
 use hickory_resolver::{
     net::{DnsError, NetError},
@@ -184,9 +184,9 @@ mod tests {
     }
 
     fn records(answers: Vec<Record>) -> Vec<(String, u32)> {
-        let verdict = classify_records(ResponseCode::NoError, answers, vec![]);
-        let DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records)) = verdict else {
-            panic!("{verdict:?}")
+        let class = classify_records(ResponseCode::NoError, answers, vec![]);
+        let DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records)) = class else {
+            panic!("{class:?}")
         };
         records.into_iter().map(|record| (record.data.to_string(), record.ttl)).collect()
     }

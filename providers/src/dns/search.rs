@@ -1,6 +1,6 @@
 //! Expands a name with the DNS search list, in the same order as the C library (resolv.conf(5), `search` and `ndots`).
 //!
-//! hickory applies a search list only inside its `Resolver`, which has no usable failover (see `servers.rs`).
+//! hickory applies a search list only inside its `Resolver`, which has no usable failover (see `failover.rs`).
 
 use hickory_resolver::proto::rr::Name;
 
@@ -11,8 +11,8 @@ use super::{
 };
 
 /// Returns the candidate names to query, in order. The list is never empty.
-pub(crate) fn candidate_names(name: &Name, reading: DnsSearchMode, conf: &ResolvConf) -> Vec<Name> {
-    if reading != DnsSearchMode::Search {
+pub(crate) fn candidate_names(name: &Name, search_mode: DnsSearchMode, conf: &ResolvConf) -> Vec<Name> {
+    if search_mode != DnsSearchMode::Search {
         return vec![name.clone()];
     }
     let mut relative = name.clone();
@@ -31,9 +31,9 @@ fn is_below_ndots(name: &Name, conf: &ResolvConf) -> bool {
 
 /// Combines the failed lookups of all candidate names into one error. It is a definite negative answer only if every
 /// lookup gave one.
-pub(crate) fn combine_errors(misses: Vec<DnsLookupError>) -> Result<DnsLookupResult, DnsLookupError> {
-    let unknown = misses.iter().any(|miss| matches!(miss, DnsLookupError::Failed(_)));
-    let message = misses.iter().map(DnsLookupError::message).collect::<Vec<_>>().join("; ");
+pub(crate) fn combine_errors(errors: Vec<DnsLookupError>) -> Result<DnsLookupResult, DnsLookupError> {
+    let unknown = errors.iter().any(|error| matches!(error, DnsLookupError::Failed(_)));
+    let message = errors.iter().map(DnsLookupError::message).collect::<Vec<_>>().join("; ");
     Err(if unknown { DnsLookupError::Failed(message) } else { DnsLookupError::NotFound(message) })
 }
 
@@ -42,10 +42,10 @@ pub(crate) fn combine_errors(misses: Vec<DnsLookupError>) -> Result<DnsLookupRes
 pub(crate) fn add_search_hint(
     message: String,
     name: &Name,
-    reading: DnsSearchMode,
+    search_mode: DnsSearchMode,
     conf: &ResolvConf,
 ) -> String {
-    if reading != DnsSearchMode::NoSearch || conf.search.is_empty() || !is_below_ndots(name, conf) {
+    if search_mode != DnsSearchMode::NoSearch || conf.search.is_empty() || !is_below_ndots(name, conf) {
         return message;
     }
     format!("{message}; the search list of {PATH} is not tried: write the complete name, or add search=yes")
@@ -64,9 +64,9 @@ mod tests {
         ResolvConf { servers, search: search.iter().map(name).collect(), ndots, transport: Transport::Udp }
     }
 
-    fn candidate_strings(name: &str, reading: DnsSearchMode, conf: &ResolvConf) -> Vec<String> {
+    fn candidate_strings(name: &str, search_mode: DnsSearchMode, conf: &ResolvConf) -> Vec<String> {
         let name = Name::from_ascii(name).unwrap();
-        candidate_names(&name, reading, conf).iter().map(ToString::to_string).collect()
+        candidate_names(&name, search_mode, conf).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -81,8 +81,8 @@ mod tests {
             candidate_strings("a.b.c.", DnsSearchMode::Search, &conf),
             ["a.b.c.", "a.b.c.ns.svc.", "a.b.c.svc."]
         );
-        for reading in [DnsSearchMode::FullyQualified, DnsSearchMode::NoSearch] {
-            assert_eq!(candidate_strings("a.", reading, &conf), ["a."]);
+        for search_mode in [DnsSearchMode::FullyQualified, DnsSearchMode::NoSearch] {
+            assert_eq!(candidate_strings("a.", search_mode, &conf), ["a."]);
         }
         let long = format!("{}.", ["a".repeat(60).as_str(); 4].join("."));
         assert_eq!(
@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn error_for_short_name_suggests_search_list() {
-        let hinted = |name, reading, conf: &ResolvConf| {
-            add_search_hint(String::new(), &Name::from_ascii(name).unwrap(), reading, conf)
+        let hinted = |name, search_mode, conf: &ResolvConf| {
+            add_search_hint(String::new(), &Name::from_ascii(name).unwrap(), search_mode, conf)
                 .contains("search=yes")
         };
         let searching = conf(&["ns.svc."], 5);

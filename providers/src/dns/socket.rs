@@ -1,11 +1,11 @@
 //! Provides the sockets through which hickory reaches one name server. Its default sockets fall short in four cases:
 //!
 //! - They are not connected, so a closed port looks like a timeout (`hickory_alone_loses_the_cause_of_a_failure` in
-//!   `servers/tests.rs`).
+//!   `failover/tests.rs`).
 //! - hickory discards an error response that omits the question, which is how unbound refuses a query (same test).
 //! - hickory fails on a datagram larger than the advertised size (`hickory_alone_misses_answers_of_a_single_server`).
 //! - hickory's configuration has no IPv6 zone, which a link-local name server needs
-//!   (`link_local_name_server_is_reached_through_its_interface` in `tests/dns/side_by_side.rs`).
+//!   (`link_local_name_server_is_reached_through_its_interface` in `tests/dns/libc_comparison.rs`).
 
 use std::{
     io,

@@ -15,7 +15,7 @@ use crate::{
 /// The provider's name, as in `provider=NAME`.
 pub(crate) const NAME: &str = "dns";
 
-/// The accepted keys, documented in the README.
+/// The accepted keys, documented in `docs/reference/providers.md`.
 pub(crate) const SCHEMA: Schema =
     Schema { provider: NAME, keys: &["name", "port", "resolver", "search"], secrets: &[] };
 

@@ -32,9 +32,9 @@ type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool)
 
 /// Creates a test environment whose home directory contains AWS configuration and credentials files.
 fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
-    let world = AwsTestEnvironment::new(name);
+    let setup = AwsTestEnvironment::new(name);
     let process = r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
-    world.write_aws_file(
+    setup.write_aws_file(
         "config",
         &format!(
             "[default]\nregion = eu-north-1\n[profile two]\nregion = eu-north-1\n\
@@ -44,15 +44,15 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
         ),
     );
     let key = |id| format!("aws_access_key_id = {id}\naws_secret_access_key = s\n");
-    world.write_aws_file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
-    world
+    setup.write_aws_file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
+    setup
 }
 
 /// Checks that the provider and boto3 pick the same credentials and region. botocore treats an empty `AWS_REGION` as a
 /// region, unlike the provider, the Go SDKs and tools built on them, so those cases are not compared with boto3.
 #[test]
 fn selects_same_credentials_and_region_as_boto3() {
-    let world = environment_with_profiles("found");
+    let setup = environment_with_profiles("found");
     let [id, secret] = KEYS;
     let region = ("AWS_REGION", "us-east-1");
     let old = ("AWS_DEFAULT_REGION", "us-east-1");
@@ -73,15 +73,15 @@ fn selects_same_credentials_and_region_as_boto3() {
             false,
         ),
         ("an empty AWS_REGION, region of the profile", &[id, secret, empty("AWS_REGION")], "8", false),
-        ("empty keys, the file's", &[empty("AWS_ACCESS_KEY_ID"), empty("AWS_SECRET_ACCESS_KEY")], "2", true),
+        (
+            "empty keys, credentials file",
+            &[empty("AWS_ACCESS_KEY_ID"), empty("AWS_SECRET_ACCESS_KEY")],
+            "2",
+            true,
+        ),
         ("the default profile", &[], "2", true),
         ("an empty AWS_PROFILE", &[empty("AWS_PROFILE")], "2", false),
-        (
-            "empty names of files",
-            &[empty("AWS_CONFIG_FILE"), empty("AWS_SHARED_CREDENTIALS_FILE")],
-            "2",
-            false,
-        ),
+        ("empty file names", &[empty("AWS_CONFIG_FILE"), empty("AWS_SHARED_CREDENTIALS_FILE")], "2", false),
         ("another profile", &[("AWS_PROFILE", "two")], "3", true),
         ("the role of a profile", &[("AWS_PROFILE", "role")], "4", true),
         ("a web identity", &[no_config, no_credentials, old, token, arn], "4", true),
@@ -102,8 +102,8 @@ fn selects_same_credentials_and_region_as_boto3() {
         ("the role of a command", &[("AWS_PROFILE", "both"), region], "4", true),
     ];
     for (row, environment, last, has_boto) in rows {
-        let ours = world.poll("", environment);
-        let boto = if has_boto { world.run_boto3(environment) } else { "not asked".to_owned() };
+        let ours = setup.poll("", environment);
+        let boto = if has_boto { setup.run_boto3(environment) } else { "not asked".to_owned() };
         println!("{row:45} provider {:?} {:?}, boto3 {boto}", ours.addrs, ours.stderr_lines);
         assert_eq!(ours.addrs, [format!("10.0.0.{last}:7946")], "{row}: {ours:?}");
         if has_boto {
@@ -113,8 +113,8 @@ fn selects_same_credentials_and_region_as_boto3() {
 }
 
 /// Asserts that a poll fails with a one-line error that contains all of `words`.
-fn assert_error_contains(world: &AwsTestEnvironment, keys: &str, row: &[(&str, &str)], words: &[&str]) {
-    let output = world.poll(keys, row);
+fn assert_error_contains(setup: &AwsTestEnvironment, keys: &str, row: &[(&str, &str)], words: &[&str]) {
+    let output = setup.poll(keys, row);
     let line = single_error_line(&output, 4);
     for word in words {
         assert!(line.contains(word), "{word}: {line}");
@@ -124,35 +124,35 @@ fn assert_error_contains(world: &AwsTestEnvironment, keys: &str, row: &[(&str, &
 
 #[test]
 fn error_names_the_credential_source() {
-    let world = AwsTestEnvironment::new("named");
+    let setup = AwsTestEnvironment::new("named");
     let [id, secret] = KEYS;
     let region = "region=us-east-1";
     let other = |half| format!("{half} is set, but the credentials are incomplete");
     assert_error_contains(
-        &world,
+        &setup,
         region,
         &[id],
         &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"],
     );
     assert_error_contains(
-        &world,
+        &setup,
         region,
         &[secret],
         &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"],
     );
     let session = [("AWS_SESSION_TOKEN", "t")];
-    assert_error_contains(&world, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
+    assert_error_contains(&setup, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
     for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
         let message = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
-        assert_error_contains(&world, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
+        assert_error_contains(&setup, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
     }
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_error_contains(&world, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
+    assert_error_contains(&setup, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
     assert_error_contains(
-        &world,
+        &setup,
         region,
         &gone,
         &[&format!("aws: STS at {closed}, called with the token from"), "Connection refused"],
@@ -165,7 +165,7 @@ fn error_names_the_credential_source() {
     let url = refusing.url();
     let refused = [token, arn, ("AWS_ENDPOINT_URL_STS", url.as_str())];
     assert_error_contains(
-        &world,
+        &setup,
         region,
         &refused,
         &["refused the request", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
@@ -175,20 +175,20 @@ fn error_names_the_credential_source() {
     let message = format!(
         "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
     );
-    assert_error_contains(&world, region, &silence, &[&message]);
+    assert_error_contains(&setup, region, &silence, &[&message]);
     let container = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
     ];
     let place =
-        format!("the container's credential service at {}/v1 returned no credentials", world.container.url());
-    assert_error_contains(&world, region, &container, &[&place]);
+        format!("the container's credential service at {}/v1 returned no credentials", setup.container.url());
+    assert_error_contains(&setup, region, &container, &[&place]);
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such"),
     ];
     assert_error_contains(
-        &world,
+        &setup,
         region,
         &missing,
         &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/no/such cannot be read"],
@@ -197,16 +197,16 @@ fn error_names_the_credential_source() {
 
 #[test]
 fn error_names_the_file_and_the_command() {
-    let world = AwsTestEnvironment::new("files");
+    let setup = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
-    world.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
-    assert_error_contains(&world, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
-    assert_error_contains(&world, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
-    world.write_aws_file("credentials", "");
-    world.write_aws_file("config", "[profile x\nregion=us-east-1\n");
-    assert_error_contains(&world, "", &KEYS, &[broken, ".aws/config on line 1"]);
+    setup.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
+    assert_error_contains(&setup, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
+    assert_error_contains(&setup, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
+    setup.write_aws_file("credentials", "");
+    setup.write_aws_file("config", "[profile x\nregion=us-east-1\n");
+    assert_error_contains(&setup, "", &KEYS, &[broken, ".aws/config on line 1"]);
     let secret = "wJalrXUtnFEMI";
-    world.write_aws_file(
+    setup.write_aws_file(
         "config",
         &format!(
             "[profile p]\nregion=us-east-1\ncredential_process=echo {secret} >&2; exit 3\n\
@@ -214,12 +214,12 @@ fn error_names_the_file_and_the_command() {
              sso_account_id=1\nsso_role_name=r\n"
         ),
     );
-    let output = world.poll("profile=p", &[]);
+    let output = setup.poll("profile=p", &[]);
     let line = single_error_line(&output, 4);
     assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
     assert!(!line.contains(secret), "{line}");
     assert_error_contains(
-        &world,
+        &setup,
         "profile=s",
         &[],
         &["the profile `s` needs an interactive login (SSO), which is not supported"],
@@ -236,24 +236,24 @@ fn count_processes(words: &[&str]) -> usize {
 
 #[tokio::test]
 async fn hanging_credential_process_is_killed() {
-    let world = AwsTestEnvironment::new("hanging");
+    let setup = AwsTestEnvironment::new("hanging");
     let mark = format!("88{}", std::process::id());
     let command = format!("sleep {mark} & sleep {mark}; true");
-    world.write_aws_file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
+    setup.write_aws_file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
     let message = "the credential_process of the profile `p` printed no credentials within 8s and was killed";
-    assert_error_contains(&world, "profile=p", &[], &[message]);
+    assert_error_contains(&setup, "profile=p", &[], &[message]);
     // A killed process exits only when it is next scheduled.
     let gone = async {
         while count_processes(&["sleep", &mark]) > 0 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), gone).await.expect("none is left");
+    tokio::time::timeout(Duration::from_secs(30), gone).await.expect("all processes exit");
 }
 
 #[test]
 fn error_names_the_proxy() {
-    let world = AwsTestEnvironment::new("proxied");
+    let setup = AwsTestEnvironment::new("proxied");
     let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
     let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
     let [id, secret] = KEYS;
@@ -262,7 +262,7 @@ fn error_names_the_proxy() {
         let message = format!(
             "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
         );
-        let environment = world.environment(&row);
+        let environment = setup.environment(&row);
         let environment: Vec<_> =
             environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let output =
@@ -271,7 +271,7 @@ fn error_names_the_proxy() {
         assert!(line.contains(&message) && !line.contains("user:secret"), "{line}");
         // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
         let direct = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.1")];
-        assert_error_contains(&world, "region=xx", &direct, &["AKIAENV-xx"]);
+        assert_error_contains(&setup, "region=xx", &direct, &["AKIAENV-xx"]);
     }
 }
 
@@ -279,7 +279,7 @@ fn error_names_the_proxy() {
 /// own.
 #[test]
 fn metadata_requests_bypass_the_proxy() {
-    let world = environment_with_profiles("past");
+    let setup = environment_with_profiles("past");
     let seen = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&seen);
     let proxy = HttpDouble::start(move |request, _| {
@@ -296,15 +296,15 @@ fn metadata_requests_bypass_the_proxy() {
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
     for place in [&[metadata][..], &[region, container, token]] {
         let row = [&[proxy, no_proxy, no_config, no_credentials], place].concat();
-        assert_error_contains(&world, "", &row, &["the answer is not from EC2", "a proxy in between"]);
+        assert_error_contains(&setup, "", &row, &["the answer is not from EC2", "a proxy in between"]);
     }
-    assert_eq!(seen.load(Ordering::SeqCst), 0, "requests without a signature by keys of a role");
+    assert_eq!(seen.load(Ordering::SeqCst), 0, "only role-signed requests use the proxy");
 }
 
 /// Tests EC2 and STS over TLS with a certificate that the system does not trust.
 #[test]
 fn custom_ca_bundle_applies_to_ec2_and_sts() {
-    let world = AwsTestEnvironment::new("bundle");
+    let setup = AwsTestEnvironment::new("bundle");
     let identity = Identity::new("bundle");
     let signers = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&signers);
@@ -322,7 +322,7 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
             ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"),
             ("AWS_ENDPOINT_URL_STS", url.as_str()),
         ];
-        let environment = world.environment(&[&row[..], environment].concat());
+        let environment = setup.environment(&[&row[..], environment].concat());
         let environment: Vec<_> =
             environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         discover(&format!("provider=aws tag.a=b region=us-east-1 endpoint={}", ec2.url()), 1, &environment)
@@ -330,8 +330,8 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
     assert!(single_error_line(&ask(&[]), 4).contains("invalid peer certificate"), "STS is asked first");
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
     assert_eq!(ask(&bundle).addrs, ["10.0.0.1:7946"]);
-    world.write_aws_file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
-    assert_eq!(ask(&[("AWS_CA_BUNDLE", "")]).addrs, ["10.0.0.1:7946"], "the profile's");
+    setup.write_aws_file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
+    assert_eq!(ask(&[("AWS_CA_BUNDLE", "")]).addrs, ["10.0.0.1:7946"], "ca_bundle in the profile");
     assert_eq!(signers.load(Ordering::SeqCst), 2);
     let missing = ask(&[("AWS_CA_BUNDLE", "/no/such")]);
     assert!(single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"), "{missing:?}");
@@ -346,11 +346,11 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
 /// time to report it.
 #[tokio::test]
 async fn sts_timeout_is_attributed_to_sts() {
-    let world = environment_with_profiles("dark");
+    let setup = environment_with_profiles("dark");
     let hole = BlackHole::open().await;
     let row = [("AWS_PROFILE", "role"), ("AWS_ENDPOINT_URL_STS", hole.url.as_str())];
     let place = format!("aws: STS at {}, called to assume the role of the profile `role`,", hole.url);
-    assert_error_contains(&world, "", &row, &[&place]);
+    assert_error_contains(&setup, "", &row, &[&place]);
 }
 
 /// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.

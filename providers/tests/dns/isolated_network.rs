@@ -93,11 +93,11 @@ impl IsolatedDnsNetwork {
             SETUP,
         ]);
         let (root, _) = Daemon::start(command.arg(&dir), "up");
-        let mut island = Self { root, dir, servers: Vec::new() };
-        island.serve(&["knotd", "-c"], &knot, "server started");
-        island.serve(&["unbound", "-d", "-c"], &good, "start of service");
-        island.serve(&["unbound", "-d", "-c"], &bogus, "start of service");
-        island.serve(&["named", "-g", "-c"], &named, "running");
+        let mut network = Self { root, dir, servers: Vec::new() };
+        network.serve(&["knotd", "-c"], &knot, "server started");
+        network.serve(&["unbound", "-d", "-c"], &good, "start of service");
+        network.serve(&["unbound", "-d", "-c"], &bogus, "start of service");
+        network.serve(&["named", "-g", "-c"], &named, "running");
         let dnsmasq = [
             "dnsmasq",
             "-k",
@@ -109,14 +109,14 @@ impl IsolatedDnsNetwork {
             "--group=",
             "--log-facility=-",
         ];
-        island.serve(
+        network.serve(
             &[&dnsmasq[..], &["--listen-address=127.0.0.16", "-C"]].concat(),
             Path::new("/dev/null"),
             "started",
         );
         let forwarding = ["--listen-address=127.0.0.17", "--server=127.0.0.11", "-C"];
-        island.serve(&[&dnsmasq[..], &forwarding].concat(), Path::new("/dev/null"), "using nameserver");
-        island
+        network.serve(&[&dnsmasq[..], &forwarding].concat(), Path::new("/dev/null"), "using nameserver");
+        network
     }
 
     /// Adds a forwarding name server at `fe80::53%black-hole`. This namespace's interfaces do not appear in `/sys`.

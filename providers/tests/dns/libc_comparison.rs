@@ -50,13 +50,13 @@ fn resolv_conf(row: &str) -> String {
 
 #[test]
 fn resolves_whenever_libc_does() {
-    let island = IsolatedDnsNetwork::start();
+    let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
     for row in SERVER_COMBINATIONS {
-        island.write_resolv_conf(&resolv_conf(row));
-        let hosts = island.run_provider("provider=dns name=m.svc.test");
-        let service = island.run_provider("provider=dns name=_c._udp.svc.test");
-        let c_library = island.resolve_with_libc("m.svc.test");
+        network.write_resolv_conf(&resolv_conf(row));
+        let hosts = network.run_provider("provider=dns name=m.svc.test");
+        let service = network.run_provider("provider=dns name=_c._udp.svc.test");
+        let c_library = network.resolve_with_libc("m.svc.test");
         println!("{row:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
         assert_eq!(c_library, members, "{row}");
         assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{row}");
@@ -66,16 +66,17 @@ fn resolves_whenever_libc_does() {
 
 #[test]
 fn search_list_is_used_only_if_enabled() {
-    let island = IsolatedDnsNetwork::start();
+    let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
     for (search, ndots) in [("svc.test", 1), ("x.svc.test svc.test", 5)] {
-        island.write_resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
-        assert_eq!(island.resolve_with_libc("m"), members, "{search}");
-        let found = island.run_provider("provider=dns name=m search=yes");
+        network
+            .write_resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
+        assert_eq!(network.resolve_with_libc("m"), members, "{search}");
+        let found = network.run_provider("provider=dns name=m search=yes");
         assert_eq!(found, ["10.0.0.1:7946", "10.0.0.2:7946"], "{search}");
-        let service = island.run_provider("provider=dns name=_c._udp search=yes");
+        let service = network.run_provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
-        let [error] = &island.run_provider("provider=dns name=m")[..] else { panic!("more than a line") };
+        let [error] = &network.run_provider("provider=dns name=m")[..] else { panic!("more than a line") };
         assert!(error.contains("returned REFUSED"), "{error}");
     }
 }
@@ -83,26 +84,26 @@ fn search_list_is_used_only_if_enabled() {
 /// Checks that the error names each server and how it failed.
 #[test]
 fn error_names_each_failing_name_server() {
-    let island = IsolatedDnsNetwork::start();
-    island.write_resolv_conf(&resolv_conf("bogus foreign closed"));
+    let network = IsolatedDnsNetwork::start();
+    network.write_resolv_conf(&resolv_conf("bogus foreign closed"));
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
-    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
+    assert_eq!(network.run_provider("provider=dns name=m.svc.test"), [message]);
     // Without a `nameserver` line, the local host is queried, as the C library does.
-    island.write_resolv_conf("");
+    network.write_resolv_conf("");
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
-    assert_eq!(island.run_provider("provider=dns name=m.svc.test"), [message]);
+    assert_eq!(network.run_provider("provider=dns name=m.svc.test"), [message]);
 }
 
 #[test]
 fn link_local_name_server_is_reached_through_its_interface() {
-    let mut island = IsolatedDnsNetwork::start();
-    island.serve_link_local();
+    let mut network = IsolatedDnsNetwork::start();
+    network.serve_link_local();
     for options in ["", "options use-vc\n"] {
-        island.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
-        assert_eq!(island.resolve_with_libc("m.svc.test").len(), 2, "{options}");
+        network.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
+        assert_eq!(network.resolve_with_libc("m.svc.test").len(), 2, "{options}");
         assert_eq!(
-            island.run_provider("provider=dns name=m.svc.test"),
+            network.run_provider("provider=dns name=m.svc.test"),
             ["10.0.0.1:7946", "10.0.0.2:7946"],
             "{options}"
         );

@@ -1,5 +1,5 @@
-//! Chronik's effective configuration: one TOML file, whose node id a flag or variable overrides. In a cluster, Chronik takes its
-//! data directory and peers from that file only.
+//! Chronik's effective configuration: one TOML file, whose node id a flag or variable overrides. In a cluster, Chronik
+//! takes its data directory and peers from that file only.
 
 use std::path::Path;
 
@@ -12,44 +12,45 @@ use crate::servers::launch::{
 };
 
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let mut merged = parse(start, start.path)?;
-    let flag = start.launch.flag(&["c", "config"]);
-    let named = flag.clone().or_else(|| start.launch.variable("CHRONIK_CONFIG"));
-    let is_readable = |named: &Setting| named.is_literal() && !start.launch.is_in_container();
-    if let Some(named) = named.filter(|named| is_readable(named) && !start.is_generated(&named.value)) {
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let mut merged = parse(context, context.path)?;
+    let flag = context.launch.flag(&["c", "config"]);
+    let named = flag.clone().or_else(|| context.launch.variable("CHRONIK_CONFIG"));
+    let is_readable = |named: &Setting| named.is_literal() && !context.launch.is_in_container();
+    if let Some(named) = named.filter(|named| is_readable(named) && !context.is_generated(&named.value)) {
         let file = Path::new(&named.value);
-        let own = parse(start, file)?;
-        setting(file, &own, "data_dir").map_or(Ok(()), |dir| start.check_data_dir(&dir))?;
-        if start.has_data && flag.is_some() && own.contains_key("peers") {
+        let own = parse(context, file)?;
+        setting(file, &own, "data_dir").map_or(Ok(()), |dir| context.check_data_dir(&dir))?;
+        if context.has_data && flag.is_some() && own.contains_key("peers") {
             // A member of a cluster that predates the agents.
             return Ok(());
         }
-        merge(start, &mut merged, file, own)?;
-        start.text = merged.to_string();
+        merge(context, &mut merged, file, own)?;
+        context.text = merged.to_string();
         if flag.is_some() {
-            start.launch.replace_path(&named.value, start.path)?;
+            context.launch.replace_path(&named.value, context.path)?;
         }
     }
-    setting(start.path, &merged, "data_dir").map_or(Ok(()), |dir| start.check_data_dir(&dir))?;
-    let node_id = start.launch.flag(&["node-id"]).or_else(|| start.launch.variable("CHRONIK_NODE_ID"));
-    if let Some((own, ours)) = node_id.zip(setting(start.path, &merged, "node_id")) {
+    setting(context.path, &merged, "data_dir").map_or(Ok(()), |dir| context.check_data_dir(&dir))?;
+    let node_id = context.launch.flag(&["node-id"]).or_else(|| context.launch.variable("CHRONIK_NODE_ID"));
+    if let Some((own, ours)) = node_id.zip(setting(context.path, &merged, "node_id")) {
         own.require(&ours.value)?;
     }
-    if let (Some(own), Ok(key)) = (start.launch.variable("CHRONIK_ADMIN_API_KEY"), start.evaluate("api_key"))
+    if let (Some(own), Ok(key)) =
+        (context.launch.variable("CHRONIK_ADMIN_API_KEY"), context.evaluate("api_key"))
     {
         own.require_secret(&key)?;
     }
     if let (Some(own), Ok(port)) =
-        (start.launch.variable("CHRONIK_UNIFIED_API_PORT"), start.evaluate("api_port"))
+        (context.launch.variable("CHRONIK_UNIFIED_API_PORT"), context.evaluate("api_port"))
     {
         own.require(&port)?;
     }
-    if flag.is_some() { Ok(()) } else { start.pass_file(Some("--config")) }
+    if flag.is_some() { Ok(()) } else { context.pass_file(Some("--config")) }
 }
 
 fn merge(
-    start: &mut ConfigMergeContext<'_>,
+    context: &mut ConfigMergeContext<'_>,
     merged: &mut Table,
     file: &Path,
     own: Table,
@@ -59,10 +60,10 @@ fn merge(
         match (merged.get_mut(&key), value) {
             (Some(ours), value) if is_decided && *ours != value => {
                 let own = Setting::in_file(file, &key, "");
-                if !start.has_data {
+                if !context.has_data {
                     return Err(own.overrides_membership());
                 }
-                start.note_replaced(&own);
+                context.note_replaced(&own);
             }
             (Some(Value::Table(ours)), Value::Table(own)) => ours.extend(own),
             (_, value) => merged.extend([(key, value)]),
@@ -71,8 +72,8 @@ fn merge(
     Ok(())
 }
 
-fn parse(start: &ConfigMergeContext<'_>, file: &Path) -> Result<Table, ExecError> {
-    start.read(file)?.parse().map_err(|error: toml::de::Error| {
+fn parse(context: &ConfigMergeContext<'_>, file: &Path) -> Result<Table, ExecError> {
+    context.read(file)?.parse().map_err(|error: toml::de::Error| {
         config_error(
             format!("{} is not valid TOML ({})", file.display(), error.message()),
             "correct the file",

@@ -1,7 +1,7 @@
 //! Compares the members' views of the Raft configuration.
 //!
-//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik.md`) can only be inferred from
-//! voter lists and from restarts that the agent witnessed.
+//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik.md`) can only be
+//! inferred from voter lists and from restarts that the agent witnessed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,13 +118,13 @@ impl ChronikMemberViews {
                  so it may have missed a membership change; restart Chronik on node {node_id}"
             )];
         }
-        let lasting =
+        let persistent =
             self.views().filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
-        let mut troubles: Vec<_> = lasting.filter_map(|view| self.problem(view)).collect();
+        let mut problems: Vec<_> = persistent.filter_map(|view| self.problem(view)).collect();
         if self.leadership.as_ref().is_some_and(|leadership| leadership.has_uncommitted_change) {
-            troubles.push(uncommitted_change(*node_id));
+            problems.push(uncommitted_change(*node_id));
         }
-        troubles
+        problems
     }
 
     fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
@@ -184,19 +184,16 @@ mod tests {
 
     #[test]
     fn missed_change_blocks_at_once_and_is_reported_when_it_lasts() {
-        let mut agreement = node_1(true, FOUR);
+        let mut views = node_1(true, FOUR);
         let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, ChronikPeerProbe::Down)]);
         let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
                        restart Chronik on node 3";
-        agreement.handle_peers(peers.clone());
-        assert_eq!(
-            (agreement.change_blocker(None).as_deref(), agreement.problems()),
-            (Some(message), vec![])
-        );
-        agreement.handle_peers(peers);
-        assert_eq!(agreement.problems(), [message]);
-        assert_eq!(agreement.change_blocker(Some(2)).as_deref(), Some(message));
-        assert_eq!(agreement.change_blocker(Some(3)), None);
+        views.handle_peers(peers.clone());
+        assert_eq!((views.change_blocker(None).as_deref(), views.problems()), (Some(message), vec![]));
+        views.handle_peers(peers);
+        assert_eq!(views.problems(), [message]);
+        assert_eq!(views.change_blocker(Some(2)).as_deref(), Some(message));
+        assert_eq!(views.change_blocker(Some(3)), None);
     }
 
     #[test]
@@ -204,30 +201,30 @@ mod tests {
         for (third, is_disputed) in
             [(up(3, false, THREE), false), (up(3, false, FOUR), true), ((3, ChronikPeerProbe::Stopped), true)]
         {
-            let mut agreement = node_1(false, THREE);
-            agreement.handle_peers([up(2, false, FOUR), third].into());
-            agreement.handle_local(view(1, true, THREE));
-            assert_eq!(agreement.is_disputed_leader(), is_disputed);
+            let mut views = node_1(false, THREE);
+            views.handle_peers([up(2, false, FOUR), third].into());
+            views.handle_local(view(1, true, THREE));
+            assert_eq!(views.is_disputed_leader(), is_disputed);
         }
     }
 
     #[test]
     fn leader_is_not_trusted_before_the_first_probe() {
-        let mut agreement = ChronikMemberViews::default();
-        agreement.handle_local(view(1, true, THREE));
-        assert_eq!((agreement.is_disputed_leader(), agreement.problems()), (true, vec![]));
-        agreement.handle_peers([up(2, false, THREE)].into());
-        agreement.handle_local(view(1, true, THREE));
-        assert!(!agreement.is_disputed_leader());
+        let mut views = ChronikMemberViews::default();
+        views.handle_local(view(1, true, THREE));
+        assert_eq!((views.is_disputed_leader(), views.problems()), (true, vec![]));
+        views.handle_peers([up(2, false, THREE)].into());
+        views.handle_local(view(1, true, THREE));
+        assert!(!views.is_disputed_leader());
     }
 
     #[test]
     fn leader_that_applied_a_change_stays_trusted() {
-        let mut agreement = node_1(true, THREE);
-        agreement.handle_local(view(1, true, &[1, 2]));
-        agreement.handle_peers([up(2, false, THREE)].into());
-        agreement.handle_local(view(1, true, &[1, 2]));
-        assert!(!agreement.is_disputed_leader());
+        let mut views = node_1(true, THREE);
+        views.handle_local(view(1, true, &[1, 2]));
+        views.handle_peers([up(2, false, THREE)].into());
+        views.handle_local(view(1, true, &[1, 2]));
+        assert!(!views.is_disputed_leader());
     }
 
     #[test]
@@ -239,14 +236,14 @@ mod tests {
             ([ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped, running()], false),
             ([running(), ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped], false),
         ] {
-            let mut agreement = node_1(true, THREE);
+            let mut views = node_1(true, THREE);
             for peer in history {
-                agreement.handle_peers([(2, peer)].into());
+                views.handle_peers([(2, peer)].into());
             }
-            assert_eq!(agreement.change_blocker(None).is_some(), blocks);
-            agreement.handle_local(view(1, false, THREE));
-            agreement.handle_local(view(1, true, THREE));
-            assert_eq!(agreement.change_blocker(None), None);
+            assert_eq!(views.change_blocker(None).is_some(), blocks);
+            views.handle_local(view(1, false, THREE));
+            views.handle_local(view(1, true, THREE));
+            assert_eq!(views.change_blocker(None), None);
         }
     }
 
@@ -262,27 +259,27 @@ mod tests {
                 "cannot verify the voters of node 2: status 502",
             ),
         ] {
-            let mut agreement = node_1(true, THREE);
-            agreement.handle_peers([peer].into());
-            assert_eq!(agreement.change_blocker(None).as_deref(), Some(message));
+            let mut views = node_1(true, THREE);
+            views.handle_peers([peer].into());
+            assert_eq!(views.change_blocker(None).as_deref(), Some(message));
         }
     }
 
     #[test]
     fn uncommitted_change_is_reported_until_it_commits() {
-        let mut agreement = node_1(true, THREE);
-        agreement.handle_uncommitted_change();
-        agreement.handle_local(view(1, true, THREE));
-        assert_eq!(agreement.problems(), [uncommitted_change(1)]);
-        agreement.handle_local(view(1, true, FOUR));
-        assert!(agreement.problems().is_empty());
+        let mut views = node_1(true, THREE);
+        views.handle_uncommitted_change();
+        views.handle_local(view(1, true, THREE));
+        assert_eq!(views.problems(), [uncommitted_change(1)]);
+        views.handle_local(view(1, true, FOUR));
+        assert!(views.problems().is_empty());
     }
 
     fn node_1(is_leader: bool, voters: &[u16]) -> ChronikMemberViews {
-        let mut agreement = ChronikMemberViews::default();
-        agreement.handle_local(view(1, false, voters));
-        agreement.handle_local(view(1, is_leader, voters));
-        agreement
+        let mut views = ChronikMemberViews::default();
+        views.handle_local(view(1, false, voters));
+        views.handle_local(view(1, is_leader, voters));
+        views
     }
 
     fn up(id: u16, is_leader: bool, voters: &[u16]) -> (u16, ChronikPeerProbe) {

@@ -108,7 +108,8 @@ impl Client {
         ServerRequestError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
 
-    /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the connection breaks.
+    /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the
+    /// connection breaks.
     pub(crate) async fn send(
         &self,
         path: &str,
@@ -128,11 +129,11 @@ impl Client {
         &self,
         path: &str,
         body: Option<Bytes>,
-        length: BodyReadMode,
+        read_mode: BodyReadMode,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        let asked = tokio::time::timeout(within, self.send_request(path, body, length)).await;
-        let fault = match asked {
+        let result = tokio::time::timeout(within, self.send_request(path, body, read_mode)).await;
+        let fault = match result {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(fault)) => tls::diagnose(&self.url, &self.tls, fault).await,
             Err(_) => Fault::Silent(within),
@@ -144,11 +145,11 @@ impl Client {
         &self,
         path: &str,
         body: Option<Bytes>,
-        length: BodyReadMode,
+        read_mode: BodyReadMode,
     ) -> Result<Reply, Fault> {
-        let Self { url, tls, credential: shows } = self;
+        let Self { url, tls, credential } = self;
         let mut request = request(url, path, body);
-        let shown = match shows {
+        let auth_header = match credential {
             RequestCredential::Anonymous => None,
             RequestCredential::Secret(header) => match self.secret()? {
                 Some(secret) => Some((HeaderName::from_static(header), sensitive_header_value(&secret)?)),
@@ -156,18 +157,18 @@ impl Client {
             },
             RequestCredential::Token(token) => Some((AUTHORIZATION, token.clone())),
         };
-        request.headers_mut().extend(shown);
+        request.headers_mut().extend(auth_header);
         // This also resolves a host name, within the same timeout.
         let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
         let reply = if url.is_secure {
-            exchange(tls::connect_tls(stream, url, tls).await?, request, length).await
+            exchange(tls::connect_tls(stream, url, tls).await?, request, read_mode).await
         } else {
-            exchange(stream, request, length).await
+            exchange(stream, request, read_mode).await
         };
         match reply {
             // If the credential is missing, the server's error names the header that it expects.
-            Err(Fault::Refused(words)) if matches!(shows, RequestCredential::Secret(header) if mentions_header(&words, header)) => {
-                Err(Fault::Secret(words))
+            Err(Fault::Refused(message)) if matches!(credential, RequestCredential::Secret(header) if mentions_header(&message, header)) => {
+                Err(Fault::Secret(message))
             }
             reply => reply,
         }
@@ -175,15 +176,15 @@ impl Client {
 }
 
 /// Builds a header value that is marked as sensitive, so that it is never logged.
-pub(crate) fn sensitive_header_value(word: &str) -> Result<HeaderValue, Fault> {
-    let mut value = HeaderValue::from_str(word).map_err(|error| Fault::Secret(error.to_string()))?;
+pub(crate) fn sensitive_header_value(secret: &str) -> Result<HeaderValue, Fault> {
+    let mut value = HeaderValue::from_str(secret).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
 /// Returns true if the text mentions this header's name, ignoring case.
-fn mentions_header(words: &str, header: &str) -> bool {
-    words.to_ascii_lowercase().contains(header)
+fn mentions_header(message: &str, header: &str) -> bool {
+    message.to_ascii_lowercase().contains(header)
 }
 
 fn request(url: &Url, path: &str, body: Option<Bytes>) -> Request<Full<Bytes>> {
@@ -194,7 +195,7 @@ fn request(url: &Url, path: &str, body: Option<Bytes>) -> Request<Full<Bytes>> {
         .header(HOST, url.authority())
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(body.unwrap_or_default()))
-        .expect("paths are written in this module's callers, and a host and its port are a header's value")
+        .expect("callers pass constant paths, and HOST:PORT is a valid header value")
 }
 
 /// Converts a failed connection attempt into a fault.
@@ -207,7 +208,7 @@ pub(crate) fn unreachable(error: &io::Error) -> Fault {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
-    length: BodyReadMode,
+    read_mode: BodyReadMode,
 ) -> Result<Reply, Fault> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     // Dropping the set at the end of this function closes the connection.
@@ -226,7 +227,7 @@ async fn exchange(
             return Err(refusal(status, &body.map(|body| body.to_bytes()).unwrap_or_default()));
         }
     }
-    let body = if length == BodyReadMode::Prefix {
+    let body = if read_mode == BodyReadMode::Prefix {
         read_body_prefix(body).await.map_err(broken)?
     } else {
         read_whole_body(body).await?

@@ -26,8 +26,8 @@ pub(crate) struct LineConnection {
     limit: u64,
     /// Bytes that may still be read.
     remaining: u64,
-    /// True between the TLS handshake and the first reply. A TLS 1.3 server rejects a client certificate only after the client has
-    /// finished its handshake, and the alert can be lost to a connection reset.
+    /// True between the TLS handshake and the first reply. A TLS 1.3 server rejects a client certificate only after the
+    /// client has finished its handshake, and the alert can be lost to a connection reset.
     is_handshake_unconfirmed: bool,
 }
 

@@ -1,5 +1,5 @@
-//! TLS connections to a server, and diagnosis of TLS mismatches. Certificates are read for each connection, so renewed ones take
-//! effect immediately.
+//! TLS connections to a server, and diagnosis of TLS mismatches. Certificates are read for each connection, so renewed
+//! ones take effect immediately.
 
 #[cfg(feature = "tls")]
 pub(crate) mod connector;
@@ -17,7 +17,8 @@ use crate::servers::driver::Fault;
 /// Timeout of [`diagnose`]: the part of a member probe's two seconds that its request leaves unused.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file` (all PEM), and of `--server-secret-file`.
+/// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file` (all PEM), and of
+/// `--server-secret-file`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// Trusted CA certificates, or the server's self-signed certificate.
@@ -30,7 +31,8 @@ pub struct TlsFiles {
     pub secret: Option<PathBuf>,
 }
 
-/// Performs the TLS handshake. With TLS 1.3, a rejected client certificate only fails the next read or write: see [`diagnose`].
+/// Performs the TLS handshake. With TLS 1.3, a rejected client certificate only fails the next read or write: see
+/// [`diagnose`].
 pub(crate) async fn connect_tls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     url: &Url,
@@ -78,8 +80,8 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Returns [`Fault::Tls`] if a TLS mismatch caused `fault`, and `fault` otherwise.
 ///
-/// Many servers just close or stall a mismatched connection, which looks like a crash. One more connection, which carries no
-/// password, tells the two apart. Not for protocols that send a plain greeting before TLS.
+/// Many servers just close or stall a mismatched connection, which looks like a crash. One more connection, which
+/// carries no password, tells the two apart. Not for protocols that send a plain greeting before TLS.
 pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
     let mismatch = async {
         match (&fault, url.is_secure) {

@@ -1,5 +1,5 @@
-//! etcd's effective configuration. A configuration file disables all flags and variables. Without one, the last flag wins, and
-//! etcd exits if a variable names the same setting as a flag (`etcdmain/config.go`, `pkg/flags`).
+//! etcd's effective configuration. A configuration file disables all flags and variables. Without one, the last flag
+//! wins, and etcd exits if a variable names the same setting as a flag (`etcdmain/config.go`, `pkg/flags`).
 
 use std::{
     collections::BTreeSet,
@@ -64,9 +64,9 @@ impl EtcdSettings {
     }
 
     /// Returns the URL scheme of the peer listener, preferring the listener on the advertised port.
-    fn peer_scheme(&self, filler: &TemplateRenderer) -> Option<String> {
+    fn peer_scheme(&self, renderer: &TemplateRenderer) -> Option<String> {
         let port =
-            filler.render("the peer endpoint", &format!("{{{{ port({PEER_ENDPOINT_EXPR}) }}}}")).ok()?;
+            renderer.render("the peer endpoint", &format!("{{{{ port({PEER_ENDPOINT_EXPR}) }}}}")).ok()?;
         let listen = self.get("listen-peer-urls")?;
         Some(urls(&listen.value).min_by_key(|url| url.port != port)?.scheme.to_owned())
     }
@@ -89,67 +89,67 @@ pub(super) fn read_directories(
 pub(super) fn set_default_scheme(
     launch: &ServerCommandLine,
     pending: &[RenderedConfigFile],
-    filler: &mut TemplateRenderer,
+    renderer: &mut TemplateRenderer,
 ) -> Result<(), ExecError> {
-    if let Some(scheme) = EtcdSettings::load(launch, pending)?.peer_scheme(filler) {
-        filler.set_default("scheme", &scheme);
+    if let Some(scheme) = EtcdSettings::load(launch, pending)?.peer_scheme(renderer) {
+        renderer.set_default("scheme", &scheme);
     }
     Ok(())
 }
 
 /// Applies the template's flags, as flags or in a merged copy of the configuration file.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let settings = EtcdSettings::load(start.launch, start.files)?;
-    check_wrapper(start, &settings)?;
-    check_membership(start, &settings)?;
-    check_peer_scheme(start, &settings)?;
-    let mut flags: Vec<String> = start.text.lines().map(str::to_owned).collect();
-    flags.extend(missing_data_dir(start, &settings)?.map(|dir| format!("--data-dir={}", dir.display())));
-    flags.extend(missing_client_url(start, &settings).map(|url| format!("--advertise-client-urls={url}")));
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let settings = EtcdSettings::load(context.launch, context.files)?;
+    check_wrapper(context, &settings)?;
+    check_membership(context, &settings)?;
+    check_peer_scheme(context, &settings)?;
+    let mut flags: Vec<String> = context.text.lines().map(str::to_owned).collect();
+    flags.extend(missing_data_dir(context, &settings)?.map(|dir| format!("--data-dir={}", dir.display())));
+    flags.extend(missing_client_url(context, &settings).map(|url| format!("--advertise-client-urls={url}")));
     for (key, value) in flags.iter().map(|flag| split_flag(flag)) {
         if let Some(own) = settings.get(key).filter(|own| Some(own.value.as_str()) != value) {
-            start.note_replaced(&own);
+            context.note_replaced(&own);
         }
     }
     if let Some((named, document)) = settings.file {
-        return merge(start, &named, document, &flags);
+        return merge(context, &named, document, &flags);
     }
     for key in DISCOVERY_KEYS {
-        start.launch.unset(&env_variable_name(key));
-        flags.extend(start.launch.flag(&[key]).map(|_| format!("--{key}=")));
+        context.launch.unset(&env_variable_name(key));
+        flags.extend(context.launch.flag(&[key]).map(|_| format!("--{key}=")));
     }
     for flag in flags {
-        start.launch.unset(&env_variable_name(split_flag(&flag).0));
-        start.launch.append(flag);
+        context.launch.unset(&env_variable_name(split_flag(&flag).0));
+        context.launch.append(flag);
     }
     Ok(())
 }
 
 fn merge(
-    start: &mut ConfigMergeContext<'_>,
+    context: &mut ConfigMergeContext<'_>,
     named: &Setting,
     mut document: EtcdYamlDocument,
     flags: &[String],
 ) -> Result<(), ExecError> {
-    let no_place =
+    let no_data_dir =
         || config_error(format!("{named}, and its merged copy needs a data directory"), "add --attest DIR");
-    let path = resolve(&start.reported_dir.ok_or_else(no_place)?.dir).join(MERGED_FILE_NAME);
+    let path = resolve(&context.reported_dir.ok_or_else(no_data_dir)?.dir).join(MERGED_FILE_NAME);
     DISCOVERY_KEYS.iter().for_each(|key| document.remove(key));
     flags.iter().map(|flag| split_flag(flag)).for_each(|(key, value)| document.set(key, value));
-    for word in start.launch.arguments().iter().filter(|word| word.starts_with('-')) {
+    for word in context.launch.arguments().iter().filter(|word| word.starts_with('-')) {
         let (key, _) = split_flag(word);
         if key != "config-file" {
-            start
+            context
                 .notes
                 .push(format!("etcd ignores --{key} because {named}; move the setting into that file"));
         }
     }
     if named.origin.starts_with('-') {
-        start.launch.replace_path(&named.value, &path)?;
+        context.launch.replace_path(&named.value, &path)?;
     } else {
-        start.launch.append(format!("--config-file={}", path.display()));
+        context.launch.append(format!("--config-file={}", path.display()));
     }
-    start.files.push(RenderedConfigFile::private(path, document.render()));
+    context.files.push(RenderedConfigFile::private(path, document.render()));
     Ok(())
 }
 
@@ -160,34 +160,34 @@ fn has_inaccessible_config_file(launch: &ServerCommandLine) -> bool {
         || launch.is_in_container() && launch.argv.iter().any(|word| names_file(&word.to_string_lossy()))
 }
 
-fn check_wrapper(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
+fn check_wrapper(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
     // A member with data reads the membership from its data directory, so it does not need the flags.
-    if start.has_data && !start.renderer.is_recovering() {
+    if context.has_data && !context.renderer.is_recovering() {
         return Ok(());
     }
     let named = settings.get("config-file").filter(|_| settings.file.is_none());
-    if has_inaccessible_config_file(start.launch) || named.is_some() {
+    if has_inaccessible_config_file(context.launch) || named.is_some() {
         return Err(config_error(
             "--config-file or ETCD_CONFIG_FILE is set or expanded in a script or container, so etcd would ignore the cluster settings",
             "give --config-file directly to the command that `exec` runs, on the same file system",
         ));
     }
     // A script may fill in the flags itself, from `{{ }}` in its text or its variables.
-    let cluster_id = start.evaluate("cluster_id")?;
-    let has_id = start.launch.env.values().any(|value| *value == *cluster_id);
+    let cluster_id = context.evaluate("cluster_id")?;
+    let has_id = context.launch.env.values().any(|value| *value == *cluster_id);
     let substitute = if has_id { "initial-cluster-token" } else { &cluster_id };
-    start.launch.require_forwarding(if start.renderer.is_recovering() {
+    context.launch.require_forwarding(if context.renderer.is_recovering() {
         "force-new-cluster"
     } else {
         substitute
     })
 }
 
-fn check_membership(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
-    let members = rendered_flag_value(start, "initial-cluster");
+fn check_membership(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
+    let members = rendered_flag_value(context, "initial-cluster");
     if let Some(force) = settings
         .enabled("force-new-cluster")
-        .filter(|_| members.contains(',') && !start.renderer.is_recovering())
+        .filter(|_| members.contains(',') && !context.renderer.is_recovering())
     {
         let cause = format!("{force}, which would split this member from its cluster");
         return Err(config_error(
@@ -198,19 +198,20 @@ fn check_membership(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> 
     if let Some(proxy) = settings.enabled("proxy") {
         return Err(proxy.overrides_membership());
     }
-    if start.has_data {
+    if context.has_data {
         return Ok(());
     }
     if let Some(discovery) = DISCOVERY_KEYS.iter().find_map(|key| settings.get(key)) {
         return Err(discovery.overrides_membership());
     }
-    // Flags are overridden by the appended ones. A file or variable that describes another cluster suggests that one exists.
+    // Flags are overridden by the appended ones. A file or variable that describes another cluster suggests that one
+    // exists.
     let own = |key| settings.get(key).filter(|own| !own.origin.starts_with('-'));
     let remote = |list| urls(list).filter(|url| !is_loopback(url.host)).collect::<BTreeSet<_>>();
     let listed = own("initial-cluster");
     let others = listed.as_ref().filter(|own| !remote(&own.value).is_subset(&remote(members)));
     match own("initial-cluster-state").as_ref().filter(|own| own.value == "existing").or(others) {
-        Some(own) if rendered_flag_value(start, "initial-cluster-state") == "new" => Err(config_error(
+        Some(own) if rendered_flag_value(context, "initial-cluster-state") == "new" => Err(config_error(
             format!("{own}, but the agents decided to bootstrap a new cluster of {members}"),
             "remove the setting, or take over an existing cluster with `chronik-agent bootstrap adopt`",
         )),
@@ -220,8 +221,8 @@ fn check_membership(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> 
 
 /// Rejects a peer URL scheme that differs from the one the other members use. A single mismatched member still works
 /// over its outgoing connections, so health checks pass and a rolling restart continues until quorum is lost.
-fn check_peer_scheme(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
-    let advertised = rendered_flag_value(start, "initial-advertise-peer-urls");
+fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
+    let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
     let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next()) else {
         return Ok(());
     };
@@ -232,19 +233,19 @@ fn check_peer_scheme(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) ->
             urls(&listen.value).filter(|it| it.port == url.port && is_same_host(it.host)).collect();
         same.first().map(|it| it.scheme).filter(|_| same.iter().all(|it| it.scheme != url.scheme))
     };
-    if !start.has_data && conflict(own).is_some() {
+    if !context.has_data && conflict(own).is_some() {
         return Err(config_error(
             format!("{listen}, but --set scheme is {}", own.scheme),
             "remove --set scheme",
         ));
     }
-    let is_exempt = !rendered_flag_value(start, "initial-cluster").contains(',')
-        || start.evaluate("peer_url_updated | default")? == "true";
-    let dir = settings.path("data-dir").filter(|_| !start.launch.is_in_container());
-    let dir = dir.or_else(|| start.reported_dir.map(|attested| attested.dir.clone()));
-    let Some(dir) = dir.filter(|_| start.has_data && !is_exempt) else { return Ok(()) };
-    let place = ServerDataDirs { dir, log_dir: settings.path("wal-dir") };
-    let Some((id, registered)) = place.etcd_peer_urls()? else { return Ok(()) };
+    let is_exempt = !rendered_flag_value(context, "initial-cluster").contains(',')
+        || context.evaluate("peer_url_updated | default")? == "true";
+    let dir = settings.path("data-dir").filter(|_| !context.launch.is_in_container());
+    let dir = dir.or_else(|| context.reported_dir.map(|attested| attested.dir.clone()));
+    let Some(dir) = dir.filter(|_| context.has_data && !is_exempt) else { return Ok(()) };
+    let dirs = ServerDataDirs { dir, log_dir: settings.path("wal-dir") };
+    let Some((id, registered)) = dirs.etcd_peer_urls()? else { return Ok(()) };
     let registered = registered.join(",");
     let changed =
         urls(&registered).map(|url| Some(format!("{}://{}:{}", conflict(url)?, url.host, url.port)));
@@ -261,33 +262,33 @@ fn check_peer_scheme(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) ->
 
 /// Checks the data directory, and returns the one to set if etcd has none.
 fn missing_data_dir(
-    start: &ConfigMergeContext<'_>,
+    context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
 ) -> Result<Option<PathBuf>, ExecError> {
     if let Some(dir) = settings.get("data-dir") {
-        return start.check_data_dir(&dir).map(|()| None);
+        return context.check_data_dir(&dir).map(|()| None);
     }
-    if settings.file.is_none() && !start.launch.is_direct() {
+    if settings.file.is_none() && !context.launch.is_direct() {
         return Ok(None);
     }
     // etcd defaults to NAME.etcd in the working directory. Data there must not be left behind.
     let own = settings.get("name").map_or_else(|| "default".to_owned(), |name| name.value);
-    let defaults = [rendered_flag_value(start, "name"), &own].map(|name| format!("{name}.etcd"));
+    let defaults = [rendered_flag_value(context, "name"), &own].map(|name| format!("{name}.etcd"));
     let Some(value) = defaults.into_iter().find(|dir| Path::new(dir).is_dir()) else {
-        return Ok(start.reported_dir.map(|attested| attested.dir.clone()));
+        return Ok(context.reported_dir.map(|attested| attested.dir.clone()));
     };
     let default = Setting { origin: "etcd's default data-dir".to_owned(), value };
-    start.check_data_dir(&default).map(|()| Some(default.value.into()))
+    context.check_data_dir(&default).map(|()| Some(default.value.into()))
 }
 
 /// Returns the client URL to advertise, if etcd accepts remote clients but has no advertised URL configured.
-fn missing_client_url(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Option<String> {
+fn missing_client_url(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Option<String> {
     let is_in_script =
         |script: String| script.to_lowercase().replace('_', "-").contains("advertise-client-urls");
-    if settings.get("advertise-client-urls").is_some() || start.launch.script().is_some_and(is_in_script) {
+    if settings.get("advertise-client-urls").is_some() || context.launch.script().is_some_and(is_in_script) {
         return None;
     }
-    let endpoint = start.evaluate("endpoint(node, 'etcd-client', 'client')").ok()?;
+    let endpoint = context.evaluate("endpoint(node, 'etcd-client', 'client')").ok()?;
     let listen = settings.get("listen-client-urls")?;
     let remote = urls(&listen.value).filter(|url| !is_loopback(url.host));
     let url = remote.min_by_key(|url| url.port != split_address(&endpoint).1)?;
@@ -295,8 +296,8 @@ fn missing_client_url(start: &ConfigMergeContext<'_>, settings: &EtcdSettings) -
 }
 
 /// Returns the value that the rendered template assigns to the flag `key`.
-fn rendered_flag_value<'a>(start: &'a ConfigMergeContext<'_>, key: &str) -> &'a str {
-    start
+fn rendered_flag_value<'a>(context: &'a ConfigMergeContext<'_>, key: &str) -> &'a str {
+    context
         .text
         .lines()
         .map(split_flag)

@@ -21,7 +21,8 @@ const GRPC: &str = "application/grpc";
 /// Sends an encoded message and returns the encoded response. The caller sets the timeout.
 ///
 /// # Errors
-/// [`Fault::Refused`] with the server's message for an error status; [`Fault::Broken`] if the port does not answer in gRPC.
+/// [`Fault::Refused`] with the server's message for an error status; [`Fault::Broken`] if the port does not answer in
+/// gRPC.
 pub(super) async fn call(
     client: &Client,
     path: &str,

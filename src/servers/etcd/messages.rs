@@ -1,5 +1,5 @@
-//! The subset of etcd's v3 API that the agent uses. Field numbers are the same from 3.4 to 3.7; the serde names are those of the
-//! JSON gateway and the peer port.
+//! The subset of etcd's v3 API that the agent uses. Field numbers are the same from 3.4 to 3.7; the serde names are
+//! those of the JSON gateway and the peer port.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

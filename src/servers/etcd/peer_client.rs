@@ -62,7 +62,8 @@ impl EtcdPeerClient {
         Ok((cluster, self.record(members)))
     }
 
-    /// Checks the peer ports of `members` concurrently. An etcd of another cluster at a member's address means that it is down.
+    /// Checks the peer ports of `members` concurrently. An etcd of another cluster at a member's address means that it
+    /// is down.
     pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
         let checks = members
             .iter()

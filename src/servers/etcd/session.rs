@@ -19,7 +19,8 @@ use crate::servers::{
 /// Timeout of a login, which costs etcd a bcrypt hash and a Raft entry.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Errors about the caller's identity. They share their gRPC codes with unrelated errors, so only the text identifies them.
+/// Errors about the caller's identity. They share their gRPC codes with unrelated errors, so only the text identifies
+/// them.
 const AUTH_ERRORS: [&str; 6] = [
     "user name is empty",
     "user name not found",
@@ -43,7 +44,8 @@ impl Session {
 
     /// Calls `method`, and once more after a login if etcd rejects the caller. `limit` applies to each attempt.
     ///
-    /// Trying first covers etcd without users, a client certificate that names the user, and a token that is still valid.
+    /// Trying first covers etcd without users, a client certificate that names the user, and a token that is still
+    /// valid.
     pub(super) async fn call<R: Message + Default + DeserializeOwned>(
         &self,
         method: Method,
@@ -87,7 +89,8 @@ impl Session {
     ) -> Result<R, ServerRequestError> {
         let result = timeout(limit, Box::pin(self.exchange(method, request, limit))).await;
         let result = result.unwrap_or(Err(Fault::Silent(limit))).map_err(classify);
-        // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting it.
+        // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting
+        // it.
         if matches!(result, Err(Fault::Secret(_) | Fault::Silent(_))) {
             self.token.send_replace(None);
         }
@@ -96,7 +99,8 @@ impl Session {
 
     /// Uses gRPC, or the JSON gateway on a port without gRPC: `--listen-client-http-urls`, or an HTTP/1 proxy.
     ///
-    /// Repeating a call whose connection broke is safe: etcd refuses or ignores a membership change that it has already made.
+    /// Repeating a call whose connection broke is safe: etcd refuses or ignores a membership change that it has already
+    /// made.
     async fn exchange<R: Message + Default + DeserializeOwned>(
         &self,
         method: Method,

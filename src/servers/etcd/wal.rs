@@ -261,15 +261,11 @@ mod tests {
     fn last_index_comes_from_latest_complete_record() {
         let (entry, snapshot) = (|number| build_record(2, 3, number), |number| build_record(5, 1, number));
         let last = |records: &[Vec<u8>]| last_index(records.concat().as_slice(), 4);
-        assert_eq!(last(&[CAPTURED_WAL.to_vec()]), 4, "it was begun just now");
+        assert_eq!(last(&[CAPTURED_WAL.to_vec()]), 4, "the file has no entries yet");
         assert_eq!(last(&[CAPTURED_WAL.to_vec(), entry(5), entry(6), vec![0; 4_096]]), 6);
-        assert_eq!(
-            last(&[entry(5), entry(6), entry(7), entry(6)]),
-            6,
-            "two were replaced by another leader's"
-        );
+        assert_eq!(last(&[entry(5), entry(6), entry(7), entry(6)]), 6, "a new leader overwrote two entries");
         assert_eq!(last(&[entry(5), entry(9), snapshot(7)]), 9);
-        assert_eq!(last(&[entry(5), snapshot(90)]), 90, "all before came as a snapshot");
+        assert_eq!(last(&[entry(5), snapshot(90)]), 90, "a snapshot replaced the earlier entries");
         let whole = [entry(5), entry(6)].concat();
         for length in entry(5).len()..whole.len() {
             assert_eq!(last_index(&whole[..length], 4), 5, "cut after {length} bytes");

@@ -1,7 +1,8 @@
 //! etcd's configuration file, read and written without changing the meaning of any value.
 //!
-//! etcd reads YAML 1.1, in which `off` is a boolean and `010` is octal, and YAML 1.2 emitters add or drop quotes around such
-//! values. Scalars are therefore held as source text: verbatim if they were unquoted, and as JSON strings otherwise.
+//! etcd reads YAML 1.1, in which `off` is a boolean and `010` is octal, and YAML 1.2 emitters add or drop quotes around
+//! such values. Scalars are therefore held as source text: verbatim if they were unquoted, and as JSON strings
+//! otherwise.
 
 use std::collections::BTreeMap;
 

@@ -24,7 +24,8 @@ pub(crate) struct BuiltInTemplate {
     pub(crate) is_rewritten_on_recovery: bool,
     /// True if the rendered file contains the server's credential.
     pub(crate) holds_secret: bool,
-    /// The names and templates of defaults for the server's environment variables. One that renders as empty is not set.
+    /// The names and templates of defaults for the server's environment variables. One that renders as empty is not
+    /// set.
     pub(crate) variables: &'static [(&'static str, &'static str)],
     /// The names and templates of further files to write to the data directory while the server has no data.
     pub(crate) initial_files: &'static [(&'static str, &'static str)],

@@ -64,7 +64,8 @@ impl RenderedConfigFile {
     }
 }
 
-/// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines only.
+/// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines
+/// only.
 pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String, ExecError> {
     if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
         return Ok(file.text.clone());
@@ -78,7 +79,8 @@ pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts as empty.
+/// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts
+/// as empty.
 pub(crate) fn read_previous(path: &Path) -> String {
     String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default()).into_owned()
 }

@@ -1,4 +1,4 @@
-//! The inputs and results of reconciling a server's own configuration with the decision.
+//! The inputs and results of reconciling a server's own configuration with the bootstrap decision.
 
 use std::path::{Path, PathBuf};
 

@@ -88,23 +88,23 @@ impl DataDir {
     /// placeholder server id.
     pub(crate) fn driver_inspected(driver: Box<dyn Driver>, place: ServerDataDirs, agent: NodeId) -> Self {
         let written = empty_dir_stamp(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
-        let blank = format!("{}:blank/{agent}-{written}", driver.kind().word());
-        Self::DriverInspected { driver, dirs: place, placeholder_id: blank }
+        let placeholder_id = format!("{}:blank/{agent}-{written}", driver.kind().word());
+        Self::DriverInspected { driver, dirs: place, placeholder_id }
     }
 
-    /// Creates a data directory for a server whose data no driver can read. `ours` lists the files that `exec`
+    /// Creates a data directory for a server whose data no driver can read. `generated` lists the files that `exec`
     /// generates, and `name` is the agent's name.
     pub(crate) fn generic(
         driver: Option<Box<dyn Driver>>,
         dir: &Path,
-        ours: &[PathBuf],
+        generated: &[PathBuf],
         name: &str,
     ) -> Result<Self, ExecError> {
         // Check now, so that files that `exec` writes later are not mistaken for writes by the server.
         let unwritten = is_unwritten(dir).map_err(|error| cannot_use(dir, error))?;
         Ok(Self::Generic {
             dir: dir.to_owned(),
-            generated: ours.to_owned(),
+            generated: generated.to_owned(),
             name: name.to_owned(),
             driver,
             unwritten,
@@ -114,16 +114,16 @@ impl DataDir {
     /// Inspects the directory and returns the server's id and data state.
     pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
-            Self::Generic { dir, generated: ours, name, unwritten, .. } => {
-                let found = inspect_dir(dir, ours, name).map_err(|error| cannot_use(dir, error))?;
+            Self::Generic { dir, generated, name, unwritten, .. } => {
+                let found = inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
                 Ok(DataDirInspection { unwritten: *unwritten && !found.has_state, ..found })
             }
-            Self::DriverInspected { driver, dirs: place, placeholder_id: blank } => {
+            Self::DriverInspected { driver, dirs: place, placeholder_id } => {
                 let identity = driver.look(place)?;
                 let has_state = identity.is_some();
                 let id = identity.as_ref().and_then(|identity| identity.server_id(driver.kind()));
                 Ok(DataDirInspection {
-                    server_id: id.map_or_else(|| blank.clone(), |id| id.to_string()),
+                    server_id: id.map_or_else(|| placeholder_id.clone(), |id| id.to_string()),
                     has_state,
                     group: identity.map(|identity| identity.group),
                     starts: driver.last_entry(place)?,
@@ -223,14 +223,14 @@ pub(crate) fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Inspects `dir`, creating it and the server id file if they are missing. The files in `ours` do not count as data. A
-/// new server id starts with `name`.
+/// Inspects `dir`, creating it and the server id file if they are missing. The files in `generated` do not count as
+/// data. A new server id starts with `name`.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or written.
-fn inspect_dir(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<DataDirInspection> {
+fn inspect_dir(dir: &Path, generated: &[PathBuf], name: &str) -> io::Result<DataDirInspection> {
     create_dir_inheriting_owner(dir)?;
-    let has_state = has_data(dir, ours)?;
+    let has_state = has_data(dir, generated)?;
     let file = dir.join(ID_FILE);
     let kept = match fs::read_to_string(&file) {
         Ok(kept) => kept.trim().to_owned(),
@@ -248,26 +248,26 @@ fn inspect_dir(dir: &Path, ours: &[PathBuf], name: &str) -> io::Result<DataDirIn
     Ok(DataDirInspection { server_id, has_state, group: None, starts, unwritten: false })
 }
 
-/// Returns true if `dir` contains anything that `exec` did not write. `ours` lists the output files of `exec`.
-pub(crate) fn has_data(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
+/// Returns true if `dir` contains anything that `exec` did not write. `generated` lists the output files of `exec`.
+pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     let place = |path: &PathBuf| Some(fs::canonicalize(parent_dir(path)).ok()?.join(path.file_name()?));
-    let ours: Vec<PathBuf> = ours.iter().filter_map(place).collect();
-    has_data_recursive(&fs::canonicalize(dir)?, &ours)
+    let generated: Vec<PathBuf> = generated.iter().filter_map(place).collect();
+    has_data_recursive(&fs::canonicalize(dir)?, &generated)
 }
 
 /// Returns true if `dir` contains anything other than the files of `exec` and the subdirectories that hold only such
 /// files.
-fn has_data_recursive(dir: &Path, ours: &[PathBuf]) -> io::Result<bool> {
+fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let (path, name) = (entry.path(), entry.file_name());
         // Match by prefix, because servers rewrite a configuration file through a temporary file named after it.
-        let begins_as = |ours: &PathBuf| {
-            path.as_os_str().as_encoded_bytes().starts_with(ours.as_os_str().as_encoded_bytes())
+        let begins_as = |generated: &PathBuf| {
+            path.as_os_str().as_encoded_bytes().starts_with(generated.as_os_str().as_encoded_bytes())
         };
-        let is_ours = IGNORED_ENTRIES.iter().any(|known| name == *known) || ours.iter().any(begins_as);
-        let leads_to_ours = ours.iter().any(|ours| ours.starts_with(&path));
-        if !is_ours && (!leads_to_ours || has_data_recursive(&path, ours)?) {
+        let is_ours = IGNORED_ENTRIES.iter().any(|known| name == *known) || generated.iter().any(begins_as);
+        let leads_to_ours = generated.iter().any(|generated| generated.starts_with(&path));
+        if !is_ours && (!leads_to_ours || has_data_recursive(&path, generated)?) {
             return Ok(true);
         }
     }
@@ -307,7 +307,7 @@ fn is_unwritten(dir: &Path) -> io::Result<bool> {
     Ok(is_recent && left == modification_stamp(dir)?)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command at the edge, which nobody repeats with a seed")]
+#[expect(clippy::disallowed_methods, reason = "`exec` is outside the deterministic core")]
 pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -332,12 +332,13 @@ fn empty_dir_stamp(dir: &Path) -> io::Result<String> {
 fn modification_stamp(dir: &Path) -> io::Result<String> {
     let found = fs::metadata(dir)?;
     // Not every file system records the creation time.
-    let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let created =
+        found.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
     let [seconds, nanoseconds] = [found.mtime(), found.mtime_nsec()];
-    Ok(format!("{:x}-{:x}-{seconds:x}.{nanoseconds:x}", found.ino(), born.as_nanos()))
+    Ok(format!("{:x}-{:x}-{seconds:x}.{nanoseconds:x}", found.ino(), created.as_nanos()))
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command at the edge, which nobody repeats with a seed")]
+#[expect(clippy::disallowed_methods, reason = "`exec` is outside the deterministic core")]
 fn new_id() -> String {
     uuid::Builder::from_random_bytes(rand::rng().random()).into_uuid().to_string()
 }
@@ -384,8 +385,8 @@ mod tests {
     fn generated_files_do_not_count_as_data() {
         let dir = std::env::temp_dir().join(format!("chronik-ours-{}", std::process::id()));
         create_dir_inheriting_owner(&dir.join("own")).unwrap();
-        let ours = [dir.join("own/its.conf")];
-        let has_state = || inspect_dir(&dir, &ours, "box").unwrap().has_state;
+        let generated = [dir.join("own/its.conf")];
+        let has_state = || inspect_dir(&dir, &generated, "box").unwrap().has_state;
         assert!(!has_state());
         for name in ["its.conf", "its.conf-7.tmp"] {
             fs::write(dir.join("own").join(name), "").unwrap();

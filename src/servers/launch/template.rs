@@ -61,14 +61,14 @@ impl TemplateRenderer {
     pub(crate) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
         let decision = bootstrap["decision"].as_str().unwrap_or_default().to_owned();
         let is_member = bootstrap["me"]["voter"] == true || bootstrap["members"].is_array();
-        let recovers = bootstrap["recover"] == true;
+        let is_recovering = bootstrap["recover"] == true;
         let founders = bootstrap["founders"].as_array().into_iter().flatten();
         let founders: Vec<&str> = founders.filter_map(|founder| founder["id"].as_str()).collect();
         let founders = founders.join(",");
         let (mut bootstrap, node) = (without_nulls(bootstrap), without_nulls(node));
         substitute_own_founder_id(&mut bootstrap, &node);
         let mut unsafe_texts = BTreeSet::new();
-        [&bootstrap, &node].into_iter().for_each(|answer| collect_unsafe(answer, &mut unsafe_texts));
+        [&bootstrap, &node].into_iter().for_each(|response| collect_unsafe(response, &mut unsafe_texts));
         let mut values = match bootstrap {
             Json::Object(values) => values,
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => Map::new(),
@@ -89,7 +89,7 @@ impl TemplateRenderer {
             variable_names: known,
             decision,
             is_member,
-            is_recovering: recovers,
+            is_recovering,
             founders,
         }
     }
@@ -173,8 +173,8 @@ fn without_nulls(value: Json) -> Json {
 
 /// Collects the strings in a response that could break out of a quoted string, list or line in a server's
 /// configuration. Remote nodes control these strings, so they could be used for injection.
-fn collect_unsafe(answer: &Json, found: &mut BTreeSet<String>) {
-    match answer {
+fn collect_unsafe(response: &Json, found: &mut BTreeSet<String>) {
+    match response {
         Json::String(text) if !text.chars().all(is_safe_char) => {
             found.insert(text.clone());
         }
@@ -328,8 +328,8 @@ mod tests {
     /// Without the id substitution, the server's own entry would appear twice or not at all.
     #[test]
     fn new_agent_with_founder_data_renders_as_that_founder() {
-        let mut anew = server(2, "b");
-        anew["id"] = "id-9".into();
+        let mut new_agent = server(2, "b");
+        new_agent["id"] = "id-9".into();
         let servers = json!([server(1, "a"), server(2, "b"), server(3, "c")]);
         let bootstrap = json!({"decision": "bootstrap", "cluster_id": "c1", "founders": servers, "voters": servers,
             "me": {"founder": true, "voter": true, "ordinal": 2}});
@@ -340,7 +340,7 @@ mod tests {
         for text in
             [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
         {
-            assert_eq!(fill(&anew, text).unwrap(), fill(&server(2, "b"), text).unwrap());
+            assert_eq!(fill(&new_agent, text).unwrap(), fill(&server(2, "b"), text).unwrap());
         }
     }
 

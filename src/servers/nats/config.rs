@@ -1,4 +1,5 @@
-//! NATS's effective configuration: flags override the file, and a later block replaces an earlier one (`server/opts.go`).
+//! NATS's effective configuration: flags override the file, and a later block replaces an earlier one
+//! (`server/opts.go`).
 
 use std::path::{Path, PathBuf};
 
@@ -14,27 +15,27 @@ const STORE_DIR_KEYS: &[&str] =
     &["jetstream.store_dir", "jetstream.storedir", "jetstream.store", "store_dir", "storedir"];
 
 /// Makes NATS read the generated file, followed by the user's configuration file if there is one.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let generated = NatsConfigOutline::parse(start, &[start.path])?;
-    let Some(named) = start.launch.flag(&["c", "config"]) else {
-        check(start, &generated, &generated)?;
-        return start.pass_file(Some("--config"));
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let generated = NatsConfigOutline::parse(context, &[context.path])?;
+    let Some(named) = context.launch.flag(&["c", "config"]) else {
+        check(context, &generated, &generated)?;
+        return context.pass_file(Some("--config"));
     };
-    if !named.is_literal() || start.launch.is_in_container() {
+    if !named.is_literal() || context.launch.is_in_container() {
         return Ok(());
     }
     let file = Path::new(&named.value);
-    let own = NatsConfigOutline::parse(start, &[file])?;
+    let own = NatsConfigOutline::parse(context, &[file])?;
     if own.includes_generated {
-        return check(start, &own, &generated);
+        return check(context, &own, &generated);
     }
-    if start.has_data && own.get(&["server_name"]).and(own.get(&["cluster.routes"])).is_some() {
+    if context.has_data && own.get(&["server_name"]).and(own.get(&["cluster.routes"])).is_some() {
         // A member of a cluster that predates the agents.
-        return store_dir_setting(start, &own).map_or(Ok(()), |store| start.check_data_dir(&store));
+        return store_dir_setting(context, &own).map_or(Ok(()), |store| context.check_data_dir(&store));
     }
-    check(start, &NatsConfigOutline::parse(start, &[start.path, file])?, &generated)?;
+    check(context, &NatsConfigOutline::parse(context, &[context.path, file])?, &generated)?;
     // Includes, unlike a copy, keep `nats-server --signal reload` working. Their paths must be relative.
-    let merged = resolve(start.path).with_added_extension("merged");
+    let merged = resolve(context.path).with_added_extension("merged");
     let root: PathBuf = merged.ancestors().skip(2).map(|_| "..").collect();
     let include = |file: &Path| {
         // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
@@ -44,36 +45,38 @@ pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecEr
         }
         Ok(format!("include \"{}{file}\"\n", root.display()))
     };
-    start.launch.replace_path(&named.value, &merged)?;
-    start.files.push(RenderedConfigFile::private(merged, include(start.path)? + &include(file)?));
+    context.launch.replace_path(&named.value, &merged)?;
+    context.files.push(RenderedConfigFile::private(merged, include(context.path)? + &include(file)?));
     Ok(())
 }
 
-fn store_dir_setting(start: &ConfigMergeContext<'_>, file: &NatsConfigOutline) -> Option<Setting> {
-    start.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE_DIR_KEYS))
+fn store_dir_setting(context: &ConfigMergeContext<'_>, file: &NatsConfigOutline) -> Option<Setting> {
+    context.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE_DIR_KEYS))
 }
 
 fn check(
-    start: &ConfigMergeContext<'_>,
+    context: &ConfigMergeContext<'_>,
     file: &NatsConfigOutline,
     generated: &NatsConfigOutline,
 ) -> Result<(), ExecError> {
-    let get = |flags: &[&str], keys: &[&str]| start.launch.flag(flags).or_else(|| file.get(keys));
+    let get = |flags: &[&str], keys: &[&str]| context.launch.flag(flags).or_else(|| file.get(keys));
     let expected = |key| generated.get(&[key]).map(|setting| setting.value).unwrap_or_default();
     let lost = |block: &str, key: &str| {
         let origin = file.get(&[block]).map_or_else(|| block.to_owned(), |block| block.origin);
         let cause = format!("{origin} replaces the generated block and has no `{key}`");
         config_error(cause, &format!("remove the block, or add `{key}` to it"))
     };
-    start.check_data_dir(&store_dir_setting(start, file).ok_or_else(|| lost("jetstream", "store_dir"))?)?;
+    context
+        .check_data_dir(&store_dir_setting(context, file).ok_or_else(|| lost("jetstream", "store_dir"))?)?;
     if let Some(name) = get(&["n", "name", "server_name"], &["server_name"]) {
         name.require(&expected("server_name"))?;
     }
     let routes = get(&["routes"], &["cluster.routes"]).ok_or_else(|| lost("cluster", "routes"))?;
-    if !start.has_data {
+    if !context.has_data {
         let name = get(&["cluster_name"], &["cluster.name"]).ok_or_else(|| lost("cluster", "name"))?;
         name.require(&expected("cluster.name"))?;
-        let is_member = |url: &str| start.text.contains(url.rsplit(['/', '@']).next().unwrap_or(url).trim());
+        let is_member =
+            |url: &str| context.text.contains(url.rsplit(['/', '@']).next().unwrap_or(url).trim());
         if routes.origin.starts_with('-') && routes.is_literal() && !routes.value.split(',').any(is_member) {
             return Err(routes.overrides_membership());
         }
@@ -81,18 +84,18 @@ fn check(
     let route = get(&["cluster", "cluster_listen"], &["cluster.port", "cluster.listen"]);
     let client = get(&["p", "port"], &["port", "listen"]);
     for (endpoint, listen) in [("nats-route", &route), ("nats", &client)] {
-        let port = start.evaluate(&format!("port(endpoint(node, '{endpoint}'))"))?;
+        let port = context.evaluate(&format!("port(endpoint(node, '{endpoint}'))"))?;
         // A server with data has already worked with these ports, for example behind a port mapping.
         listen
             .iter()
-            .filter(|_| !start.has_data)
+            .filter(|_| !context.has_data)
             .try_for_each(|listen| listen.require_port(endpoint, &port))?;
     }
     // NATS applies `host` and `listen` in random order.
     let listen = file.get(&["listen"]).map(|listen| listen.value).unwrap_or_default();
     let is_wider = |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
     match file.get(&["host", "net"]).filter(is_wider) {
-        Some(host) if start.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
+        Some(host) if context.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
             format!("{host}, but the server is to accept clients at {listen}"),
             "remove the setting; `--set bind=ADDRESS` restricts the listeners",
         )),

@@ -1,4 +1,5 @@
-//! An outline of a NATS configuration: its keys and scalar values, with includes followed. NATS itself validates the syntax.
+//! An outline of a NATS configuration: its keys and scalar values, with includes followed. NATS itself validates the
+//! syntax.
 
 use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 
@@ -20,9 +21,9 @@ pub(super) struct NatsConfigOutline {
 
 impl NatsConfigOutline {
     /// Parses the files in order into one set of settings.
-    pub(super) fn parse(start: &ConfigMergeContext<'_>, files: &[&Path]) -> Result<Self, ExecError> {
+    pub(super) fn parse(context: &ConfigMergeContext<'_>, files: &[&Path]) -> Result<Self, ExecError> {
         let mut outline = Self::default();
-        files.iter().try_for_each(|file| outline.include(start, file, "", 0))?;
+        files.iter().try_for_each(|file| outline.include(context, file, "", 0))?;
         Ok(outline)
     }
 
@@ -33,18 +34,24 @@ impl NatsConfigOutline {
 
     fn include(
         &mut self,
-        start: &ConfigMergeContext<'_>,
+        context: &ConfigMergeContext<'_>,
         file: &Path,
         prefix: &str,
         depth: usize,
     ) -> Result<(), ExecError> {
-        self.includes_generated |= start.is_generated(file);
-        self.parse_block(start, file, &mut tokens(&start.read(file)?).into_iter().peekable(), prefix, depth)
+        self.includes_generated |= context.is_generated(file);
+        self.parse_block(
+            context,
+            file,
+            &mut tokens(&context.read(file)?).into_iter().peekable(),
+            prefix,
+            depth,
+        )
     }
 
     fn parse_block(
         &mut self,
-        start: &ConfigMergeContext<'_>,
+        context: &ConfigMergeContext<'_>,
         file: &Path,
         tokens: &mut Peekable<vec::IntoIter<&str>>,
         prefix: &str,
@@ -65,21 +72,21 @@ impl NatsConfigOutline {
             if name.eq_ignore_ascii_case("include") {
                 // NATS treats an absolute path as relative, too.
                 let included = file.with_file_name(unquote(value).trim_start_matches('/'));
-                self.include(start, &included, prefix, depth + 1)?;
+                self.include(context, &included, prefix, depth + 1)?;
                 continue;
             }
             let key = format!("{prefix}{}", unquote(name).to_lowercase());
             let inner = format!("{key}.");
             let variable = value.strip_prefix('$').and_then(|name| {
                 let lower = name.to_lowercase();
-                self.get(&[&format!("{prefix}{lower}"), &lower]).or_else(|| start.launch.variable(name))
+                self.get(&[&format!("{prefix}{lower}"), &lower]).or_else(|| context.launch.variable(name))
             });
             let text = unquote(variable.as_ref().map_or(value, |variable| &variable.value));
             // `/` follows `.` in ASCII, so the range holds exactly the keys that begin with `inner`.
             self.settings.extract_if(inner.clone()..format!("{key}/"), |_, _| true).for_each(drop);
             self.settings.insert(key.clone(), Setting::in_file(file, &key, text));
             if value == "{" {
-                self.parse_block(start, file, tokens, &inner, depth + 1)?;
+                self.parse_block(context, file, tokens, &inner, depth + 1)?;
             }
             let mut open = usize::from(value == "[");
             while let Some(token) = tokens.next_if(|_| open > 0) {

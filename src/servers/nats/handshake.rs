@@ -1,7 +1,7 @@
 //! Opens a connection to the NATS client port, up to the server's `INFO` line and the TLS handshake.
 //!
-//! A server normally sends `INFO` in plain text and then upgrades to TLS. With `handshake_first` it sends nothing before the
-//! handshake, so it looks like a stalled server until the client speaks.
+//! A server normally sends `INFO` in plain text and then upgrades to TLS. With `handshake_first` it sends nothing
+//! before the handshake, so it looks like a stalled server until the client speaks.
 
 use std::{
     pin::pin,
@@ -75,7 +75,8 @@ impl Dialer {
                     info = &mut info => info,
                     opened = fallback => match opened {
                         Ok(opened) => return Ok(opened),
-                        // The fallback also fails on a server that is merely slow, so its error counts only if no INFO arrives.
+                        // The fallback also fails on a server that is merely slow, so its error counts only if no INFO
+                        // arrives.
                         Err(fault) => {
                             on_timeout = fault.clone();
                             info.await.map_err(|_| fault)

@@ -127,7 +127,8 @@ impl Inventory {
 
     /// Describes the first asset that is not fully replicated on `members`, which are peer ids.
     ///
-    /// Followers of a busy stream always trail their leader, so they only have to reach its position in the `earlier` inventory.
+    /// Followers of a busy stream always trail their leader, so they only have to reach its position in the `earlier`
+    /// inventory.
     pub(super) fn first_problem(&self, earlier: &Self, members: &BTreeSet<String>) -> Option<String> {
         self.0.iter().find_map(|(name, asset)| {
             let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };
@@ -139,8 +140,8 @@ impl Inventory {
                 ));
             }
             let target = earlier.0.get(name).and_then(Asset::leader_position).or(asset.leader_position());
-            // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A consumer's
-            // snapshot is its whole state.
+            // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
+            // consumer's snapshot is its whole state.
             let has_caught_up = |peer: &&Peer| {
                 let Some(position) = asset.positions.get(&peer.name) else { return false };
                 peer.is_active() && (Some(*position) >= target || name.consumer.is_some() && peer.current)

@@ -1,5 +1,6 @@
-//! RabbitMQ's effective configuration. Its start script sources rabbitmq-env.conf, so `RABBITMQ_NAME` there overrides the
-//! environment, while a bare `NAME` is only a fallback. conf.d overrides the main file, and advanced.config overrides both.
+//! RabbitMQ's effective configuration. Its start script sources rabbitmq-env.conf, so `RABBITMQ_NAME` there overrides
+//! the environment, while a bare `NAME` is only a fallback. conf.d overrides the main file, and advanced.config
+//! overrides both.
 
 use std::{
     fs,
@@ -17,24 +18,24 @@ use crate::servers::launch::{
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
 /// Makes RabbitMQ read the generated file, with the user's main file merged into it.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    if start.launch.is_in_container() {
-        start.launch.env.entry(CONFIG_FILE.into()).or_insert_with(|| start.path.into());
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    if context.launch.is_in_container() {
+        context.launch.env.entry(CONFIG_FILE.into()).or_insert_with(|| context.path.into());
         return Ok(());
     }
-    let variables = RabbitMqEnv::load(start)?;
-    check_identity(start, &variables)?;
+    let variables = RabbitMqEnv::load(context)?;
+    check_identity(context, &variables)?;
     let extra = variables.path("CONFIG_FILES", "conf.d/*.conf");
     let extra = if extra.is_dir() { extra.join("*") } else { extra }.display().to_string();
     let main = variables.path("CONFIG_FILE", "rabbitmq.conf");
     let main = if main.extension().is_none() { main.with_extension("conf") } else { main };
     // Peer discovery runs only on a node without data.
-    if !start.has_data {
-        check_discovery(start, &variables, &extra)?;
+    if !context.has_data {
+        check_discovery(context, &variables, &extra)?;
     }
     let is_named = variables.exact(CONFIG_FILE);
-    let is_extra = glob::Pattern::new(&extra).is_ok_and(|pattern| pattern.matches_path(start.path));
-    if is_named.is_some() && (is_extra || start.is_generated(&main)) {
+    let is_extra = glob::Pattern::new(&extra).is_ok_and(|pattern| pattern.matches_path(context.path));
+    if is_named.is_some() && (is_extra || context.is_generated(&main)) {
         return Ok(());
     }
     let is_classic = !main.with_extension("conf").exists() && main.with_extension("config").exists()
@@ -42,35 +43,39 @@ pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecEr
     if let Some(named) = is_named.filter(|it| it.origin != CONFIG_FILE || is_classic || !it.is_literal()) {
         let cause = format!("{named}, so RabbitMQ would not read the cluster settings");
         let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
-        return if start.has_data { Ok(()) } else { Err(config_error(cause, fix)) };
+        return if context.has_data { Ok(()) } else { Err(config_error(cause, fix)) };
     }
-    let is_rendered = start.files.iter().any(|file| file.path == main);
-    if (main.is_file() || is_rendered) && !is_classic && !start.is_generated(&main) {
-        merge(start, &main)?;
+    let is_rendered = context.files.iter().any(|file| file.path == main);
+    if (main.is_file() || is_rendered) && !is_classic && !context.is_generated(&main) {
+        merge(context, &main)?;
     }
-    start.launch.unset(CONFIG_FILE);
-    start.launch.env.insert(CONFIG_FILE.into(), std::path::absolute(start.path).unwrap_or_default().into());
+    context.launch.unset(CONFIG_FILE);
+    context
+        .launch
+        .env
+        .insert(CONFIG_FILE.into(), std::path::absolute(context.path).unwrap_or_default().into());
     Ok(())
 }
 
-fn check_identity(start: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> Result<(), ExecError> {
-    let wrapper = start.launch.wrapper();
+fn check_identity(context: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> Result<(), ExecError> {
+    let wrapper = context.launch.wrapper();
     let keeps_environment = wrapper
         .iter()
         .any(|word| word.starts_with("--preserve-env") || word.starts_with('-') && word.contains('E'));
-    if wrapper.iter().any(|word| Path::new(word).ends_with("sudo")) && !keeps_environment && !start.has_data {
+    if wrapper.iter().any(|word| Path::new(word).ends_with("sudo")) && !keeps_environment && !context.has_data
+    {
         return Err(config_error("sudo would drop the variables with the cluster settings", "use `sudo -E`"));
     }
     let own_dir = variables.get("MNESIA_DIR");
     let base = variables.get("MNESIA_BASE");
-    own_dir.as_ref().or(base.as_ref()).map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    own_dir.as_ref().or(base.as_ref()).map_or(Ok(()), |dir| context.check_data_dir(dir))?;
     let Some(name) = variables.get("NODENAME").filter(|name| name.is_literal() && name.value.contains('@'))
     else {
         return Ok(());
     };
-    let host = start.evaluate("host(endpoint(node, 'rabbitmq'))")?;
+    let host = context.evaluate("host(endpoint(node, 'rabbitmq'))")?;
     let fix = "start the agent with --endpoint rabbitmq=HOST:25672 for the node rabbit@HOST";
-    if !start.has_data && name.value != format!("rabbit@{host}") {
+    if !context.has_data && name.value != format!("rabbit@{host}") {
         let cause = format!("{name}, but the other nodes look for rabbit@{host}");
         return Err(config_error(cause, &format!("remove the setting, or {fix}")));
     }
@@ -87,19 +92,19 @@ fn check_identity(start: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> Re
 }
 
 fn check_discovery(
-    start: &ConfigMergeContext<'_>,
+    context: &ConfigMergeContext<'_>,
     variables: &RabbitMqEnv,
     extra: &str,
 ) -> Result<(), ExecError> {
-    for file in glob_files(extra).into_iter().filter(|file| !start.is_generated(file)) {
+    for file in glob_files(extra).into_iter().filter(|file| !context.is_generated(file)) {
         if let Some((key, _)) =
-            start.read(&file)?.lines().filter_map(parse_assignment).find(|pair| selects_peers(*pair))
+            context.read(&file)?.lines().filter_map(parse_assignment).find(|pair| selects_peers(*pair))
         {
             return Err(Setting::in_file(&file, key, "").overrides_membership());
         }
     }
     let file = variables.path("ADVANCED_CONFIG_FILE", "advanced.config");
-    let text = if file.is_file() { start.read(&file)? } else { String::new() };
+    let text = if file.is_file() { context.read(&file)? } else { String::new() };
     let code: String = text.lines().filter_map(|line| line.split('%').next()).collect();
     let flags = ["SERVER_START_ARGS", "SERVER_ADDITIONAL_ERL_ARGS"].map(|name| variables.get(name));
     for key in ["cluster_nodes", "peer_discovery_backend"] {
@@ -108,7 +113,7 @@ fn check_discovery(
             return Err(own.overrides_membership());
         }
     }
-    match (variables.get("ERLANG_COOKIE").filter(Setting::is_literal), start.evaluate("cookie")) {
+    match (variables.get("ERLANG_COOKIE").filter(Setting::is_literal), context.evaluate("cookie")) {
         (Some(own), Ok(cookie)) => own.require_secret(&cookie),
         _ => Ok(()),
     }
@@ -116,10 +121,10 @@ fn check_discovery(
 
 /// Merges the user's settings with the generated ones. The user's settings take precedence, except for cluster
 /// formation.
-fn merge(start: &mut ConfigMergeContext<'_>, file: &Path) -> Result<(), ExecError> {
-    let generated = std::mem::take(&mut start.text);
+fn merge(context: &mut ConfigMergeContext<'_>, file: &Path) -> Result<(), ExecError> {
+    let generated = std::mem::take(&mut context.text);
     let mut ours: Vec<&str> = generated.lines().collect();
-    for line in start.read(file)?.lines() {
+    for line in context.read(file)?.lines() {
         if let Some((key, value)) = parse_assignment(line) {
             let is_same = |line: &&str| {
                 let is_listener = key.starts_with("listeners.tcp") && line.starts_with("listeners.tcp");
@@ -128,14 +133,14 @@ fn merge(start: &mut ConfigMergeContext<'_>, file: &Path) -> Result<(), ExecErro
             if selects_peers((key, value))
                 || key.starts_with("cluster_formation.") && ours.iter().any(is_same)
             {
-                start.note_replaced(&Setting::in_file(file, key, value));
+                context.note_replaced(&Setting::in_file(file, key, value));
                 continue;
             }
             ours.retain(|line| !is_same(line));
         }
-        start.text.extend([line, "\n"]);
+        context.text.extend([line, "\n"]);
     }
-    start.text.extend(ours.into_iter().flat_map(|line| [line, "\n"]));
+    context.text.extend(ours.into_iter().flat_map(|line| [line, "\n"]));
     Ok(())
 }
 
@@ -149,18 +154,18 @@ fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     Some((key.trim(), value.trim()))
 }
 
-/// The environment and the assignments in rabbitmq-env.conf. That file is never executed: `exec` may run as root, and the file
-/// belongs to the rabbitmq user.
+/// The environment and the assignments in rabbitmq-env.conf. That file is never executed: `exec` may run as root, and
+/// the file belongs to the rabbitmq user.
 struct RabbitMqEnv {
     launch: ServerCommandLine,
     file: Vec<(String, Setting)>,
 }
 
 impl RabbitMqEnv {
-    fn load(start: &ConfigMergeContext<'_>) -> Result<Self, ExecError> {
-        let mut variables = Self { launch: start.launch.clone(), file: Vec::new() };
+    fn load(context: &ConfigMergeContext<'_>) -> Result<Self, ExecError> {
+        let mut variables = Self { launch: context.launch.clone(), file: Vec::new() };
         let path = variables.path("CONF_ENV_FILE", "rabbitmq-env.conf");
-        let text = if path.is_file() { start.read(&path)? } else { String::new() };
+        let text = if path.is_file() { context.read(&path)? } else { String::new() };
         for word in text.lines().filter_map(shlex::split).flatten() {
             let setting = parse_assignment(&word)
                 .map(|(key, value)| (key.to_owned(), Setting::in_file(&path, key, value)));

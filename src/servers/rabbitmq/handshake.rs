@@ -98,8 +98,8 @@ async fn detect_plain_text(url: &Url) -> Option<Fault> {
     ))
 }
 
-/// Forwards handshake messages between `erl_dist` and the node. Over TLS, Erlang prefixes them with a four-byte length, whereas
-/// `erl_dist` supports only the two bytes used in plain text.
+/// Forwards handshake messages between `erl_dist` and the node. Over TLS, Erlang prefixes them with a four-byte length,
+/// whereas `erl_dist` supports only the two bytes used in plain text.
 struct Relay<'a> {
     local: DuplexStream,
     remote: &'a mut dyn Stream,

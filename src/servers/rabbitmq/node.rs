@@ -1,7 +1,7 @@
 //! Evaluates the driver's Erlang scripts on a RabbitMQ node, as `rabbitmqctl eval` does.
 //!
-//! A script checks all queues in one round trip, and a change completes even if the agent stops. Scripts are constants; queue
-//! and node names reach them only as JSON data.
+//! A script checks all queues in one round trip, and a change completes even if the agent stops. Scripts are constants;
+//! queue and node names reach them only as JSON data.
 
 use std::io;
 

@@ -47,7 +47,8 @@ pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
     vec![steps.collect()]
 }
 
-/// Plans the next stage of removing `node`, or explains why that is unsafe. Call it again with a new inventory after each stage.
+/// Plans the next stage of removing `node`, or explains why that is unsafe. Call it again with a new inventory after
+/// each stage.
 pub(super) fn remove<'a>(
     inventory: &'a Inventory,
     node: &'a str,
@@ -220,7 +221,8 @@ mod tests {
         assert_ne!(unsafe_step(true), None, "the mutant must be caught");
     }
 
-    /// Checks every assignment of absent, lagging and in-sync replicas to five nodes. The mutant treats every replica as in sync.
+    /// Checks every assignment of absent, lagging and in-sync replicas to five nodes. The mutant treats every replica
+    /// as in sync.
     fn unsafe_step(is_mutant: bool) -> Option<String> {
         for (state, size) in (0..3_u32.pow(5)).flat_map(|state| (1..=5).map(move |size| (state, size))) {
             let at_least = |level| -> String {

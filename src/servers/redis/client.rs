@@ -105,7 +105,8 @@ impl RedisClient {
         let attempt = || Box::pin(async { exchange(self.connect().await?).await });
         let retried = async {
             match attempt().await {
-                // Sentinel disconnects all clients when it reconfigures a server. A server that has exited refuses the retry.
+                // Sentinel disconnects all clients when it reconfigures a server. A server that has exited refuses the
+                // retry.
                 Err(Fault::Broken(_)) => attempt().await,
                 result => result,
             }

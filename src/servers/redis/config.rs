@@ -1,4 +1,5 @@
-//! Redis's effective configuration: the file in the first argument with its includes, then the flags. The last directive wins.
+//! Redis's effective configuration: the file in the first argument with its includes, then the flags. The last
+//! directive wins.
 
 use std::path::Path;
 
@@ -14,51 +15,52 @@ const MERGED_MARKER: &str = "# Merged by chronik-agent from the user's file and 
 /// The maximum include depth, which stops include cycles.
 const MAX_DEPTH: usize = 16;
 
-/// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was started with.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    if !start.launch.names_server() || start.launch.is_in_container() {
+/// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was
+/// started with.
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    if !context.launch.names_server() || context.launch.is_in_container() {
         return Ok(());
     }
-    let arguments = start.launch.arguments();
+    let arguments = context.launch.arguments();
     let named = arguments.first().filter(|word| !word.starts_with("--"));
     if named.is_some_and(|file| file.contains('$')) || arguments.iter().any(|word| word == "--sentinel") {
         return Ok(());
     }
-    let generated = RedisDirectives::load(start, Some(start.path), &[])?;
-    let own = RedisDirectives::load(start, named.map(Path::new), &arguments)?;
+    let generated = RedisDirectives::load(context, Some(context.path), &[])?;
+    let own = RedisDirectives::load(context, named.map(Path::new), &arguments)?;
     if own.includes_generated {
-        return check(start, &own, &generated);
+        return check(context, &own, &generated);
     }
-    if named.is_some() && start.is_kept && !start.text.contains(MERGED_MARKER) {
+    if named.is_some() && context.is_kept && !context.text.contains(MERGED_MARKER) {
         // Redis got its data while running from the user's file, so that file records its role.
-        return check(start, &own, &generated);
+        return check(context, &own, &generated);
     }
     let Some(file) = named else {
-        let path = start.path.display();
+        let path = context.path.display();
         let cause = format!("Redis would not read {path}, which holds its replication role");
         return Err(config_error(cause, "make that file its first argument, and put your settings there"));
     };
-    if !start.is_kept {
-        merge(start, Path::new(file), &generated)?;
+    if !context.is_kept {
+        merge(context, Path::new(file), &generated)?;
     }
-    check(start, &RedisDirectives::load(start, Some(start.path), &arguments)?, &generated)?;
-    start.use_copy_of(file)
+    check(context, &RedisDirectives::load(context, Some(context.path), &arguments)?, &generated)?;
+    context.use_copy_of(file)
 }
 
 fn merge(
-    start: &mut ConfigMergeContext<'_>,
+    context: &mut ConfigMergeContext<'_>,
     file: &Path,
     generated: &RedisDirectives,
 ) -> Result<(), ExecError> {
-    let mut own = RedisDirectives::load(start, Some(file), &[])?;
+    let mut own = RedisDirectives::load(context, Some(file), &[])?;
     // Ignore the defaults of the stock redis.conf, which are not a deliberate choice by the user.
     let stock = [("dir", "./"), ("port", "6379")];
     own.all.retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
-    check(start, &own, generated)?;
+    check(context, &own, generated)?;
     let is_remote =
         |bind: &Setting| bind.value.split(' ').any(|host| !is_loopback(host.trim_start_matches('-')));
-    let mut text = format!("{MERGED_MARKER}\n{}\n", start.read(file)?);
-    for line in start.text.clone().lines() {
+    let mut text = format!("{MERGED_MARKER}\n{}\n", context.read(file)?);
+    for line in context.text.clone().lines() {
         let key = line.split(' ').next().unwrap_or_default();
         match own.get(key).filter(|own| generated.get(key).is_some_and(|ours| ours.value != own.value)) {
             // The user's value is the stricter one.
@@ -71,40 +73,40 @@ fn merge(
                     "give the agent --server-secret-file, or change the setting",
                 ));
             }
-            Some(own) => start.note_replaced(own),
+            Some(own) => context.note_replaced(own),
             None => {}
         }
         text.extend([line, "\n"]);
     }
-    start.text = text;
+    context.text = text;
     Ok(())
 }
 
 fn check(
-    start: &ConfigMergeContext<'_>,
+    context: &ConfigMergeContext<'_>,
     own: &RedisDirectives,
     generated: &RedisDirectives,
 ) -> Result<(), ExecError> {
     if let Some(dir) = own.get("dir") {
-        start.check_data_dir(dir)?;
+        context.check_data_dir(dir)?;
     }
     if let Some(cluster) = own.get("cluster-enabled").filter(|own| own.value.eq_ignore_ascii_case("yes")) {
         return Err(cluster.overrides_membership());
     }
     // After a failover Redis records its role in its file. A flag would undo that at every start.
     let is_other = |own: &&Setting| generated.get("replicaof").is_none_or(|ours| ours.value != own.value);
-    let is_users = |own: &&Setting| !start.has_data || own.origin.starts_with('-');
+    let is_users = |own: &&Setting| !context.has_data || own.origin.starts_with('-');
     if let Some(master) = own.get("replicaof").filter(is_other).filter(is_users) {
         return Err(master.overrides_membership());
     }
-    let port = start.evaluate("port(endpoint(node, 'redis'))")?;
-    if !start.has_data
+    let port = context.evaluate("port(endpoint(node, 'redis'))")?;
+    if !context.has_data
         && own.get("tls-port").or(generated.get("tls-port")).is_none_or(|tls| tls.value != port)
     {
         own.get("port").map_or(Ok(()), |own| own.require_port("redis", &port))?;
     }
     for key in ["requirepass", "masterauth"] {
-        if let Some((own, ours)) = own.get(key).zip(generated.get(key)).filter(|_| !start.has_data) {
+        if let Some((own, ours)) = own.get(key).zip(generated.get(key)).filter(|_| !context.has_data) {
             own.require_secret(&ours.value)?;
         }
     }
@@ -120,16 +122,16 @@ struct RedisDirectives {
 
 impl RedisDirectives {
     fn load(
-        start: &ConfigMergeContext<'_>,
+        context: &ConfigMergeContext<'_>,
         file: Option<&Path>,
         arguments: &[String],
     ) -> Result<Self, ExecError> {
         let mut directives = Self::default();
-        file.map_or(Ok(()), |file| directives.include(start, file, 0))?;
+        file.map_or(Ok(()), |file| directives.include(context, file, 0))?;
         for flag in arguments.chunk_by(|_, next| !next.starts_with("--")).map(|words| words.join(" ")) {
             if let Some((key, value)) = flag.strip_prefix("--").and_then(|flag| flag.split_once(' ')) {
                 directives.add(
-                    start,
+                    context,
                     key,
                     Setting { origin: format!("--{key}"), value: value.to_owned() },
                     0,
@@ -145,27 +147,27 @@ impl RedisDirectives {
 
     fn include(
         &mut self,
-        start: &ConfigMergeContext<'_>,
+        context: &ConfigMergeContext<'_>,
         file: &Path,
         depth: usize,
     ) -> Result<(), ExecError> {
         if depth > MAX_DEPTH {
             return Err(config_error(format!("{} includes itself", file.display()), "remove the include"));
         }
-        self.includes_generated |= start.is_generated(file);
-        for line in start.read(file)?.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        self.includes_generated |= context.is_generated(file);
+        for line in context.read(file)?.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             let Some((key, value)) = line.split_once(char::is_whitespace) else { continue };
             let value = value.trim();
             let quoted = shlex::split(value).filter(|_| value.starts_with(['"', '\'']));
             let value = quoted.map_or_else(|| value.to_owned(), |words| words.join(" "));
-            self.add(start, key, Setting::in_file(file, key, value), depth)?;
+            self.add(context, key, Setting::in_file(file, key, value), depth)?;
         }
         Ok(())
     }
 
     fn add(
         &mut self,
-        start: &ConfigMergeContext<'_>,
+        context: &ConfigMergeContext<'_>,
         key: &str,
         setting: Setting,
         depth: usize,
@@ -179,10 +181,10 @@ impl RedisDirectives {
         let path = Path::new(self.get("dir").map_or("", |dir| &dir.value)).join(&setting.value);
         let pattern = path.display().to_string();
         let mut files = if pattern.contains(['*', '?', '[']) { glob_files(&pattern) } else { vec![path] };
-        if glob::Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches_path(start.path)) {
-            files.push(start.path.to_owned());
+        if glob::Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches_path(context.path)) {
+            files.push(context.path.to_owned());
             files.sort();
         }
-        files.iter().try_for_each(|file| self.include(start, file, depth + 1))
+        files.iter().try_for_each(|file| self.include(context, file, depth + 1))
     }
 }

@@ -1,8 +1,8 @@
 //! Planned failover of the local master without losing acknowledged writes.
 //!
-//! `SENTINEL FAILOVER` alone promotes a replica while the old master keeps acknowledging writes, which are later discarded. So
-//! writes are paused first, every replica that Sentinel could promote catches up, and the pause ends only when the old master has
-//! become a replica. The writes that were waiting then fail with `READONLY`.
+//! `SENTINEL FAILOVER` alone promotes a replica while the old master keeps acknowledging writes, which are later
+//! discarded. So writes are paused first, every replica that Sentinel could promote catches up, and the pause ends only
+//! when the old master has become a replica. The writes that were waiting then fail with `READONLY`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,8 +13,8 @@ use super::{
 };
 use crate::servers::driver::{Fault, ServerRequestError};
 
-/// Length of the pause if the agent dies: three times the template's `failover-timeout`. The pause also blocks the Sentinels'
-/// hello messages, so they consider the master down and replace it in that time.
+/// Length of the write pause if the agent dies: three times the template's `failover-timeout`. The pause also blocks
+/// the Sentinels' hello messages, so they consider the master down and replace it in that time.
 const PAUSE_MILLISECONDS: &str = "60000";
 
 /// Remembers a handover that timed out, so that a later poll can finish it.

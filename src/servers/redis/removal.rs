@@ -1,7 +1,7 @@
 //! Removal of a replica and its Sentinel.
 //!
-//! Sentinel cannot forget a single member. `SENTINEL RESET` forgets all of them and rediscovers those that are running, so the
-//! leaving member must be stopped first, and every other member must be connected.
+//! Sentinel cannot forget a single member. `SENTINEL RESET` forgets all of them and rediscovers those that are running,
+//! so the leaving member must be stopped first, and every other member must be connected.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! ZooKeeper's effective configuration: one properties file, named by the last argument of its main class or of `zkServer.sh`.
+//! ZooKeeper's effective configuration: one properties file, named by the last argument of its main class or of
+//! `zkServer.sh`.
 
 use std::{
     collections::BTreeMap,
@@ -14,36 +15,36 @@ use crate::servers::launch::{
 const COMMAND_WHITELIST_KEY: &str = "4lw.commands.whitelist";
 
 /// Makes ZooKeeper read the generated file. The user's file is copied into it, because ZooKeeper rewrites its file.
-pub(super) fn configure(start: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let generated = properties(start.path, &start.text);
-    generated.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
-    check_log_dir(start, &generated)?;
-    let Some((word, file)) = config_file_argument(start) else { return start.pass_file(None) };
-    if start.is_generated(&file) || word.contains('$') || start.launch.is_in_container() {
+pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let generated = properties(context.path, &context.text);
+    generated.get("dataDir").map_or(Ok(()), |dir| context.check_data_dir(dir))?;
+    check_log_dir(context, &generated)?;
+    let Some((word, file)) = config_file_argument(context) else { return context.pass_file(None) };
+    if context.is_generated(&file) || word.contains('$') || context.launch.is_in_container() {
         return Ok(());
     }
-    let own = properties(&file, &start.read(&file)?);
-    own.get("dataDir").map_or(Ok(()), |dir| start.check_data_dir(dir))?;
+    let own = properties(&file, &context.read(&file)?);
+    own.get("dataDir").map_or(Ok(()), |dir| context.check_data_dir(dir))?;
     let is_membership =
         |key: &str| ["server.", "group.", "dynamicConfigFile"].iter().any(|it| key.starts_with(it));
     if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
         // With data, this is a member of a cluster that predates the agents.
-        return if start.has_data && !start.renderer.is_recovering() {
-            check_log_dir(start, &own)
+        return if context.has_data && !context.renderer.is_recovering() {
+            check_log_dir(context, &own)
         } else {
             Err(members.overrides_membership())
         };
     }
-    if !start.is_kept {
-        start.text = merge(start, generated, own)?;
+    if !context.is_kept {
+        context.text = merge(context, generated, own)?;
     }
-    start.use_copy_of(&word)
+    context.use_copy_of(&word)
 }
 
 /// Refuses to resume from snapshots without the transaction log, because the server would vote while missing writes
 /// that it has acknowledged.
-fn check_log_dir(start: &ConfigMergeContext<'_>, properties: &Properties) -> Result<(), ExecError> {
-    let applies = start.has_data && !start.renderer.is_recovering() && !start.launch.is_in_container();
+fn check_log_dir(context: &ConfigMergeContext<'_>, properties: &Properties) -> Result<(), ExecError> {
+    let applies = context.has_data && !context.renderer.is_recovering() && !context.launch.is_in_container();
     match properties.get("dataLogDir") {
         Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => Err(config_error(
             format!("{dir}, which has no transaction log although the server has data"),
@@ -54,21 +55,21 @@ fn check_log_dir(start: &ConfigMergeContext<'_>, properties: &Properties) -> Res
 }
 
 /// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to.
-fn config_file_argument(start: &ConfigMergeContext<'_>) -> Option<(String, PathBuf)> {
-    let arguments = start.launch.arguments();
+fn config_file_argument(context: &ConfigMergeContext<'_>) -> Option<(String, PathBuf)> {
+    let arguments = context.launch.arguments();
     let action =
         arguments.iter().position(|word| ["start", "start-foreground", "restart"].contains(&&**word));
-    let word = arguments.get(action.map_or(0, |at| at + 1)).filter(|_| start.launch.names_server());
+    let word = arguments.get(action.map_or(0, |at| at + 1)).filter(|_| context.launch.names_server());
     let word = word.filter(|word| !word.contains('>'))?.clone();
     // zkServer.sh looks up a bare name in its configuration directory.
-    let dir = start.launch.flag(&["config"]).or_else(|| start.launch.variable("ZOOCFGDIR"));
+    let dir = context.launch.flag(&["config"]).or_else(|| context.launch.variable("ZOOCFGDIR"));
     let dir = dir.as_ref().map_or("/etc/zookeeper/conf", |dir| &dir.value);
     let file = Path::new(if action.is_some() && !word.contains('/') { dir } else { "" }).join(&word);
     Some((word, file))
 }
 
 fn merge(
-    start: &ConfigMergeContext<'_>,
+    context: &ConfigMergeContext<'_>,
     mut merged: Properties,
     own: Properties,
 ) -> Result<String, ExecError> {
@@ -79,7 +80,7 @@ fn merge(
                 // The member's `server.N` line holds the port.
                 setting.require_port(
                     "client",
-                    &start.evaluate("port(endpoint(node, 'client', 'zk-client'))")?,
+                    &context.evaluate("port(endpoint(node, 'client', 'zk-client'))")?,
                 )?;
                 continue;
             }

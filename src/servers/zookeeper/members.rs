@@ -163,21 +163,21 @@ impl Server {
 impl FromStr for ZooKeeperMembership {
     type Err = String;
 
-    fn from_str(answer: &str) -> Result<Self, String> {
+    fn from_str(reply: &str) -> Result<Self, String> {
         let value = |key: &str| {
-            let mut values = answer.lines().filter_map(|line| line.split_once('='));
+            let mut values = reply.lines().filter_map(|line| line.split_once('='));
             values.find(|(name, _)| *name == key).map(|(_, value)| value)
         };
         let none = |key: &str| format!("the configuration has no valid {key}");
         let me = value("serverId").and_then(|id| id.parse().ok()).ok_or_else(|| none("serverId"))?;
         // The version is missing if the configuration has never been changed or adopted from other members.
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
-        let servers = answer.lines().filter(|line| line.starts_with("server.")).map(str::parse);
+        let servers = reply.lines().filter(|line| line.starts_with("server.")).map(str::parse);
         let list = Self {
             local_id: me,
             version: version.map_err(|_| none("version"))?,
             servers: servers.collect::<Result<_, _>>()?,
-            has_groups: answer.lines().any(|line| line.starts_with("group.")),
+            has_groups: reply.lines().any(|line| line.starts_with("group.")),
             // A disabled port is reported as -1.
             client_port: value("clientPort").and_then(|port| port.parse().ok()),
             secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
@@ -263,9 +263,9 @@ mod tests {
 
     #[test]
     fn peer_client_address_uses_tls_port_and_avoids_loopback() {
-        let answer = CONF_REPLY.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
-        assert_eq!(client_addresses(&answer, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
-        assert_eq!(client_addresses(&answer, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+        let reply = CONF_REPLY.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
+        assert_eq!(client_addresses(&reply, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
+        assert_eq!(client_addresses(&reply, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
     }
 
     #[test]
@@ -280,22 +280,22 @@ mod tests {
         assert_eq!(hierarchical.full_replacement(&promoted, None), None);
     }
 
-    fn client_addresses(answer: &str, is_secure: bool) -> Vec<String> {
-        let list: ZooKeeperMembership = answer.parse().unwrap();
+    fn client_addresses(reply: &str, is_secure: bool) -> Vec<String> {
+        let list: ZooKeeperMembership = reply.parse().unwrap();
         let addresses = list.servers.iter().map(|server| list.client_address(server, is_secure).unwrap());
         addresses.map(|(host, port)| authority(&host, port)).collect()
     }
 
     #[test]
     fn rejects_invalid_conf_replies() {
-        for (answer, error) in [
+        for (reply, error) in [
             ("", "the configuration has no valid serverId"),
             ("serverId=1\nversion=0", "it is not a member of an ensemble"),
             ("serverId=1\nversion=x", "the configuration has no valid version"),
             ("serverId=1\nserver.1=a:1", "invalid server line \"server.1=a:1\""),
             ("serverId=1\nserver.1=a:1:2;3\nserver.=", "invalid server line \"server.=\""),
         ] {
-            assert_eq!(answer.parse::<ZooKeeperMembership>().unwrap_err(), error);
+            assert_eq!(reply.parse::<ZooKeeperMembership>().unwrap_err(), error);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The `reconfig` request, sent in its own session over the client protocol (`zookeeper.jute`: length-prefixed frames of big-endian
-//! fields).
+//! The `reconfig` request, sent in its own session over the client protocol (`zookeeper.jute`: length-prefixed frames
+//! of big-endian fields).
 
 use super::client::ZooKeeperClient;
 use crate::servers::{
@@ -31,19 +31,19 @@ pub(super) struct Reconfiguration {
 
 /// Applies `change`; `password` is that of the user `super`.
 pub(super) async fn reconfigure(
-    port: &ZooKeeperClient,
+    client: &ZooKeeperClient,
     password: Option<&str>,
     change: &Reconfiguration,
 ) -> Result<(), ServerRequestError> {
-    send_reconfig(port, password, change).await.map_err(|fault| port.fault(RECONFIGURE, fault))
+    send_reconfig(client, password, change).await.map_err(|fault| client.fault(RECONFIGURE, fault))
 }
 
 async fn send_reconfig(
-    port: &ZooKeeperClient,
+    client: &ZooKeeperClient,
     password: Option<&str>,
     change: &Reconfiguration,
 ) -> Result<(), Fault> {
-    let mut stream = port.connect().await?;
+    let mut stream = client.connect().await?;
     // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
     let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
     exchange(&mut stream, greeting).await?;
@@ -58,10 +58,10 @@ async fn send_reconfig(
     let frame = Frame::default().int(1).int(OP_RECONFIGURE);
     let frame =
         frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version);
-    let answer = exchange(&mut stream, frame).await?;
+    let reply = exchange(&mut stream, frame).await?;
     // Ignore errors: the server expires the session anyway.
     exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
-    check_reply_code(&answer)
+    check_reply_code(&reply)
 }
 
 /// A builder for a message in ZooKeeper's wire format.

@@ -21,8 +21,8 @@ fn name() -> Name {
 }
 
 /// Starts simulated servers with these behaviours, and returns a client for them.
-fn servers(plays: &[Play]) -> (NameServerPool, Vec<NameServer>) {
-    let running: Vec<_> = plays.iter().copied().map(NameServer::start).collect();
+fn servers(behaviours: &[Play]) -> (NameServerPool, Vec<NameServer>) {
+    let running: Vec<_> = behaviours.iter().copied().map(NameServer::start).collect();
     (
         NameServerPool::new(
             Arc::new(SocketDnsNetwork),
@@ -36,8 +36,8 @@ fn servers(plays: &[Play]) -> (NameServerPool, Vec<NameServer>) {
 
 /// Returns the result of one query, and the number of queries that each server received, not counting retransmissions.
 /// Errors show each server's position instead of its port.
-async fn query_servers(plays: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
-    let (servers, running) = servers(plays);
+async fn query_servers(behaviours: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
+    let (servers, running) = servers(behaviours);
     let answer = servers.query(&name(), RecordType::A).await.map_err(|error| {
         running.iter().zip(1..).fold(error, |error, (server, position)| {
             error.replace(&format!("{} ", server.addr), &format!("127.0.0.1:{position} "))
@@ -47,8 +47,8 @@ async fn query_servers(plays: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, 
 }
 
 /// Resolves the name with hickory's own `Resolver`, which queries `parallel` servers at a time, in the given order.
-async fn ask_hickory(plays: &[Play], parallel: usize) -> Result<Lookup, NetError> {
-    let (_, running) = servers(plays);
+async fn ask_hickory(behaviours: &[Play], parallel: usize) -> Result<Lookup, NetError> {
+    let (_, running) = servers(behaviours);
     let configs = running.iter().map(|server| {
         let mut config = NameServerConfig::udp_and_tcp(server.addr.ip());
         config.connections.iter_mut().for_each(|connection| connection.port = server.addr.port());
@@ -66,11 +66,12 @@ async fn ask_hickory(plays: &[Play], parallel: usize) -> Result<Lookup, NetError
 
 /// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
 async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
-    let results =
-        rows.iter().map(async |plays| tokio::join!(query_servers(plays), ask_hickory(plays, parallel)));
-    for (plays, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
-        assert!(matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))), "{plays:?}: {ours:?}");
-        assert!(hickory.is_err(), "{plays:?}: {hickory:?}");
+    let results = rows
+        .iter()
+        .map(async |behaviours| tokio::join!(query_servers(behaviours), ask_hickory(behaviours, parallel)));
+    for (behaviours, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
+        assert!(matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))), "{behaviours:?}: {ours:?}");
+        assert!(hickory.is_err(), "{behaviours:?}: {hickory:?}");
     }
 }
 
@@ -118,12 +119,12 @@ async fn resolves_if_any_server_works() {
         &[EdnsSilent],
         &[Play::Malformed, Good],
     ];
-    for (plays, (answer, asked)) in
-        rows.iter().zip(join_all(rows.iter().map(|plays| query_servers(plays))).await)
+    for (behaviours, (answer, asked)) in
+        rows.iter().zip(join_all(rows.iter().map(|behaviours| query_servers(behaviours))).await)
     {
         assert!(
             matches!(answer, Ok(ConclusiveDnsAnswer::Records(_))),
-            "{plays:?}: {answer:?}, asked {asked:?}"
+            "{behaviours:?}: {answer:?}, asked {asked:?}"
         );
     }
 }
@@ -143,9 +144,9 @@ async fn queries_servers_in_order_until_one_answers() {
         (vec![EdnsCode(FormErr)], vec![2]),
         (vec![Silent, Code(NXDomain)], vec![2, 1]),
     ];
-    let asked = join_all(rows.iter().map(|(plays, _)| query_servers(plays))).await;
-    for ((plays, times), (answer, asked)) in rows.into_iter().zip(asked) {
-        assert_eq!(asked, times, "{plays:?}: {answer:?}");
+    let asked = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
+    for ((behaviours, times), (answer, asked)) in rows.into_iter().zip(asked) {
+        assert_eq!(asked, times, "{behaviours:?}: {answer:?}");
     }
 }
 
@@ -204,9 +205,9 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
             nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)"),
         ),
     ];
-    let asked = join_all(rows.iter().map(|(plays, _)| query_servers(plays))).await;
-    for ((plays, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
-        assert_eq!(answer, outcome, "{plays:?}, asked {asked:?}");
+    let asked = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
+    for ((behaviours, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
+        assert_eq!(answer, outcome, "{behaviours:?}, asked {asked:?}");
     }
 }
 

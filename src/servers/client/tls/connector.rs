@@ -96,9 +96,11 @@ fn in_file(path: &Path, problem: &dyn std::fmt::Display) -> String {
     format!("{}: {problem}", path.display())
 }
 
-/// Standard verification, plus pinning: a self-signed certificate that is itself in the CA file is accepted for any host name while it is valid.
+/// Standard verification, plus pinning: a self-signed certificate that is itself in the CA file is accepted for any
+/// host name while it is valid.
 ///
-/// The certificate of `etcd --auto-tls` needs this: it names the listen address, often 0.0.0.0, and newer versions mark it as a CA.
+/// The certificate of `etcd --auto-tls` needs this: it names the listen address, often 0.0.0.0, and newer versions mark
+/// it as a CA.
 #[derive(Debug)]
 struct Verifier {
     standard: Arc<WebPkiServerVerifier>,
