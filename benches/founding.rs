@@ -88,15 +88,18 @@ fn measure_bootstrap(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
     let mut offsets: [f64; SERVERS] = std::array::from_fn(|_| rng.random_range(0.0..=args.spread_s));
     offsets[0] = 0.0;
     offsets.shuffle(rng);
-    let told = read_decisions(&offsets);
-    let answers: Vec<_> =
-        told.iter().map(|told| [&told.answer["cluster_id"], &told.answer["founders"]]).collect();
+    let decision = read_decisions(&offsets);
+    let answers: Vec<_> = decision
+        .iter()
+        .map(|decision| [&decision.answer["cluster_id"], &decision.answer["founders"]])
+        .collect();
     assert!(
         answers.iter().all(|answer| *answer == answers[0]),
         "the agents bootstrapped different clusters: {answers:?}"
     );
-    let last = told.iter().map(|told| told.started).max().unwrap();
-    let each: Vec<f64> = told.iter().map(|told| rounded((told.decided - last).as_secs_f64(), 4)).collect();
+    let last = decision.iter().map(|decision| decision.started).max().unwrap();
+    let each: Vec<f64> =
+        decision.iter().map(|decision| rounded((decision.decided - last).as_secs_f64(), 4)).collect();
     let seconds = each.iter().copied().fold(0.0, f64::max);
     let offsets = offsets.map(|offset| rounded(offset, 3));
     line.print(

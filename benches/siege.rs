@@ -58,10 +58,10 @@ fn main() -> ExitCode {
         faults::dos::envelope::CORPUS.set(corpus).unwrap();
     }
     let mut all_hold = true;
-    let sieges =
+    let key_modes =
         [(AttackKeyMode::None, "none"), (AttackKeyMode::Set, "set"), (AttackKeyMode::Stolen, "stolen")];
     for (keys, name) in
-        sieges.into_iter().filter(|(_, name)| args.keys.as_deref().is_none_or(|keys| keys == *name))
+        key_modes.into_iter().filter(|(_, name)| args.keys.as_deref().is_none_or(|keys| keys == *name))
     {
         let line = BenchResultLine::begin();
         let rows = run_attacks(args.seconds, keys);

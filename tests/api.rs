@@ -333,17 +333,17 @@ fn event_stream_reports_members_failures_and_shutdown() {
     poll_until(Duration::from_secs(30), || {
         match other.get("/v1/members").json()["members"].as_array().unwrap().len() {
             2 => Ok(()),
-            count => Err(format!("{count} know each other")),
+            count => Err(format!("{count} members are listed")),
         }
     });
     other.kill();
     let mut failed = |ServerSentEvent { name, data }: &ServerSentEvent| {
         name == "member" && data["name"] == "other" && data["status"] == "failed"
     };
-    let told = events.find(&mut failed).expect("it is told that a member failed").data;
+    let failure = events.find(&mut failed).expect("no event reported the failed member").data;
     let members = agent.get("/v1/members").json();
     let listed = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "other");
-    assert_eq!((&told["id"], &told["since"]), (&listed.unwrap()["id"], &listed.unwrap()["since"]));
+    assert_eq!((&failure["id"], &failure["since"]), (&listed.unwrap()["id"], &listed.unwrap()["since"]));
     agent.signal("TERM");
     // The stream ends too, or this would not return.
     events.for_each(drop);

@@ -28,11 +28,7 @@ fn usage_errors_exit_64_but_help_does_not() {
     assert_eq!(run(["--bnd", "x"]).code, 64);
     assert_eq!(run(["members", "--stats", "alive"]).code, 64);
     assert_eq!(run(["wait", "--for", "luck"]).code, 64);
-    assert_eq!(
-        run(["--cluster", "x", "members"]).code,
-        64,
-        "a flag of the agent means nothing to its client"
-    );
+    assert_eq!(run(["--cluster", "x", "members"]).code, 64, "subcommands must reject the agent's flags");
     assert_eq!(run(["--help"]).code, 0);
     assert_eq!(run(["--version"]).stdout, format!("chronik-agent {}\n", env!("VERSION_WITH_COMMIT")));
     assert_eq!(run(["-V"]).stdout.split_whitespace().nth(1), Some(env!("CARGO_PKG_VERSION")));
@@ -123,7 +119,7 @@ fn check_prints_full_startup_plan() {
 
 #[test]
 fn check_reports_that_join_only_overrides_bootstrap_expect() {
-    let founding = |flags: &[&str]| {
+    let bootstrap_line = |flags: &[&str]| {
         let own = [
             "--check",
             "--bind",
@@ -141,12 +137,12 @@ fn check_reports_that_join_only_overrides_bootstrap_expect() {
     };
     let overruled = "regardless of --bootstrap-expect 3";
     assert_eq!(
-        founding(&["--join-only"]),
+        bootstrap_line(&["--join-only"]),
         format!("never: joins a cluster that others bootstrap, {overruled}")
     );
     let id = "0191b3a0-0000-7000-8000-000000000001";
     let expected = format!("never: joins cluster {id} or none, {overruled}");
-    assert_eq!(founding(&["--cluster-id", id]), expected);
+    assert_eq!(bootstrap_line(&["--cluster-id", id]), expected);
 }
 
 #[test]
@@ -392,7 +388,7 @@ fn rtt_is_measured_estimated_or_unknown() {
             if answer["basis"] != basis
                 || answer["rtt_s"].as_f64().is_none_or(|rtt| !(0.0..0.5).contains(&rtt))
             {
-                return Err(format!("{basis} is wanted: {answer}"));
+                return Err(format!("expected {basis}: {answer}"));
             }
         }
         Ok(())
@@ -430,7 +426,7 @@ fn demo_forms_cluster_and_cleans_up() {
     assert!(sent.unwrap().success());
     assert_eq!(demo.wait().unwrap().code(), Some(0));
     drop(lines);
-    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs are gone");
+    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs must be removed");
 }
 
 /// `--check` reports every problem that would prevent startup, and changes nothing.

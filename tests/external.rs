@@ -38,7 +38,7 @@ fn require_commands(commands: &[(&str, &str)]) {
         missing.map(|(command, package)| format!("{command} ({package} on Debian)")).collect();
     assert!(
         missing.is_empty(),
-        "missing here: {}; install that, or run tests/run as root once, which does",
+        "not installed: {}; install them, or run tests/run once as root to do so",
         missing.join(", ")
     );
 }
@@ -47,8 +47,5 @@ fn require_commands(commands: &[(&str, &str)]) {
 #[track_caller]
 fn require_root() {
     let is_root = rustix::process::geteuid().is_root();
-    assert!(
-        is_root,
-        "only root may mount and trace: run this test as root; tests/run leaves it out otherwise"
-    );
+    assert!(is_root, "this test needs root to mount and trace; tests/run skips it for other users");
 }

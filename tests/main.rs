@@ -3,7 +3,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
-    reason = "a test that cannot go on should stop where it stands, and say why"
+    reason = "tests panic on errors and print diagnostics"
 )]
 
 mod agent;
@@ -11,14 +11,17 @@ mod api;
 mod cli;
 mod compatibility;
 #[path = "../providers/tests/daemon.rs"]
-#[cfg_attr(feature = "dns", expect(dead_code, reason = "the providers' own tests have a network for it"))]
+#[cfg_attr(
+    feature = "dns",
+    expect(dead_code, reason = "shared with the providers' tests, which use more of it")
+)]
 mod daemon;
 mod docs;
 mod external;
 mod faults;
 #[cfg(feature = "dns")]
 #[path = "../providers/tests/knot.rs"]
-#[expect(dead_code, reason = "the providers' own tests ask a cache too")]
+#[expect(dead_code, reason = "shared with the providers' tests, which use more of it")]
 mod knot;
 #[cfg(feature = "aws")]
 #[path = "../providers/tests/moto.rs"]

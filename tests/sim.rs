@@ -46,7 +46,7 @@ use crate::support::wait;
 /// Number of datagrams that a paused process's socket buffers: 212 KB of minimum-size datagrams.
 const SOCKET_BUFFER: usize = 280;
 
-/// A host, by its number in the world.
+/// The index of a host in the simulation.
 pub(crate) type HostIndex = usize;
 
 /// One host: its disk, which survives a crash, and the process if it runs.
@@ -69,13 +69,13 @@ struct SimHost {
     paused: Option<Vec<SimEvent>>,
     /// Input and output that wait while only the timers of the process run.
     blocked: Option<BlockedIo>,
-    /// Version of the member list that the history has last taken in.
+    /// Version of the member list that was last recorded in the history.
     seen_index: u64,
     /// Version of the bootstrap and quorum state that the invariant checker last examined.
     decided_index: u64,
     /// Time of the host's next wake-up. Later wake-ups still in the queue are ignored.
     next_wake: Option<Instant>,
-    /// Time at which it last did anything.
+    /// Time of the host's last activity.
     awake_at: Option<Instant>,
     /// Set once the host has sent something that it has not persisted; it then crashes at the end of the turn. Only
     /// used for that injected bug.
@@ -196,7 +196,7 @@ impl Simulation {
         result
     }
 
-    /// Runs until `done`, and returns how long that took; `None` if `limit` is over before.
+    /// Runs until `done`, and returns how long that took; `None` if `limit` expires first.
     pub(crate) fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (begin, end) = (self.now, self.now + limit);
         while !done(self) {
@@ -225,28 +225,28 @@ impl Simulation {
     }
 
     fn step(&mut self) {
-        let Some((at, happening)) = self.queue.pop() else {
+        let Some((at, sim_event)) = self.queue.pop() else {
             return;
         };
         self.now = self.now.max(at);
-        let node = happening.node();
-        let Some(happening) = self.hold_back(node, happening) else {
+        let node = sim_event.node();
+        let Some(sim_event) = self.hold_back(node, sim_event) else {
             return;
         };
         match &mut self.hosts[node].paused {
-            Some(_) if matches!(happening, SimEvent::Wake(_)) => self.hosts[node].next_wake = None,
-            Some(_) if matches!(happening, SimEvent::Heartbeat(..)) => self.retry_heartbeat(happening),
-            Some(waiting) if waiting.len() < SOCKET_BUFFER => waiting.push(happening),
+            Some(_) if matches!(sim_event, SimEvent::Wake(_)) => self.hosts[node].next_wake = None,
+            Some(_) if matches!(sim_event, SimEvent::Heartbeat(..)) => self.retry_heartbeat(sim_event),
+            Some(waiting) if waiting.len() < SOCKET_BUFFER => waiting.push(sim_event),
             Some(_) => {}
-            None => self.deliver(node, happening),
+            None => self.deliver(node, sim_event),
         }
     }
 
-    fn deliver(&mut self, node: HostIndex, happening: SimEvent) {
+    fn deliver(&mut self, node: HostIndex, sim_event: SimEvent) {
         let now = self.now;
         let boot = self.hosts[node].boot;
         let process = self.hosts[node].process.as_mut();
-        match happening {
+        match sim_event {
             SimEvent::Datagram { from, payload, .. } => {
                 if let Some(process) = process {
                     process.handle_datagram(from, &payload, now);
@@ -265,8 +265,8 @@ impl Simulation {
                     }
                 };
                 let answer = answer.map(|answer| self.forge_coordinate(node, answer));
-                let happening = SimEvent::Reply { to: from, boot, exchange, answer };
-                self.send_stream(node, from, happening);
+                let sim_event = SimEvent::Reply { to: from, boot, exchange, answer };
+                self.send_stream(node, from, sim_event);
             }
             SimEvent::Reply { boot: asked, exchange, answer, .. } => {
                 if let Some(process) = process
@@ -276,7 +276,7 @@ impl Simulation {
                 }
             }
             SimEvent::Wake(_) => return self.wake(node),
-            SimEvent::Heartbeat(_, life) => return self.send_heartbeat(node, life),
+            SimEvent::Heartbeat(_, scheduled_boot) => return self.send_heartbeat(node, scheduled_boot),
         }
         self.drain(node);
     }
@@ -359,7 +359,7 @@ impl Simulation {
         }
     }
 
-    fn push(&mut self, at: Instant, happening: SimEvent) {
-        self.queue.push(at.max(self.now), happening);
+    fn push(&mut self, at: Instant, sim_event: SimEvent) {
+        self.queue.push(at.max(self.now), sim_event);
     }
 }

@@ -67,7 +67,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     ("src/agent/event_loop.rs", "EventLoop"),
 ];
 /// Test files that may sleep, each with the reason.
-const MAY_SLEEP: &[(&str, &str)] = &[("tests/support/wait.rs", "between two looks, with a bound")];
+const MAY_SLEEP: &[(&str, &str)] = &[("tests/support/wait.rs", "pauses between polls, with a timeout")];
 
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
@@ -281,7 +281,7 @@ fn core_uses_no_runtime_socket_file_environment_or_clock() {
     let found = files.flat_map(|(path, text)| {
         impure(&text).into_iter().map(|word| format!("{path}: {word}")).collect::<Vec<_>>()
     });
-    assert_no_violations(found.collect(), "told the time and the dice, and nothing else");
+    assert_no_violations(found.collect(), "the core is sans-IO: inject the clock and the RNG");
     assert_eq!(impure("use std::{fs, net::UdpSocket};"), ["UdpSocket", "fs"]);
     assert_eq!(
         impure("fn f() { tokio::spawn(x); let t = std::time::Instant::now(); }"),
@@ -298,7 +298,10 @@ fn http_layer_does_not_use_gossip() {
     let files =
         without_test_modules(files(".rs")).into_iter().filter(|(path, _)| path.starts_with("src/http"));
     let found = files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
-    assert_no_violations(found.map(|(path, _)| path).collect(), "http shows snapshots");
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "the HTTP layer must read snapshots, not gossip",
+    );
     assert_eq!(find_words("use crate::{api, gossip::Peer};", FORBIDDEN_IN_HTTP), ["gossip"]);
     assert_eq!(find_words("use crate::config::gossip_addr; // gossip", FORBIDDEN_IN_HTTP), [""; 0]);
 }
@@ -321,7 +324,10 @@ fn only_the_swim_module_names_foca() {
 fn providers_do_not_use_node_cluster_or_quorum_types() {
     let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("providers/src/"));
     let found = files.filter(|(_, text)| !find_words(text, FORBIDDEN_IN_PROVIDERS).is_empty());
-    assert_no_violations(found.map(|(path, _)| path).collect(), "a provider returns addresses");
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "providers must not use node or cluster types",
+    );
     assert_eq!(find_words("use chronik_agent::node;", FORBIDDEN_IN_PROVIDERS), ["chronik_agent"]);
 }
 
@@ -331,7 +337,7 @@ fn no_import_cycles() {
     let found = ACYCLIC_CRATES.iter().flat_map(|folder| imports::find_cycles(folder, &files));
     assert_no_violations(
         found.collect(),
-        "imports point downwards: what both need belongs into a file below both",
+        "import cycle: move the shared code into a module that both import",
     );
     let [a, b] = [("x/a.rs", "use crate::b::B;"), ("x/b.rs", "use super::a::A;")]
         .map(|(path, text)| (path.to_owned(), text.to_owned()));
@@ -349,7 +355,7 @@ fn types_respect_file_and_field_limits() {
     let files = sources();
     assert_no_violations(
         ownership::find_spread_types(&files, MAX_IMPL_FILES),
-        "the type is too large, not the file: cut it into owners",
+        "the type spans too many files: split it into smaller types",
     );
     assert_no_violations(
         ownership::find_large_structs(&files, MAX_FIELDS, PLAIN_DATA),
@@ -361,7 +367,7 @@ fn types_respect_file_and_field_limits() {
 fn component_fields_are_private() {
     assert_no_violations(
         ownership::find_exposed_fields(&sources(), COMPONENTS),
-        "a part has private fields, and answers questions",
+        "keep a component's fields private, and add accessor methods",
     );
 }
 
@@ -405,7 +411,7 @@ fn no_file_exceeds_line_limit() {
 #[test]
 fn module_names_are_not_generic() {
     let found = files(".rs").into_iter().filter(|(path, _)| !has_specific_name(path));
-    assert_no_violations(found.map(|(path, _)| path).collect(), "a file is named for what is inside");
+    assert_no_violations(found.map(|(path, _)| path).collect(), "name the file after its contents");
     assert!(
         !has_specific_name("src/utils.rs")
             && !has_specific_name("src/gossip/mod.rs")
@@ -418,7 +424,10 @@ fn tests_do_not_sleep() {
     let files = files(".rs").into_iter();
     let may = |path: &str| MAY_SLEEP.iter().any(|(allowed, _)| *allowed == path);
     let found = files.filter(|(path, text)| !may(path) && sleeps(tests_of(path, text)));
-    assert_no_violations(found.map(|(path, _)| path).collect(), "a test waits with `awaiting::within`");
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "use `support::wait::poll_until` instead of sleeping",
+    );
     assert!(sleeps("thread::sleep(SECOND);") && sleeps("tokio::time::sleep(x).await"));
     assert!(!sleeps("// no sleep(\nlet asleep = \"sleep(\";"));
 }
@@ -430,7 +439,7 @@ fn dependencies_have_explanatory_comments() {
     let found = own.into_iter().chain(manifests).flat_map(|(path, text)| {
         uncommented_dependencies(&text).into_iter().map(|name| format!("{path}: {name}")).collect::<Vec<_>>()
     });
-    assert_no_violations(found.collect(), "the line above a dependency says what for");
+    assert_no_violations(found.collect(), "explain each dependency in a comment above it");
     assert_eq!(
         uncommented_dependencies("[dependencies]\n# For x.\na = \"1\"\nb = \"1\"\n[features]\nc = []"),
         ["b"]

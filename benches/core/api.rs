@@ -45,7 +45,7 @@ pub(super) fn measure_members(size: usize) {
     );
     let mut connection = KeepAliveConnection::open(addr);
     let known = connection.get("/v1/members").len();
-    assert!(known > 100 * size, "{known} bytes are not all members");
+    assert!(known > 100 * size, "{known} bytes are too few to list all members");
     measure("members_known", size, || assert_eq!(connection.get("/v1/members").len(), known));
     measure("members_fresh", size, || {
         snapshots.send_replace(fresh());

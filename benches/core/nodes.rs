@@ -88,7 +88,7 @@ impl HubCluster {
         hub
     }
 
-    /// Like `of`, but the first node has not announced its join yet.
+    /// Like `with_size`, but the first node has not announced its join yet.
     pub(super) fn with_pending_rumour(size: usize, now: Instant) -> Self {
         let mut hub = Self::pair(now);
         deliver_dials(&mut hub.first, now, |from, frame| {
@@ -114,7 +114,7 @@ impl HubCluster {
         }
         self.drain();
         let known = self.node.membership().active().count();
-        assert_eq!(known, size, "all have joined");
+        assert_eq!(known, size, "not all nodes have joined");
     }
 
     /// Exchanges packets between the hub and the first node until neither has queued rumours.
@@ -211,6 +211,6 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         });
     }
     machine.finish_input(now);
-    assert_eq!(machine.membership().active().count(), size, "all have joined");
+    assert_eq!(machine.membership().active().count(), size, "not all nodes have joined");
     machine
 }

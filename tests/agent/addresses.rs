@@ -90,7 +90,7 @@ fn clusters_with_shared_seeds_never_merge_and_log_why() {
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     // The counters are published once a second.
     poll_until(TIMEOUT, || match a.get("/v1/info").json()["counters"]["foreign"].as_u64().unwrap() {
-        0 => Err("nothing foreign was counted".to_owned()),
+        0 => Err("no packet from the other cluster was counted".to_owned()),
         _ => Ok(()),
     });
 }

@@ -40,12 +40,12 @@ fn on_free_ports(dir: &TestDir) -> ConfigBuilder {
 #[tokio::test]
 async fn embedded_server_awaits_decision_as_rust_value() {
     let dir = TestDir::new();
-    let draft = ConfigBuilder {
+    let builder = ConfigBuilder {
         node_name: Some("only".parse().unwrap()),
         bootstrap_expect: NonZeroU16::new(1),
         ..on_free_ports(&dir)
     };
-    let agent = Agent::bind(Config::new(draft, &Host::here()).unwrap()).await.unwrap();
+    let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap()).await.unwrap();
     let handle = agent.handle();
     assert!(matches!(handle.snapshot().founding.decision, Decision::Wait { .. }));
     let mut tasks = JoinSet::new();
@@ -75,8 +75,8 @@ async fn stopped_agents_shut_down_cleanly() {
     for addr in addrs {
         let dir = TestDir::new();
         let bind = format!("{addr}:7946").parse().unwrap();
-        let draft = ConfigBuilder { bind, retry_join: vec![seeds.parse().unwrap()], ..on_free_ports(&dir) };
-        let agent = Agent::bind(Config::new(draft, &Host::here()).unwrap()).await.unwrap();
+        let builder = ConfigBuilder { bind, retry_join: vec![seeds.parse().unwrap()], ..on_free_ports(&dir) };
+        let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap()).await.unwrap();
         let (handle, (stop, stopped)) = (agent.handle(), oneshot::channel::<()>());
         let mut tasks = JoinSet::new();
         tasks.spawn(agent.run(async move { drop(stopped.await) }));
@@ -112,15 +112,15 @@ async fn stopped_agents_shut_down_cleanly() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn example_bootstraps_raft_group_and_survives_leader_loss() {
-    let mut told = Vec::new();
+    let mut output = Vec::new();
     // The example has its own timeout.
-    let ended = example::run_example(&mut told).await;
-    let told = String::from_utf8(told).unwrap();
-    println!("{told}");
+    let ended = example::run_example(&mut output).await;
+    let output = String::from_utf8(output).unwrap();
+    println!("{output}");
     ended.unwrap();
-    let count = |what: &str| told.lines().filter(|line| line.contains(what)).count();
-    let founded = count(": `bootstrap` cluster ") + count(": `resume` cluster ");
-    assert_eq!((founded, count("decision is now `resume`; 3 of 3 voters are alive")), (3, 3));
+    let count = |what: &str| output.lines().filter(|line| line.contains(what)).count();
+    let started = count(": `bootstrap` cluster ") + count(": `resume` cluster ");
+    assert_eq!((started, count("decision is now `resume`; 3 of 3 voters are alive")), (3, 3));
     assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 2));
     assert_eq!(count("2 of 3 voters are alive, 2 required: quorum; missing: n"), 2);
     assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 2));

@@ -35,8 +35,9 @@ fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
     (0..20).for_each(|_| assert_eq!(answers(), 200));
     rustix::process::kill_process(rustix::process::Pid::from_child(&agent), rustix::process::Signal::TERM)
         .unwrap();
-    let (status, _) =
-        poll_until(5 * SECOND, || agent.try_wait().unwrap().ok_or_else(|| "it runs".to_owned()));
+    let (status, _) = poll_until(5 * SECOND, || {
+        agent.try_wait().unwrap().ok_or_else(|| "the agent is still running".to_owned())
+    });
     assert_eq!(status.code(), Some(0));
 }
 
@@ -92,7 +93,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
     let mute = start("mute", &addrs[0], &["--join", &seeds, "--advertise", &nowhere]);
     let others =
         ["b", "c"].map(|name| start(name, &addrs[usize::from(name == "c") + 1], &["--join", &seeds]));
-    let told = |agent: &AgentProcess| {
+    let warnings = |agent: &AgentProcess| {
         let lines = agent.log();
         lines
             .lines()
@@ -103,7 +104,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
     let is_settled = |agent: &AgentProcess| {
         let log = agent.log();
         let last = log.lines().rfind(|line| line.contains("name=mute "));
-        told(agent) == 1 && last.is_some_and(|line| line.contains("status=alive"))
+        warnings(agent) == 1 && last.is_some_and(|line| line.contains("status=alive"))
     };
     poll_until(20 * SECOND, || others.iter().all(is_settled).then_some(()).ok_or_else(|| others[0].log()));
     let sent =
@@ -116,7 +117,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
             100.. => Ok(()),
             few => Err(format!("{few} datagrams")),
         });
-        assert_eq!((suspicions(agent), told(agent)), (lines, 1), "{}", agent.log());
+        assert_eq!((suspicions(agent), warnings(agent)), (lines, 1), "{}", agent.log());
         let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
         poll_until(SECOND, || all_list_members([agent], &wanted));
     }

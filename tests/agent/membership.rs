@@ -33,7 +33,7 @@ fn three_agents_converge_within_one_second_in_any_start_order() {
         let begin = now();
         agents.push(start(names[order[2]], &addrs[order[2]], &flags));
         poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members(&agents, &ALL_ALIVE));
-        println!("{order:?}: all list three {:?} after the last start", begin.elapsed());
+        println!("{order:?}: all agents list three members {:?} after the last start", begin.elapsed());
         let quorum = agents[0].get("/v1/quorum").json();
         assert_eq!((&quorum["expect_met"], &quorum["status"]), (&json!(true), &json!("forming")));
     }
@@ -47,11 +47,11 @@ fn crash_and_rejoin_with_same_id_are_detected_promptly() {
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
     let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
-    println!("all know of the crash after {took:?}");
+    println!("all agents detected the crash after {took:?}");
     let begin = now();
     b.restart();
     poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    println!("all list it again {:?} after its start", begin.elapsed());
+    println!("all agents list it again {:?} after its restart", begin.elapsed());
     assert_eq!(id(&b), before);
 }
 
@@ -65,7 +65,7 @@ fn sigterm_leaves_within_three_seconds_without_failure() {
     assert!(took < 3 * SECOND, "it took {took:?}");
     let (_, more) =
         poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
-    println!("ended {took:?} after the signal, all call it left {more:?} later");
+    println!("exited {took:?} after the signal; listed as left by all {more:?} later");
     for agent in [&a, &c] {
         assert!(!ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect"));
     }
@@ -113,7 +113,7 @@ fn stalled_agent_does_not_declare_peers_failed() {
     });
     b.signal("CONT");
     let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    println!("all list three {took:?} after it went on");
+    println!("all agents list three members {took:?} after it resumed");
     for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
         assert!(!ever_logged_status(observer, healthy, "failed"), "{}", observer.log());
     }

@@ -126,18 +126,18 @@ fn new_token_applies_after_reload() {
     let file = write("0123456789abcdef\n");
     let own = ["--bind", "127.0.0.1:0", "--http-token-file", &file];
     let agent = AgentProcess::launch(dir.clone(), &own);
-    let leave = |token: &str| {
+    let join = |token: &str| {
         let head = format!(
             "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {token}\r\n"
         );
         agent.send(&head, r#"{"addrs":[]}"#).status()
     };
-    assert_eq!([leave("0123456789abcdef"), leave("fedcba9876543210")], [400, 401]);
+    assert_eq!([join("0123456789abcdef"), join("fedcba9876543210")], [400, 401]);
     write("fedcba9876543210\n");
     agent.signal("HUP");
-    poll_until(TIMEOUT, || match leave("fedcba9876543210") {
+    poll_until(TIMEOUT, || match join("fedcba9876543210") {
         400 => Ok(()),
         status => Err(status.to_string()),
     });
-    assert_eq!(leave("0123456789abcdef"), 401);
+    assert_eq!(join("0123456789abcdef"), 401);
 }

@@ -84,7 +84,7 @@ fn assert_no_secret(place: &str, message: &str) {
     for (what, secret) in SECRETS {
         let at = message.find(secret);
         let around = at.map(|at| message.get(at.saturating_sub(200)..at).unwrap_or_default());
-        assert_eq!(around, None, "{what} is in {place}, behind this");
+        assert_eq!(around, None, "{what} appears in {place}, after this text");
     }
 }
 
@@ -109,10 +109,10 @@ fn no_output_contains_a_secret() {
     let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--log-level", "trace", "--config", &config];
     let mut agent = AgentProcess::launch(dir, &flags);
     poll_until(Duration::from_secs(60), || {
-        let said = agent.get("/v1/discovery").json();
+        let discovery = agent.get("/v1/discovery").json();
         let refused = |provider: &serde_json::Value| provider["failures"].as_u64().unwrap() > 1;
-        let all = said["providers"].as_array().unwrap().iter().all(refused);
-        if all { Ok(()) } else { Err(said.to_string()) }
+        let all = discovery["providers"].as_array().unwrap().iter().all(refused);
+        if all { Ok(()) } else { Err(discovery.to_string()) }
     });
     for path in PATHS {
         assert_no_secret(path, &agent.get(path).body);
@@ -150,7 +150,10 @@ fn no_output_contains_a_secret() {
     agent.signal("TERM");
     agent.wait_for_exit();
     let log = agent.log();
-    assert!(log.contains("DEBUG") && log.contains("AuthFailure"), "nothing was asked or logged");
+    assert!(
+        log.contains("DEBUG") && log.contains("AuthFailure"),
+        "the provider was not polled, or nothing was logged"
+    );
     assert_no_secret("the log", &log);
     for file in ["node.json", "lock"] {
         assert_no_secret(file, &fs::read_to_string(agent.dir.0.join("state").join(file)).unwrap_or_default());

@@ -47,7 +47,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     assert_eq!(
         agent.get(PEEK_DECISION_PATH).json()["cluster_id"],
         Value::Null,
-        "nothing is adopted by itself"
+        "a cluster must not be adopted automatically"
     );
     adopt(&agent, 1, std::slice::from_ref(&own));
     let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["config_index"] == 7);
@@ -75,11 +75,11 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         ),
     ] {
         stub.set_status_response(response);
-        let said = troubles(wanted);
+        let report = troubles(wanted);
         assert!(
-            said["driver"]["troubles"][0].as_str().unwrap().starts_with(&format!("etcd at {}", stub.url))
+            report["driver"]["troubles"][0].as_str().unwrap().starts_with(&format!("etcd at {}", stub.url))
         );
-        assert_eq!(said["driver"]["answers"], false);
+        assert_eq!(report["driver"]["answers"], false);
     }
     stub.stop_responding();
     troubles("within 1 s");
@@ -88,8 +88,9 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     for field in ["decision", "cluster_id", "established", "config_index", "voters"] {
         assert_eq!(before[field], after[field], "{field}");
     }
-    let said = agent.log().lines().filter(|line| line.contains("WARN") && line.contains("etcd at")).count();
-    assert_eq!(said, 1, "no two in a minute:\n{}", agent.log());
+    let warnings =
+        agent.log().lines().filter(|line| line.contains("WARN") && line.contains("etcd at")).count();
+    assert_eq!(warnings, 1, "expected one warning per minute:\n{}", agent.log());
 
     stub.set_members(9, &[&own]);
     wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"] == json!([]));
@@ -102,7 +103,7 @@ fn server_at_unadvertised_address_is_not_treated_as_local() {
     let stub = EtcdStub::start();
     stub.set_members(7, &["10.9.9.9:2380"]);
     let agent = place.start(&["--server", &stub.flag()]);
-    let said = wait_until(&agent, "/v1/self", |answer| {
+    let report = wait_until(&agent, "/v1/self", |answer| {
         answer["driver"]["troubles"].as_array().is_some_and(|all| !all.is_empty())
     });
     let expected = format!(
@@ -110,8 +111,8 @@ fn server_at_unadvertised_address_is_not_treated_as_local() {
          --endpoint, or point --server at this agent's local server",
         stub.url
     );
-    assert_eq!(said["driver"]["troubles"], json!([expected]));
-    assert_eq!(said["server"], Value::Null, "it attests nothing");
+    assert_eq!(report["driver"]["troubles"], json!([expected]));
+    assert_eq!(report["server"], Value::Null, "the agent must not report this server as its own");
 }
 
 #[test]
@@ -202,8 +203,8 @@ fn follower_with_stale_member_list_is_reported() {
         drop(wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap"))
     });
     [0, 1].into_iter().for_each(|at| lists(at, &[&one, &two]));
-    let is_well = |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
-    agents.iter().for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_well)));
+    let is_healthy = |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
+    agents.iter().for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_healthy)));
     let _third = places[2].start(&["--join-only", "--endpoint", "raft=:2380", "--join", &all]);
     wait_until(&agents[0], "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(3));
     lists(0, &[&one, &two, &third]);
@@ -212,11 +213,11 @@ fn follower_with_stale_member_list_is_reported() {
     assert!(lags["reasons"][0]["message"].to_string().contains("restart the server"), "{lags}");
     poll_until(Duration::from_secs(20), || {
         let log = agents[1].log();
-        let is_told = log.lines().any(|line| line.contains(" WARN ") && line.contains("members_differ"));
-        if is_told { Ok(()) } else { Err(log) }
+        let is_logged = log.lines().any(|line| line.contains(" WARN ") && line.contains("members_differ"));
+        if is_logged { Ok(()) } else { Err(log) }
     });
     lists(1, &[&one, &two, &third]);
-    wait_until(&agents[1], PEEK_DECISION_PATH, is_well);
+    wait_until(&agents[1], PEEK_DECISION_PATH, is_healthy);
 }
 
 /// Three hooks that imitate a server with numbered members, whose member list is a file.

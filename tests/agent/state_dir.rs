@@ -105,7 +105,7 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     for damaged in [&whole[..whole.len() / 2], b"", b"{}"] {
         fs::write(&file, damaged).unwrap();
         agent.restart();
-        assert_eq!(agent.get("/livez").status(), 200, "it gossips on");
+        assert_eq!(agent.get("/livez").status(), 200, "the agent must keep running");
         let log = agent.log();
         for message in [
             &format!("{} is unreadable (", file.display()),
@@ -115,7 +115,7 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
             assert!(log.contains(message), "{message:?} is not in\n{log}");
         }
         agent.kill();
-        assert_eq!(fs::read(&file).unwrap(), damaged, "nothing is mended in silence");
+        assert_eq!(fs::read(&file).unwrap(), damaged, "the corrupt file must not be modified");
     }
     fs::write(&file, whole).unwrap();
     agent.restart();
@@ -154,11 +154,11 @@ fn node_without_seeds_rejoins_via_peer_cache() {
 #[test]
 fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let [a, b, c] = start_trio(&[]);
-    let told = |agent: &AgentProcess| {
+    let has_decided = |agent: &AgentProcess| {
         let answer = agent.get("/v1/bootstrap?look=true").json();
         if answer["decision"] == "bootstrap" { Ok(()) } else { Err(answer.to_string()) }
     };
-    poll_until(Duration::from_secs(10), || told(&b));
+    poll_until(Duration::from_secs(10), || has_decided(&b));
     let copy = TestDir::new();
     fs::create_dir(copy.0.join("state")).unwrap();
     fs::copy(b.dir.0.join("state/node.json"), copy.0.join("state/node.json")).unwrap();
@@ -249,10 +249,16 @@ fn sighup_polls_providers_again() {
     let settled = || {
         let (answered, next) = (asked("answered"), asked("next"));
         let wait = time(&next).duration_since(time(&answered));
-        if wait.as_secs() >= 10 { Ok(answered) } else { Err(format!("asks again in {wait:?}")) }
+        if wait.as_secs() >= 10 { Ok(answered) } else { Err(format!("the next poll is in {wait:?}")) }
     };
     let (before, _) = poll_until(Duration::from_secs(30), settled);
     a.signal("HUP");
-    let again = || if asked("answered") == before { Err("it waits".to_owned()) } else { Ok(()) };
+    let again = || {
+        if asked("answered") == before {
+            Err("the provider has not been polled again".to_owned())
+        } else {
+            Ok(())
+        }
+    };
     poll_until(Duration::from_secs(3), again);
 }

@@ -18,7 +18,7 @@ fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
     let pipe = stuck.dir.0.join("state/.node.json.chronik-agent");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let other = start("other", &addrs[1], &flags);
-    assert_eq!(stuck.wait_for_exit(), 1, "it runs on");
+    assert_eq!(stuck.wait_for_exit(), 1, "the watchdog must exit with code 1");
     let log = stuck.log();
     assert!(log.contains("the agent's event loop has been stalled for 8 s"), "{log}");
     std::fs::remove_file(pipe).unwrap();

@@ -97,7 +97,8 @@ pub(crate) fn bootstrap_without_polling(places: &[AgentSlot]) -> (Vec<AgentProce
     bootstrap_with_flags(places, &[])
 }
 
-/// Does the same as `bootstrap_without_polling` with a gossip key, so that an operator directive on one agent applies to all.
+/// Does the same as `bootstrap_without_polling` with a gossip key, so that an operator directive on one agent applies
+/// to all.
 pub(crate) fn bootstrap_with_key(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
     bootstrap_with_flags(places, &["--encrypt-key-file", &places[0].dir.gossip_key_file()])
 }
@@ -128,8 +129,8 @@ pub(crate) fn establish_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Val
 fn polling_servers_retry_failed_first_start_once_all_are_empty() {
     let places = agent_slots(3);
     let (agents, _) = bootstrap_without_polling(&places);
-    let ask = |at: usize, life: &str| {
-        let id = format!("{life}-{at}");
+    let ask = |at: usize, generation: &str| {
+        let id = format!("{generation}-{at}");
         let report = json!({"server_id": id, "has_state": false});
         agents[at].put("/v1/server", &report.to_string());
         agents[at].get(&format!("/v1/bootstrap?server_id={id}")).json()
@@ -137,13 +138,13 @@ fn polling_servers_retry_failed_first_start_once_all_are_empty() {
     for at in 0..3 {
         assert_eq!(ask(at, "first")["decision"], "bootstrap");
     }
-    let mut told = [false; 3];
+    let mut decided = [false; 3];
     let began = now();
     assert_eq!(first_reason_code(&ask(0, "second")), "server_state_lost");
-    while told != [true; 3] {
-        assert!(began.elapsed() < TIMEOUT, "told: {told:?}");
-        for (at, told) in told.iter_mut().enumerate() {
-            *told = *told || ask(at, "second")["decision"] == "bootstrap";
+    while decided != [true; 3] {
+        assert!(began.elapsed() < TIMEOUT, "got `bootstrap`: {decided:?}");
+        for (at, decided) in decided.iter_mut().enumerate() {
+            *decided = *decided || ask(at, "second")["decision"] == "bootstrap";
         }
     }
 }
@@ -354,9 +355,9 @@ fn operator_can_override_and_reset() {
     let ids: Vec<Value> = agents.iter().map(|agent| agent.get("/v1/self").json()["id"].clone()).collect();
     let id = |at: usize| ids[at].as_str().unwrap();
     let two = format!("{},{}", id(0), id(1));
-    let say =
+    let run_override =
         |at: usize| run(["bootstrap", "override", &agents[at].http_flag(), "--founders", &two, "--yes"]);
-    let CliOutput { code, stdout: told_first, stderr: remark } = say(0);
+    let CliOutput { code, stdout: first_output, stderr: remark } = run_override(0);
     assert_eq!(code, 0, "{remark}");
     assert!(remark.starts_with("This bootstraps a new cluster in place of cluster "), "{remark}");
     assert!(
@@ -365,13 +366,16 @@ fn operator_can_override_and_reset() {
         ),
         "{remark}"
     );
-    assert!(told_first.ends_with(" once the same command has been run on those nodes too\n"), "{told_first}");
+    assert!(
+        first_output.ends_with(" once the same command has been run on those nodes too\n"),
+        "{first_output}"
+    );
     assert_eq!(
         wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["overrides"] != json!([]))["cluster_id"],
         before["cluster_id"]
     );
-    let CliOutput { code, stdout: told_all, stderr: error } = say(1);
-    assert!(code == 0 && told_all.ends_with(" will be bootstrapped\n"), "{told_all}{error}");
+    let CliOutput { code, stdout: last_output, stderr: error } = run_override(1);
+    assert!(code == 0 && last_output.ends_with(" will be bootstrapped\n"), "{last_output}{error}");
     let another = |answer: &Value| answer["cluster_id"] != before["cluster_id"];
     let answers: Vec<Value> =
         agents.iter().map(|agent| wait_until(agent, PEEK_DECISION_PATH, another)).collect();
@@ -406,7 +410,7 @@ fn operator_can_override_and_reset() {
         code == 0 && serde_json::from_str::<Value>(&myself).unwrap()["id"] != old
     };
     while !is_new() {
-        assert!(began.elapsed() < TIMEOUT, "the agent has not started over");
+        assert!(began.elapsed() < TIMEOUT, "the agent has not restarted with a new id");
     }
     assert_eq!(wait_for_decision(&agents[0], "join")["cluster_id"], cluster);
 }
@@ -461,7 +465,11 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
     let offer = &answer["overrides"][0];
     assert_eq!((&offer["complete"], &offer["ends"]), (&json!(false), &json!([before["cluster_id"]])));
     assert_eq!(offer["missing"][0]["name"], "node-2");
-    assert_eq!(wait_for_decision(&agents[1], "bootstrap")["cluster_id"], before["cluster_id"], "it goes on");
+    assert_eq!(
+        wait_for_decision(&agents[1], "bootstrap")["cluster_id"],
+        before["cluster_id"],
+        "the started founder must keep its cluster"
+    );
     let back = offer["cluster_id"].as_str().unwrap();
     for agent in [&agents[0], &agents[2]] {
         assert_eq!(run(["bootstrap", "reset", &agent.http_flag(), "--cluster", back, "--yes"]).code, 0);
@@ -652,10 +660,13 @@ fn directive_records_author_and_time() {
     command.args(["bootstrap", "resolve", "--keep", id, "--yes", &at]);
     let typed = command.env_remove("SUDO_USER").env("USER", "ada").output().unwrap();
     assert!(typed.status.success(), "{typed:?}");
-    let word = agent.get(PEEK_DECISION_PATH).json()["resolved"][0].clone();
+    let directive = agent.get(PEEK_DECISION_PATH).json()["resolved"][0].clone();
     let here = agent.get("/v1/self").json()["id"].clone();
-    assert_eq!((&word["keep"], &word["by"], &word["said_at"]), (&cluster, &json!("ada"), &here));
-    assert!(word["at"].as_str().unwrap().starts_with("20"), "{word}");
+    assert_eq!(
+        (&directive["keep"], &directive["by"], &directive["said_at"]),
+        (&cluster, &json!("ada"), &here)
+    );
+    assert!(directive["at"].as_str().unwrap().starts_with("20"), "{directive}");
     let head = |from: &str| {
         format!(
             "POST /v1/bootstrap/resolve HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nFrom: {from}\r\n"

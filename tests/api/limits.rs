@@ -135,7 +135,7 @@ fn slow_clients_time_out_without_delaying_others() {
     for stream in &mut deaf {
         poll_until(REQUEST_TIMEOUT, || match stream.write(b"x") {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Ok(()),
-            _ => Err("a client that does not read still has its place".to_owned()),
+            _ => Err("a client that does not read is still connected".to_owned()),
         });
     }
 }
@@ -154,8 +154,10 @@ fn fill_socket_buffers(stream: &mut TcpStream) {
             }
         }
         // If the buffer stays full across polls, the agent has stopped reading because its responses are not read.
-        let looked = full.get_or_insert_with(now);
-        (looked.elapsed() > Duration::from_millis(30)).then_some(()).ok_or_else(|| "room".to_owned())
+        let full_since = full.get_or_insert_with(now);
+        (full_since.elapsed() > Duration::from_millis(30))
+            .then_some(())
+            .ok_or_else(|| "the socket buffers are not full yet".to_owned())
     });
 }
 

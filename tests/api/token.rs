@@ -114,7 +114,7 @@ fn cli_sends_token() {
 fn agent_output_never_contains_token() {
     let (agent, port) = start_with_token(&["--log-level", "trace", "--log-format", "text"]);
     let file = agent.dir.0.join("token").display().to_string();
-    let mut message = vec![fs::read_to_string(format!("/proc/{}/cmdline", agent.pid())).unwrap()];
+    let mut outputs = vec![fs::read_to_string(format!("/proc/{}/cmdline", agent.pid())).unwrap()];
     let paths = ["members", "self", "quorum", "bootstrap", "discovery", "info", "nothing"]
         .map(|name| format!("/v1/{name}"));
     for path in paths.iter().map(String::as_str).chain(["/metrics", "/ui", "/livez", "/readyz"]) {
@@ -124,7 +124,7 @@ fn agent_output_never_contains_token() {
             with_token(&format!("POST {path}"), TOKEN),
         ] {
             let response = send_request(port, &head);
-            message.push(response.body);
+            outputs.push(response.body);
         }
     }
     // Commands that use the token, correctly and incorrectly.
@@ -133,16 +133,16 @@ fn agent_output_never_contains_token() {
     {
         let CliOutput { stdout: out, stderr: error, .. } =
             run(args.into_iter().chain([file.as_str(), &format!("--http=127.0.0.1:{port}")]));
-        message.extend([out, error]);
+        outputs.extend([out, error]);
     }
     for broken in [format!("{TOKEN}\n{TOKEN}"), format!("{TOKEN} {TOKEN}"), format!("{TOKEN}\u{e9}")] {
         fs::write(&file, broken).unwrap();
         let CliOutput { code, stdout: out, stderr: error } = run(["members", "--http-token-file", &file]);
         assert_eq!(code, 64, "{error}");
-        message.extend([out, error]);
+        outputs.extend([out, error]);
     }
-    message.push(agent.log());
-    for text in &message {
+    outputs.push(agent.log());
+    for text in &outputs {
         assert!(!text.contains(TOKEN), "{text}");
     }
 }

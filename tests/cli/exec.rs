@@ -146,8 +146,12 @@ fn exec_renders_files_only_until_server_has_data() {
     let shown = format!("echo $# $1 $ID; cat {} {}", path("data/myid"), path("server.cfg"));
     let written = "1 bootstrap 1\n1box ";
     assert_eq!(exec(&[], &shown), CliOutput::succeeded(written));
-    assert_eq!(agent.get("/v1/self").json()["server"]["has_state"], false, "a file of ours is no data");
-    assert_eq!(exec(&[], &shown).stdout, written, "a start that left no data is told anew");
+    assert_eq!(
+        agent.get("/v1/self").json()["server"]["has_state"],
+        false,
+        "rendered files must not count as data"
+    );
+    assert_eq!(exec(&[], &shown).stdout, written, "a server without data must bootstrap again");
 
     let newer = format!("touch {}; printf newer >{}", path("data/log"), path("server.cfg"));
     assert_eq!(exec(&[], &newer).code, 0);
@@ -177,7 +181,7 @@ fn exec_reports_its_errors() {
     assert!(code == 1 && error.starts_with(expected) && error.contains(remedy), "{error}");
     let again =
         format!("bootstrap override --founders {}`\n", agent.get("/v1/self").json()["id"].as_str().unwrap());
-    assert!(error.ends_with(&again), "a bootstrap keeps the endpoints that it was agreed with: {error}");
+    assert!(error.ends_with(&again), "changing a founder's endpoints needs an override: {error}");
     let CliOutput { code, stderr: error, .. } = exec(&["--", "/nonexistent/server"]);
     assert!(code == 1 && error.contains("cannot start \"/nonexistent/server\""), "{error}");
     assert_eq!(exec(&["--template", "chronik", "--", "echo"]).code, 64);

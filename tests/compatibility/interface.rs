@@ -1,4 +1,5 @@
-//! The HTTP API, the command line and the metrics only grow. Each is read from the binary, as a user sees it.
+//! Checks that the HTTP API, the command line and the metrics stay backward compatible. Each is read from the binary,
+//! as a user sees it.
 
 use std::{fs, time::Duration};
 

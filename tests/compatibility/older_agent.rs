@@ -1,4 +1,5 @@
-//! The command line against the API of the first release. A proxy in front of a current agent rejects and omits what that release did.
+//! Tests the command line against the API of the first release. A proxy in front of a current agent rejects and omits
+//! what that release did.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},

@@ -1,4 +1,5 @@
-//! Code written against the Rust API of release 9312a66, for each item that was moved, renamed or removed and is kept for it.
+//! Checks that code written against the Rust API of release 9312a66 still works. Covers each item that is kept only for
+//! compatibility.
 #![expect(deprecated, reason = "these are the deprecated items")]
 
 use std::{

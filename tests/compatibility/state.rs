@@ -1,6 +1,7 @@
-//! State directories of earlier releases open whole, and what the agent writes can be rolled back to b04e171.
+//! Checks that state directories of earlier releases load without loss, and that b04e171 can read the current ones.
 //!
-//! A fixture has no `home.json`: that file ties a directory to its inode, so the agent would treat the fixture as a clone.
+//! A fixture has no `home.json`: that file ties a directory to its inode, so the agent would treat the fixture as a
+//! clone.
 
 use std::{
     collections::BTreeMap,
@@ -77,8 +78,8 @@ pub(super) fn record(program: &ReleaseBinary, release: &str) {
     }
 }
 
-/// Starts an agent on a copy of `files` and waits until it has contacted every stored peer. Returns what it says about its
-/// state, and the files that it leaves behind.
+/// Starts an agent on a copy of `files` and waits until it has contacted every stored peer. Returns the API's view of
+/// its state, and the files that it leaves behind.
 fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value, StateDirFiles) {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();

@@ -19,5 +19,5 @@ fn demo_starts_and_stops_real_etcd() {
     assert!(lines.any(|line| line.ends_with("quorum yes, 3 of 3; server up (leader)")));
     assert!(Command::new("kill").args(["-INT", &demo.id().to_string()]).status().unwrap().success());
     assert_eq!(demo.wait().unwrap().code(), Some(0));
-    assert_eq!(std::fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs are gone");
+    assert_eq!(std::fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs must be removed");
 }

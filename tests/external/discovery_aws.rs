@@ -36,14 +36,14 @@ impl BlockableProxy {
     fn in_front_of(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let gate = Self { addr: listener.local_addr().unwrap(), blocked: Arc::default() };
-        let barred = gate.blocked.clone();
+        let blocked = gate.blocked.clone();
         // The thread ends with the test's process.
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                if !barred.load(Ordering::Relaxed) {
+                if !blocked.load(Ordering::Relaxed) {
                     let onward = TcpStream::connect(server).unwrap();
-                    forward(stream.try_clone().unwrap(), onward.try_clone().unwrap(), &barred);
-                    forward(onward, stream, &barred);
+                    forward(stream.try_clone().unwrap(), onward.try_clone().unwrap(), &blocked);
+                    forward(onward, stream, &blocked);
                 }
             }
         });
@@ -52,12 +52,12 @@ impl BlockableProxy {
 }
 
 /// Forwards bytes until the proxy is blocked.
-fn forward(mut from: TcpStream, mut to: TcpStream, barred: &Arc<AtomicBool>) {
-    let barred = barred.clone();
+fn forward(mut from: TcpStream, mut to: TcpStream, blocked: &Arc<AtomicBool>) {
+    let blocked = blocked.clone();
     thread::spawn(move || {
         let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = io::Read::read(&mut from, &mut buffer) {
-            if barred.load(Ordering::Relaxed) || io::Write::write_all(&mut to, &buffer[..length]).is_err() {
+            if blocked.load(Ordering::Relaxed) || io::Write::write_all(&mut to, &buffer[..length]).is_err() {
                 break;
             }
         }
@@ -89,16 +89,16 @@ fn instances_discover_each_other_despite_ec2_outage() {
     let begin = now();
     let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
     poll_until(5 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    println!("all list three {:?} after the first start", begin.elapsed());
+    println!("all agents list three members {:?} after the first start", begin.elapsed());
     // Each agent learns its zone from EC2 and publishes it as a tag.
     poll_until(5 * SECOND, || {
         let members = a.get("/v1/members").json();
         let zones =
             members["members"].as_array().unwrap().iter().map(|member| member["tags"]["zone"].clone());
         let zones: Vec<_> = zones.collect();
-        let is_told =
+        let all_have_zone =
             zones.iter().all(|zone| zone.as_str().is_some_and(|zone| zone.starts_with("us-east-1")));
-        is_told.then_some(()).ok_or_else(|| format!("{zones:?}"))
+        all_have_zone.then_some(()).ok_or_else(|| format!("{zones:?}"))
     });
     let instance = provider(&a)["instances"][format!("{}:7946", addrs[1])].clone();
     assert!(instance["id"].as_str().is_some_and(|id| id.starts_with("i-")), "{instance}");
@@ -123,14 +123,14 @@ fn instances_discover_each_other_despite_ec2_outage() {
         found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
     });
     println!("meanwhile: {}", failing["error"]);
-    assert_eq!(failing["addrs"], before["addrs"], "the last good answer holds");
+    assert_eq!(failing["addrs"], before["addrs"], "the last successful result must be kept");
     assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
     gate.blocked.store(false, Ordering::Relaxed);
     let (_, took) = poll_until(90 * SECOND, || {
         let found = provider(&a);
         (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
     });
-    println!("asked with success {took:?} after its return");
+    println!("the provider recovered {took:?} after the outage ended");
     assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
     for agent in [&a, &b, &c, &d] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());

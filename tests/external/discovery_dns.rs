@@ -46,7 +46,7 @@ fn provider(agent: &AgentProcess) -> Value {
 fn running_agents_discover_agent_added_to_dns() {
     let knot = Knot::start();
     let ([a, b, c], took) = start_dns_trio(&knot, "4");
-    println!("all list three {took:?} after the first start");
+    println!("all agents list three members {took:?} after the first start");
     let (addr, _) = addrs(1);
     // `d` has no seeds: only the others can find it.
     let d = start("d", &addr[0], &[]);
@@ -68,7 +68,7 @@ fn name_server_outage_does_not_affect_cluster() {
         let found = provider(&a);
         found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
     });
-    assert_eq!(failing["addrs"], before["addrs"], "the last good answer holds");
+    assert_eq!(failing["addrs"], before["addrs"], "the last successful result must be kept");
     let error = failing["error"].as_str().unwrap();
     println!("meanwhile: {error}");
     assert!(error.contains(NAME), "{error}");
@@ -79,7 +79,7 @@ fn name_server_outage_does_not_affect_cluster() {
         let found = provider(&a);
         (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
     });
-    println!("asked with success {took:?} after its return");
+    println!("the provider recovered {took:?} after the outage ended");
     assert_eq!(all_list_members([&a, &b, &c], &ALL_ALIVE), Ok(()));
     for agent in [&a, &b, &c] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());

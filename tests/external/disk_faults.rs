@@ -77,12 +77,12 @@ impl FsyncFaultInjector {
         command.args(["-f", "-o", "/dev/null", "-e", "trace=fsync", "-e", &format!("inject=fsync:{what}")]);
         let pid = agent.pid().to_string();
         let mut tracer = command.args(["-p", &pid]).stderr(Stdio::piped()).spawn().unwrap();
-        let mut said = BufReader::new(tracer.stderr.take().unwrap());
+        let mut stderr = BufReader::new(tracer.stderr.take().unwrap());
         let mut line = String::new();
-        said.read_line(&mut line).unwrap();
+        stderr.read_line(&mut line).unwrap();
         assert!(line.contains("attached"), "{line}");
         // A tracer whose output is not read would stop.
-        std::thread::spawn(move || said.lines().for_each(drop));
+        std::thread::spawn(move || stderr.lines().for_each(drop));
         Self(tracer)
     }
 }
@@ -101,10 +101,10 @@ fn bootstrap(agent: &AgentProcess) -> serde_json::Value {
 
 /// The message of the fault that the agent reports.
 fn fault(agent: &AgentProcess) -> Result<String, String> {
-    let said = bootstrap(agent);
-    let reasons = said["reasons"].as_array().unwrap();
+    let response = bootstrap(agent);
+    let reasons = response["reasons"].as_array().unwrap();
     let fault = reasons.iter().find(|reason| reason["code"] == "fault");
-    fault.map(|fault| fault["message"].as_str().unwrap().to_owned()).ok_or_else(|| said.to_string())
+    fault.map(|fault| fault["message"].as_str().unwrap().to_owned()).ok_or_else(|| response.to_string())
 }
 
 fn no_fault(agent: &AgentProcess) -> Result<(), String> {
@@ -115,14 +115,14 @@ fn no_fault(agent: &AgentProcess) -> Result<(), String> {
 fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
     let mut ids = Vec::new();
     for agent in agents {
-        let said = bootstrap(agent);
-        match (said["decision"].as_str().unwrap(), said["cluster_id"].as_str()) {
+        let response = bootstrap(agent);
+        match (response["decision"].as_str().unwrap(), response["cluster_id"].as_str()) {
             ("bootstrap" | "resume", Some(id)) => ids.push(id.to_owned()),
-            _ => return Err(said.to_string()),
+            _ => return Err(response.to_string()),
         }
     }
     ids.dedup();
-    assert_eq!(ids.len(), 1, "two clusters");
+    assert_eq!(ids.len(), 1, "split brain");
     Ok(ids.remove(0))
 }
 
@@ -141,7 +141,7 @@ fn config_index(agent: &AgentProcess) -> u64 {
     bootstrap(agent)["config_index"].as_u64().unwrap()
 }
 
-/// Starts `c` by `wrapper`; returns the addresses and the seeds of all three agents, too.
+/// Starts `c` through `wrapper`; returns the addresses and the seeds of all three agents, too.
 fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
     let flags = ["--node-name", "c", "--bind", &addrs[2], "--join", &seeds, "--bootstrap-expect", "3"];
@@ -174,18 +174,18 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     assert!(c.get("/metrics").body.contains("bootstrap_reason{code=\"fault\"} 1\n"));
     let attested = c.put("/v1/server", r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#);
     assert_eq!((attested.status(), attested.json()["decision"].as_str()), (200, Some("wait")));
-    assert_eq!(record(), before, "the old record stays whole");
+    assert_eq!(record(), before, "the old state file must stay intact");
     for agent in [&a, &b] {
         assert_eq!(bootstrap(agent)["decision"], "wait", "three are needed, and one cannot vote");
     }
     fs::remove_file(filler).unwrap();
     let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
-    eprintln!("founded {took:.2?} after there was room");
+    eprintln!("bootstrapped {took:.2?} after disk space was freed");
     poll_until(TIMEOUT, || no_fault(&c));
     assert_ne!(record(), before);
     let recovered = "the state file was written: this agent can vote in bootstrap again";
     assert!(c.log().contains(recovered), "{}", c.log());
-    assert_eq!(c.log().matches("ERROR").count(), 1, "told once, not at every attempt");
+    assert_eq!(c.log().matches("ERROR").count(), 1, "the error must be logged only once");
     // After bootstrap, a report that is not on disk is not acknowledged.
     let (filler, before) = (fill(&c), record());
     let (status, detail) = establish(c.http, &cluster, 1);
@@ -236,10 +236,10 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
         2,
         "Read-only file system (os error 30); find out why it is mounted read-only",
     );
-    assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server goes on with its data");
+    assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server must still resume");
     run_in_namespace(&c, "umount \"$0\"");
     poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
-    assert_eq!(config_index(&c), 2, "what was in doubt is done");
+    assert_eq!(config_index(&c), 2, "the pending report must be written after recovery");
     // The disk is broken, and the agent crashes before it recovers.
     let broken = FsyncFaultInjector::new(&c, "error=EIO");
     assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
@@ -267,12 +267,12 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
             all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
             worst = worst.max(begin.elapsed());
         }
-        eprintln!("three answers of three agents while the disk was slow: {worst:.2?} at worst");
+        eprintln!("time to query all three agents while the disk was slow: {worst:.2?} at worst");
         assert!(worst < Duration::from_secs(1), "{worst:?}");
         asked.join().unwrap()
     });
     assert_eq!(asked.0, (200, String::new()));
-    assert!(asked.1 >= Duration::from_secs(4), "it was not slow: {asked:?}");
+    assert!(asked.1 >= Duration::from_secs(4), "the disk was not slow: {asked:?}");
     drop(slow);
     assert_eq!(config_index(&c), 5);
     for agent in [&a, &b, &c] {

@@ -161,7 +161,7 @@ impl DocumentedCluster {
             placed.replace(SEEDS, &seeds).replace(KEY, &self.key).replace(SECRET, &self.secret)
         };
         let filled: Vec<String> = self.commands.iter().map(fill).collect();
-        let [agent, exec, beside @ ..] = filled.as_slice() else { panic!("{filled:?}") };
+        let [agent, exec, companion @ ..] = filled.as_slice() else { panic!("{filled:?}") };
         let [for_agent, for_exec, for_server] = &self.extra_args;
         let own = owned(&["--node-name", name, "--bind", addr, "--profile", "local"]);
         let flags = [own, split_command(agent).split_off(1), for_agent.clone()].concat();
@@ -171,7 +171,7 @@ impl DocumentedCluster {
             addr: addr.to_owned(),
             server: None,
             exec: [for_exec.clone(), exec, for_server.clone()].concat(),
-            companions: beside.to_vec(),
+            companions: companion.to_vec(),
             groups: vec![],
         }
     }
@@ -206,12 +206,12 @@ impl DocumentedHost {
         );
         self.server = Some(SupervisedService::start(command));
         if self.groups.is_empty() {
-            let beside = |line: &String| {
+            let companion = |line: &String| {
                 let mut command = Command::new("sh");
                 logged(command.args(["-c", line]).process_group(0));
                 command.spawn().unwrap()
             };
-            self.groups = self.companions.iter().map(beside).collect();
+            self.groups = self.companions.iter().map(companion).collect();
         }
     }
 
@@ -311,19 +311,23 @@ impl DocumentedHost {
                 members.iter().filter(votes).filter_map(|it| it["name"].as_str()).collect();
             found.sort_unstable();
             let is_all = found.len() == members.len() && !answer["leader"].is_null();
-            if is_all && found == wanted { Ok(()) } else { Err(format!("{wanted:?} do not vote: {answer}")) }
+            if is_all && found == wanted {
+                Ok(())
+            } else {
+                Err(format!("expected the voters {wanted:?}: {answer}"))
+            }
         });
     }
 
     /// Waits until the local server is held back for this reason; returns its message.
     #[track_caller]
     pub(super) fn wait_for_reason(&self, code: &str) -> String {
-        let (said, _) = poll_until(TIMEOUT, || {
+        let (message, _) = poll_until(TIMEOUT, || {
             let answer = self.agent.get(PEEK_DECISION_PATH).json();
             let reason = &answer["reasons"][0];
             if reason["code"] == code { Ok(reason["message"].clone()) } else { Err(answer.to_string()) }
         });
-        said.as_str().unwrap().to_owned()
+        message.as_str().unwrap().to_owned()
     }
 }
 
@@ -333,9 +337,9 @@ impl Drop for DocumentedHost {
         self.kill_server();
         if std::thread::panicking() {
             let log = self.server_log();
-            let told = ["bootstrap", "voters"]
+            let reports = ["bootstrap", "voters"]
                 .map(|what| run([what, "--format", "json", &self.agent.http_flag()]).stdout);
-            eprintln!("--- at {}:\n{}\n--- log of the server there\n{log}", self.addr, told.concat());
+            eprintln!("--- at {}:\n{}\n--- log of the server there\n{log}", self.addr, reports.concat());
         }
     }
 }

@@ -44,7 +44,7 @@ impl EtcdHost {
         Self { agent, server: None, addr: addr.to_owned() }
     }
 
-    /// Starts etcd by `exec`: the process waits for the decision, and then becomes etcd.
+    /// Starts etcd through `exec`: the process waits for the decision, and then becomes etcd.
     pub(super) fn exec(&mut self) {
         let data = self.data().display().to_string();
         self.exec_with(&["--template", "etcd", "--attest", &data]);
@@ -55,7 +55,7 @@ impl EtcdHost {
         self.agent.dir.0.join("etcd")
     }
 
-    /// Starts etcd by `exec` with these flags.
+    /// Starts etcd through `exec` with these flags.
     pub(super) fn exec_with(&mut self, flags: &[&str]) {
         let data = self.data().display().to_string();
         let clients = self.client();
@@ -282,6 +282,10 @@ fn no_second_cluster_is_bootstrapped_while_one_survivor_exists() {
     // One voter of three cannot elect a leader, and the fresh servers are not members of its cluster.
     assert!(etcdctl(&survivor, &["put", "key", "after"]).is_err());
     for pair in &fresh {
-        assert!(etcdctl(pair, &["put", "key", "after"]).is_err(), "{} has founded", pair.addr);
+        assert!(
+            etcdctl(pair, &["put", "key", "after"]).is_err(),
+            "{} bootstrapped a second cluster",
+            pair.addr
+        );
     }
 }

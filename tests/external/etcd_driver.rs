@@ -61,7 +61,10 @@ fn driver_reports_cluster_and_member_loss() {
             (&json!(true), &json!(3), &json!([]))
         );
         assert!(["a", "b", "c"].contains(&driver["leader"]["name"].as_str().unwrap()), "{driver}");
-        assert!(!pair.data().join(".chronik-server-id").exists(), "nothing of ours lies in its directory");
+        assert!(
+            !pair.data().join(".chronik-server-id").exists(),
+            "exec must not write to etcd's data directory"
+        );
     }
     let leaders =
         pairs.iter().filter(|pair| pair.agent.get("/metrics").body.contains("chronik_agent_server_leads 1"));
@@ -146,7 +149,7 @@ fn etcd_of_other_cluster_is_diagnosed_and_not_reported() {
         problem.contains("is in the wrong cluster") && problem.contains(&client)
     });
     let answer = wait_for_report(&pairs[0], "resume", 3);
-    assert_eq!(answer["reasons"], json!([]), "the others go on");
+    assert_eq!(answer["reasons"], json!([]), "the other servers must be unaffected");
 }
 
 #[test]
@@ -162,7 +165,11 @@ fn driver_detects_server_of_other_agent() {
     );
     wait_for_driver(&lost, |driver| driver["troubles"] == json!([expected]));
     wait_until(&lost.agent, PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "not_admitted");
-    assert_eq!(lost.agent.get("/v1/self").json()["server"], Value::Null, "it attests nothing");
+    assert_eq!(
+        lost.agent.get("/v1/self").json()["server"],
+        Value::Null,
+        "the agent must not report this server as its own"
+    );
 }
 
 /// Creates a CA and a certificate for these addresses signed by it, as files in this directory.

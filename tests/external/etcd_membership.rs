@@ -94,7 +94,7 @@ fn rebuilt_host_does_not_inherit_lost_vote() {
     let mut anew = site.host_in(TestDir::new(), "c", &hosts[2].addr);
     anew.exec();
     anew.wait_for_reason("voter_to_replace");
-    assert!(!anew.data().join("member/snap").exists(), "it was started");
+    assert!(!anew.data().join("member/snap").exists(), "the empty server was started");
     anew.wait_for_voters(&["a", "b", "c"]);
 }
 
@@ -221,7 +221,9 @@ fn etcd_with_incomplete_log_starts_afresh() {
     let dies = "inject=fallocate:signal=KILL:when=1";
     hosts[2].exec_under(&["strace", "-f", "-o", "/dev/null", "-e", dies]);
     let begun = hosts[2].data().join("member/snap/db");
-    poll_until(TIMEOUT, || if begun.exists() { Ok(()) } else { Err("no etcd has begun".to_owned()) });
+    poll_until(TIMEOUT, || {
+        if begun.exists() { Ok(()) } else { Err("etcd has not written its database yet".to_owned()) }
+    });
     wait_until(&hosts[0].agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
     hosts[2].kill_server();
     hosts[2].exec();

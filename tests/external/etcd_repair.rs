@@ -78,7 +78,7 @@ fn wait_for_voters(pair: &EtcdHost, wanted: &[&str], timeout: Duration) -> Durat
         if found == wanted {
             Ok(())
         } else {
-            Err(format!("{found:?} vote instead of {wanted:?}: {:?}", members(pair)))
+            Err(format!("the voters are {found:?}, expected {wanted:?}: {:?}", members(pair)))
         }
     });
     took
@@ -114,7 +114,7 @@ fn fourth_server_is_promoted_automatically() {
     let mut fourth = site.start_extra_host("d");
     fourth.exec_with(&[]);
     let took = wait_for_voters(&pairs[0], &["a", "b", "c", "d"], Duration::from_secs(15));
-    println!("a fourth votes after {took:?}");
+    println!("the fourth server was promoted after {took:?}");
     wait_until(&fourth.agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "resume"
             && answer["me"]["voter"] == true
@@ -151,7 +151,7 @@ fn failed_voter_is_replaced_automatically() {
     let message = wait_for_reason(&fourth, "voter_to_replace");
     assert!(message.starts_with("voter c is gone and not replaced yet"), "{message}");
     let took = wait_for_voters(&pairs[0], &["a", "b", "d"], TIMEOUT);
-    println!("a dead voter was replaced {took:?} after it was told so");
+    println!("the failed voter was replaced {took:?} after it was reported as gone");
     check_writes(writer, &fourth);
 
     // The old voter returns with its data, and learns that it was removed.
@@ -177,15 +177,15 @@ fn spare_replaces_voter_that_left() {
     pairs[2].agent.signal("TERM");
     assert_eq!(pairs[2].agent.wait_for_exit(), 0);
     let took = wait_for_voters(&pairs[0], &["a", "b", "d"], TIMEOUT);
-    println!("a spare took the place after {took:?}");
+    println!("the spare replaced the voter after {took:?}");
     check_writes(writer, &spare);
 }
 
 #[test]
 fn etcd_with_auth_is_changed_using_admin_credential() {
     let dir = TestDir::new();
-    let say = |password: &str| dir.private_file("secret", &format!("root:{password}\n"));
-    let (site, pairs) = EtcdDeployment::bootstrap(true, &["--server-secret-file", &say("wrong")]);
+    let set_password = |password: &str| dir.private_file("secret", &format!("root:{password}\n"));
+    let (site, pairs) = EtcdDeployment::bootstrap(true, &["--server-secret-file", &set_password("wrong")]);
     for words in [&["user", "add", "root:hush"][..], &["auth", "enable"]] {
         etcdctl(&pairs[0], words).unwrap();
     }
@@ -195,7 +195,7 @@ fn etcd_with_auth_is_changed_using_admin_credential() {
         let message = wait_for_reason(&fourth, "not_admitted");
         if message.contains("authentication failed") { Ok(()) } else { Err(message) }
     });
-    say("hush");
+    set_password("hush");
     wait_for_voters(&pairs[0], &["a", "b", "c", "d"], TIMEOUT);
 }
 
@@ -261,7 +261,7 @@ fn one_command_readmits_founder_after_disk_loss() {
         pairs[2].exec_with(&[]);
         let message = wait_for_reason(&pairs[2], "server_state_lost");
         let refused = run(["voters", "remove", "a", "--yes", &pairs[0].agent.http_flag()]);
-        assert_eq!(refused.code, 1, "that would cost the quorum: {refused:?}");
+        assert_eq!(refused.code, 1, "a removal that loses quorum must be refused: {refused:?}");
         assert!(refused.stderr.contains("voter c is down"), "{refused:?}");
 
         let (did, took) = poll_until(Duration::from_secs(20), || {
@@ -324,7 +324,7 @@ fn every_agent_shows_a_lost_disk_and_the_same_fix() {
 fn permanent_leave_removes_member_unless_it_is_last() {
     let (_site, mut pairs) = EtcdDeployment::bootstrap(true, &[]);
     let healthy = |pair: &EtcdHost| run(["health", "--for", "vote", &pair.agent.http_flag()]).code;
-    poll_until(TIMEOUT, || if healthy(&pairs[2]) == 0 { Ok(()) } else { Err("it does not vote".to_owned()) });
+    poll_until(TIMEOUT, || if healthy(&pairs[2]) == 0 { Ok(()) } else { Err("not a voter yet".to_owned()) });
     for (leaver, left) in [(2, &["a", "b"][..]), (1, &["a"][..])] {
         let ended = run(["leave", "--for-good", &pairs[leaver].agent.http_flag()]);
         let expected = (0, "the agent has left and is stopping\n");
@@ -360,8 +360,11 @@ fn one_command_recovers_lost_quorum_and_cluster_regrows() {
         let ended = recover(&pairs[0], &["--i-will-lose-data"]);
         if ended.code == 3 { Ok(()) } else { Err(format!("{ended:?}")) }
     });
-    let unsaid = recover(&pairs[0], &[]);
-    assert!(unsaid.code == 1 && unsaid.stderr.contains("confirm with --i-will-lose-data"), "{unsaid:?}");
+    let unconfirmed = recover(&pairs[0], &[]);
+    assert!(
+        unconfirmed.code == 1 && unconfirmed.stderr.contains("confirm with --i-will-lose-data"),
+        "{unconfirmed:?}"
+    );
     pairs[0].kill_server();
     pairs[0].exec_with(&[]);
     wait_for_voters(&pairs[0], &["a"], TIMEOUT);

@@ -1,5 +1,5 @@
-//! Tests the problems reported against other agents that need a private network namespace. `tests/faults/known_issues.rs` covers
-//! the rest.
+//! Tests the problems reported against other agents that need a private network namespace.
+//! `tests/faults/known_issues.rs` covers the rest.
 
 use std::{process::Command, time::Duration};
 
@@ -59,8 +59,8 @@ fn late_address_is_picked_up() {
     await_line(&agent, "this host has no address that others could reach: assign one");
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0";
-    let beside = ["--net", "--target", &agent.pid().to_string(), "sh", "-ec", script].map(str::to_owned);
-    assert!(Command::new("nsenter").args(beside).status().unwrap().success());
+    let nsenter = ["--net", "--target", &agent.pid().to_string(), "sh", "-ec", script].map(str::to_owned);
+    assert!(Command::new("nsenter").args(nsenter).status().unwrap().success());
     // When this line is logged, the next generation's sockets are bound.
     await_line(&agent, "advertised=203.0.113.9:7946");
     let api = agent.dir.0.join("api").display().to_string();
@@ -79,15 +79,15 @@ fn blocked_egress_is_diagnosed() {
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
     let first = AgentProcess::launch_wrapped(&network, TestDir::new(), &flags("first", "127.0.0.1"));
     let pid = first.pid().to_string();
-    let beside = ["nsenter", "--net", "--target", &pid];
-    let _second = AgentProcess::launch_wrapped(&beside, TestDir::new(), &flags("second", "127.0.0.2"));
+    let nsenter = ["nsenter", "--net", "--target", &pid];
+    let _second = AgentProcess::launch_wrapped(&nsenter, TestDir::new(), &flags("second", "127.0.0.2"));
     let api = first.dir.0.join("api").display().to_string();
     poll_until(TIMEOUT, || {
         let members = request_over_unix(&api, "GET /v1/members HTTP/1.1\r\nHost: x\r\n").body;
         members.contains("\"second\"").then_some(()).ok_or(members)
     });
     let nft = |rule| {
-        assert!(Command::new(beside[0]).args(&beside[1..]).args(["nft", rule]).status().unwrap().success());
+        assert!(Command::new(nsenter[0]).args(&nsenter[1..]).args(["nft", rule]).status().unwrap().success());
     };
     nft(
         "add table t; add chain t out { type filter hook output priority 0; }; add rule t out udp dport 7946 drop",

@@ -117,12 +117,12 @@ fn outages_fire_alerts() {
     let flags = ["--bootstrap-expect", "3", "--retry-join", "no-such-host.invalid"];
     let lonely = start("lonely", &loopback().to_string(), &flags);
     let prometheus = Prometheus::watch(&[&agents[0], &agents[1], &agents[2], &lonely]);
-    let says = |wanted: &[&str]| {
+    let fires_exactly = |wanted: &[&str]| {
         let fired = prometheus.alerts();
         let wanted: BTreeSet<_> = wanted.iter().map(|name| format!("ChronikAgent{name}")).collect();
         if fired == wanted { Ok(()) } else { Err(format!("{fired:?}")) }
     };
-    poll_until(Duration::from_secs(30), || says(&["ProviderFails", "ServerWaits"]));
+    poll_until(Duration::from_secs(30), || fires_exactly(&["ProviderFails", "ServerWaits"]));
     // A server reports its state twice and then stops reporting.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
@@ -130,5 +130,5 @@ fn outages_fire_alerts() {
     }
     agents[1..].iter_mut().for_each(AgentProcess::kill);
     let all = ["Down", "ProviderFails", "QuorumLost", "ServerSilent", "ServerWaits", "VoterMissing"];
-    poll_until(Duration::from_secs(90), || says(&all));
+    poll_until(Duration::from_secs(90), || fires_exactly(&all));
 }

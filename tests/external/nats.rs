@@ -111,16 +111,16 @@ fn start_writer(hosts: &[DocumentedHost]) -> BackgroundWriter<(u32, u64)> {
 /// Waits until the stream has some messages and all three replicas are up to date.
 fn wait_for_replicas(host: &DocumentedHost) {
     poll_until(TIMEOUT, || {
-        let told =
+        let info =
             NatsTestClient::open(&host.addr).and_then(|mut it| it.request("$JS.API.STREAM.INFO.S", ""));
-        let told = told.map_err(|error| error.to_string())?;
-        let replicas = told["cluster"]["replicas"].as_array().cloned().unwrap_or_default();
+        let info = info.map_err(|error| error.to_string())?;
+        let replicas = info["cluster"]["replicas"].as_array().cloned().unwrap_or_default();
         let has_all = |replica: &Value| replica["current"] == true && replica["offline"] != true;
-        let is_written_to = told["state"]["messages"].as_u64() > Some(20);
+        let is_written_to = info["state"]["messages"].as_u64() > Some(20);
         if is_written_to && replicas.len() == 2 && replicas.iter().all(has_all) {
             Ok(())
         } else {
-            Err(told.to_string())
+            Err(info.to_string())
         }
     });
 }

@@ -10,7 +10,10 @@ const EXCLUDED_ROUTES: [&str; 3] = ["/v1/leave", "/v1/bootstrap/reset", "/v1/eve
 #[test]
 fn responses_match_openapi_and_no_request_causes_server_error() {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/.venv/bin/schemathesis");
-    assert!(tool.exists(), "tests/.venv is old or missing: run tests/venv once, which makes it with python3");
+    assert!(
+        tool.exists(),
+        "tests/.venv is old or missing: run tests/venv once, which creates it with python3"
+    );
     let (agent, dir) = (AgentProcess::start(&["--bootstrap-expect", "3"]), TestDir::new());
     let asked = Command::new(tool)
         .current_dir(&dir.0)

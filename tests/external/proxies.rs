@@ -52,12 +52,12 @@ fn check(port: u16) {
     let listening = listening.args(["-sN", "-m", "20", &format!("{at}v1/events")]).stdout(Stdio::piped());
     let mut listening = listening.spawn().unwrap();
     let lines = BufReader::new(listening.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let told: Vec<_> = lines.take_while(|line| !line.starts_with("event: bootstrap")).collect();
+    let events: Vec<_> = lines.take_while(|line| !line.starts_with("event: bootstrap")).collect();
     // The stream stays open for twenty seconds, so curl must still be running.
-    assert!(listening.try_wait().unwrap().is_none(), "the events came at the end only: {told:?}");
+    assert!(listening.try_wait().unwrap().is_none(), "the proxy buffered the events: {events:?}");
     listening.kill().unwrap();
     listening.wait().unwrap();
-    assert!(told.contains(&"event: members".to_owned()), "{told:?}");
+    assert!(events.contains(&"event: members".to_owned()), "{events:?}");
 }
 
 #[test]

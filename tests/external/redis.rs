@@ -77,8 +77,9 @@ fn master(hosts: &[DocumentedHost]) -> usize {
         let answer = host.agent.get("/v1/self").json();
         answer["driver"]["leader"]["id"] == answer["id"]
     };
-    let (at, _) =
-        poll_until(TIMEOUT, || hosts.iter().position(leads).ok_or_else(|| "nobody leads".to_owned()));
+    let (at, _) = poll_until(TIMEOUT, || {
+        hosts.iter().position(leads).ok_or_else(|| "no server is the master".to_owned())
+    });
     at
 }
 

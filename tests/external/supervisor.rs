@@ -31,19 +31,19 @@ impl SupervisedService {
     pub(super) fn start(mut command: Command) -> Self {
         let mut child = command.spawn().unwrap();
         let process = Arc::new(AtomicU32::new(child.id()));
-        let (ends, end) = channel();
+        let (stop_sender, stop_receiver) = channel();
         let present = process.clone();
-        let keeper = std::thread::spawn(move || {
+        let supervisor = std::thread::spawn(move || {
             loop {
                 child.wait().unwrap();
-                if end.recv_timeout(RESTART_DELAY) != Err(RecvTimeoutError::Timeout) {
+                if stop_receiver.recv_timeout(RESTART_DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
                 child = command.spawn().unwrap();
                 present.store(child.id(), Ordering::Relaxed);
             }
         });
-        Self { pid: process, stop_sender: ends, supervisor: keeper }
+        Self { pid: process, stop_sender, supervisor }
     }
 
     /// Returns the id of the current process, which changes with each restart.
@@ -54,16 +54,20 @@ impl SupervisedService {
     /// Stops the program with this signal, and does not restart it.
     pub(super) fn stop(self, signal: Signal) {
         self.stop_sender.send(()).ok();
-        let mut told = None;
+        let mut signalled = None;
         poll_until(TIMEOUT, || {
             // It may have been started once more in between.
             let process = Some(self.pid());
-            if told != process {
+            if signalled != process {
                 let id = process.and_then(|id| Pid::from_raw(id.try_into().ok()?)).unwrap();
                 kill_process(id, signal).ok();
-                told = process;
+                signalled = process;
             }
-            if self.supervisor.is_finished() { Ok(()) } else { Err(format!("{process:?} goes on")) }
+            if self.supervisor.is_finished() {
+                Ok(())
+            } else {
+                Err(format!("process {process:?} is still running"))
+            }
         });
     }
 }

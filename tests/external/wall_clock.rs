@@ -110,10 +110,14 @@ fn wall_clock_jumps_have_no_effect() {
         poll_until(Duration::from_secs(5), || {
             all_list_members([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
         });
-        assert!((hours_in_log(&c) - hours).abs() <= 1, "it saw no jump: {} h", hours_in_log(&c));
+        assert!(
+            (hours_in_log(&c) - hours).abs() <= 1,
+            "the agent did not see the jump: {} h",
+            hours_in_log(&c)
+        );
         b.restart();
         poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
-        assert_eq!(started(&c), 0, "the start does not move");
+        assert_eq!(started(&c), 0, "the start time must not change");
         // A restarted agent trusts the wall clock, but its epoch still increases.
         let earlier = epoch(&c);
         c.kill();
@@ -176,9 +180,9 @@ fn api_and_cli_work_before_1970_and_after_9999() {
 }
 
 fn decided_cluster_id(agent: &AgentProcess) -> Result<String, String> {
-    let said = agent.get("/v1/bootstrap").json();
-    match (said["decision"].as_str(), said["cluster_id"].as_str()) {
+    let response = agent.get("/v1/bootstrap").json();
+    match (response["decision"].as_str(), response["cluster_id"].as_str()) {
         (Some("bootstrap"), Some(id)) => Ok(id.to_owned()),
-        _ => Err(said.to_string()),
+        _ => Err(response.to_string()),
     }
 }

@@ -21,7 +21,7 @@ use crate::{
 fn site(more: &[&str]) -> DocumentedCluster {
     require_commands(&[("java", "default-jre-headless")]);
     let jar = "/usr/share/java/zookeeper.jar";
-    assert!(Path::new(jar).exists(), "missing here: {jar} (zookeeper on Debian)");
+    assert!(Path::new(jar).exists(), "not installed: {jar} (zookeeper on Debian)");
     let places = &[
         ("--server zookeeper", "--server zookeeper=ADDR:2181"),
         ("/var/lib/zookeeper", "DIR/data"),
@@ -116,7 +116,7 @@ fn check_writes(writer: BackgroundWriter<String>, host: &DocumentedHost) -> usiz
             .map_err(|error| error.to_string())
     });
     let lost: Vec<_> = acknowledged.iter().filter(|name| !names.contains(name)).collect();
-    assert!(lost.is_empty(), "lost of {}: {lost:?}", acknowledged.len());
+    assert!(lost.is_empty(), "lost writes, out of {}: {lost:?}", acknowledged.len());
     acknowledged.len()
 }
 
@@ -140,7 +140,7 @@ fn zookeeper_admits_fourth_server_and_recovers_from_disk_loss() {
     let ended = run(["voters", "replace", "d", "--yes", &hosts[1].agent.http_flag()]);
     assert_eq!((ended.code, ended.stdout.as_str()), (0, "done\n"), "{ended:?}");
     hosts[0].wait_for_voters(&["a", "b", "c", "d"]);
-    assert_eq!(wait_for_ordinal(&hosts[3]), Some(5), "nobody is given the number of another again");
+    assert_eq!(wait_for_ordinal(&hosts[3]), Some(5), "an ordinal must never be reused");
 
     // All servers stop, and restart with the same members.
     hosts.iter_mut().for_each(DocumentedHost::kill_server);

@@ -59,9 +59,9 @@ impl LimitMeasurement {
 
 impl fmt::Display for LimitMeasurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, measured, limit: bound, unit } = self;
+        let Self { name, measured, limit, unit } = self;
         let verdict = if self.holds() { "" } else { "  EXCEEDED" };
-        write!(f, "{name:<46} {measured:>10.1} {bound:>10.1} {unit}{verdict}")
+        write!(f, "{name:<46} {measured:>10.1} {limit:>10.1} {unit}{verdict}")
     }
 }
 
@@ -105,19 +105,19 @@ pub(crate) fn run_attacks(seconds: u64, keys: AttackKeyMode) -> Vec<LimitMeasure
     });
     // The logs also show failure declarations that polling may have missed.
     let names: Vec<_> = (0..AGENTS).map(|number| format!("name=n{number} ")).collect();
-    let is_verdict =
+    let is_failure =
         |line: &str| line.contains(" status=failed") && names.iter().any(|name| line.contains(name));
     seen.failed +=
-        agents.iter().map(|agent| agent.log().lines().filter(|line| is_verdict(line)).count()).sum::<usize>();
+        agents.iter().map(|agent| agent.log().lines().filter(|line| is_failure(line)).count()).sum::<usize>();
     ended.store(true, Ordering::Relaxed);
     let reflected = counting.join().unwrap();
-    let still = agents.iter().filter(|agent| agent.log().contains("has been stalled")).count();
+    let stalled = agents.iter().filter(|agent| agent.log().contains("has been stalled")).count();
     let (there, gone): (Vec<_>, Vec<_>) = agents.iter().partition(|agent| is_responsive(agent));
     let peak = there.iter().map(|agent| memory::peak_kb(agent.pid())).max().unwrap_or_default();
     seen.millis.sort_by(f64::total_cmp);
     let p99 = seen.millis.get(seen.millis.len() * 99 / 100).copied().unwrap_or_default();
     let ratio = reflected as f64 / (sent.load(Ordering::Relaxed) as f64).max(1.0);
-    let row = |name, measured, bound, unit| LimitMeasurement { name, measured, limit: bound, unit };
+    let row = |name, measured, limit, unit| LimitMeasurement { name, measured, limit, unit };
     vec![
         row("Peak resident memory", peak as f64 / 1024.0, 64.0, "MiB"),
         row("File descriptors", seen.descriptors as f64, 256.0, ""),
@@ -127,7 +127,7 @@ pub(crate) fn run_attacks(seconds: u64, keys: AttackKeyMode) -> Vec<LimitMeasure
         row("Unanswered API requests", seen.unanswered as f64, 0.0, ""),
         row("Amplification factor", ratio, 1.0, ""),
         row("False failures", seen.failed as f64, 0.0, ""),
-        row("Watchdog exits", still as f64, 0.0, ""),
+        row("Watchdog exits", stalled as f64, 0.0, ""),
         row("Unresponsive agents afterwards", gone.len() as f64, 0.0, ""),
     ]
 }
@@ -144,7 +144,11 @@ fn cluster(key_file: &str, keys: AttackKeyMode) -> Vec<AgentProcess> {
         let lists_all = |agent: &AgentProcess| {
             statuses(agent).values().filter(|status| *status == "alive").count() == AGENTS
         };
-        agents.iter().all(lists_all).then_some(()).ok_or_else(|| "they do not list each other".to_owned())
+        agents
+            .iter()
+            .all(lists_all)
+            .then_some(())
+            .ok_or_else(|| "the agents do not list each other yet".to_owned())
     });
     agents
 }

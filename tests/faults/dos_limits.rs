@@ -30,7 +30,7 @@ fn limits_hold_with_gossip_key() {
 }
 
 #[test]
-#[ignore = "without optimisation a sealed frame of 7 MiB takes seconds to open, and the watchdog ends the agent"]
+#[ignore = "a debug build takes seconds to decrypt a 7 MiB frame, so the watchdog stops the agent"]
 fn limits_hold_with_stolen_gossip_key() {
     assert_limits_hold(AttackKeyMode::Stolen);
 }

@@ -41,8 +41,8 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     let clients: Vec<_> =
         (0..60).flat_map(|_| [c.http, gossip]).map(|at| TcpStream::connect(at).unwrap()).collect();
     let used_up = || {
-        let said = c.log().contains("Too many open files");
-        if said { Ok(()) } else { Err(format!("{} of {FD_LIMIT} are open", count_open_fds(&c))) }
+        let is_logged = c.log().contains("Too many open files");
+        if is_logged { Ok(()) } else { Err(format!("{} of {FD_LIMIT} are open", count_open_fds(&c))) }
     };
     poll_until(Duration::from_secs(10), used_up);
     let (before, begin) = (cpu_ticks(&c), now());
@@ -67,8 +67,8 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     poll_until(Duration::from_secs(5), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     // Bootstrap votes could not be saved without a free descriptor; now they can.
     poll_until(Duration::from_secs(60), || {
-        let said = c.get("/v1/bootstrap").json();
-        if said["decision"] == "bootstrap" { Ok(()) } else { Err(said.to_string()) }
+        let response = c.get("/v1/bootstrap").json();
+        if response["decision"] == "bootstrap" { Ok(()) } else { Err(response.to_string()) }
     });
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());

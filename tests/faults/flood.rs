@@ -1,7 +1,7 @@
 //! Floods one of three agents with 100,000 random, truncated and replayed datagrams per second. No member may be
 //! declared failed, the API must respond, and memory must stay bounded. With encryption, no datagram may get a reply.
 //!
-//! `FLOOD_SECONDS=60 cargo nextest run --no-default-features --test all flood:: --no-capture` for figures.
+//! For figures, run `FLOOD_SECONDS=60 cargo nextest run --no-default-features --test all flood:: --no-capture`.
 
 use std::{
     net::{SocketAddr, UdpSocket},

@@ -33,7 +33,7 @@ fn tcp_works_where_large_packets_are_dropped() {
     let agent = start("n", &here, &["--join", &seed.local_addr().unwrap().to_string()]);
     let (asked, _) = seed.accept().unwrap();
     let asking = TcpStream::connect(gossip_port(&here)).unwrap();
-    for (stream, what) in [(asked, "one that it opens"), (asking, "one that it accepts")] {
+    for (stream, what) in [(asked, "outgoing connection"), (asking, "incoming connection")] {
         let segment = SockRef::from(&stream).tcp_mss().unwrap();
         assert!(segment <= SAFE_SEGMENT_SIZE, "{what}: {segment}");
     }
@@ -48,8 +48,8 @@ fn unroutable_bind_address_is_diagnosed() {
     let agent = start("n", &loopback().to_string(), &["--join", "192.0.2.7"]);
     poll_until(TIMEOUT, || {
         let log = agent.log();
-        let says = log.contains("other hosts cannot be reached from the --bind address");
-        says.then_some(()).ok_or(log)
+        let is_logged = log.contains("other hosts cannot be reached from the --bind address");
+        is_logged.then_some(()).ok_or(log)
     });
 }
 
@@ -134,14 +134,14 @@ fn gossip_port_probes_are_not_logged() {
     let before = agent.log();
     let datagrams = UdpSocket::bind((loopback(), 0)).unwrap();
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 300]].concat();
-    for said in [&b""[..], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", &hello, b"\0\0\0\x04ping", b"\0"].repeat(20)
+    for probe in [&b""[..], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", &hello, b"\0\0\0\x04ping", b"\0"].repeat(20)
     {
         let mut stream = TcpStream::connect(gossip_port(&here)).unwrap();
         // The agent may close the connection early.
-        stream.write_all(said).ok();
+        stream.write_all(probe).ok();
         stream.shutdown(Shutdown::Write).ok();
         stream.read_to_end(&mut Vec::new()).ok();
-        datagrams.send_to(said, gossip_port(&here)).unwrap();
+        datagrams.send_to(probe, gossip_port(&here)).unwrap();
     }
     assert_eq!(agent.get("/livez").status(), 200);
     assert_eq!(agent.log(), before);
@@ -160,7 +160,7 @@ fn address_reused_by_other_cluster_does_not_merge_clusters() {
     poll_until(TIMEOUT, || {
         let metrics = theirs.get("/metrics").body;
         let met = !metrics.contains("\nchronik_agent_foreign_total 0\n");
-        met.then_some(()).ok_or_else(|| "nobody of the other cluster has called".to_owned())
+        met.then_some(()).ok_or_else(|| "no packet from the other cluster has arrived".to_owned())
     });
     poll_until(TIMEOUT, || all_list_members([&ours], &[("ours", "alive"), ("gone", "failed")]));
     assert_eq!(statuses(&theirs).len(), 1);

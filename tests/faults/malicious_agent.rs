@@ -100,12 +100,12 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
     let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
     let forged: BTreeMap<_, _> = agents.iter().map(|agent| certificate(vec![entry(agent)], None)).collect();
     let ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
-    let mut stranger = start_attacker(&places[3], &all, forged, &Report { number: 1, ..Report::default() });
+    let mut attacker = start_attacker(&places[3], &all, forged, &Report { number: 1, ..Report::default() });
     for agent in &agents {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "conflict");
         assert_eq!(answer["reasons"][0]["code"], "two_clusters");
     }
-    stranger.kill();
+    attacker.kill();
     for agent in &agents {
         for id in &ids {
             let ended = run(["bootstrap", "reset", "--cluster", id, "--yes", &agent.http_flag()]);
@@ -150,7 +150,7 @@ fn malicious_agent_cannot_block_server_restart() {
         highest_number: Some(u16::MAX),
     };
     let report = Report { number: 1, holds: Some(holds), group: Some(group), consents: replies };
-    let _stranger = start_attacker(&places[3], &seeds(&places[..3]), forged, &report);
+    let _attacker = start_attacker(&places[3], &seeds(&places[..3]), forged, &report);
     for agent in &agents {
         wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["overrides"].as_array().is_some_and(|all| all.len() == 3)

@@ -1,7 +1,7 @@
-//! SIGKILL at random moments, again and again: nothing that was voted, decided or acknowledged is lost, no agent changes
-//! its id, and there is one cluster.
+//! Repeatedly kills agents with SIGKILL at random times. No vote, decision or acknowledged report may be lost, no agent
+//! may change its id, and only one cluster may be bootstrapped.
 //!
-//! `KILLING_SECONDS=600 cargo test --no-default-features --test all -- killing::` takes ten minutes.
+//! `KILLING_SECONDS=600 cargo test --no-default-features --test all -- faults::sigkill::` takes ten minutes.
 
 use std::{fs, time::Duration};
 
@@ -43,13 +43,16 @@ impl KillTarget {
 
     /// Checks that the agent has lost no state, and returns its cluster id.
     fn check(&mut self) -> Option<String> {
-        let said = self.agent.get("/v1/bootstrap").json();
-        let cluster = said["cluster_id"].as_str().map(str::to_owned);
+        let response = self.agent.get("/v1/bootstrap").json();
+        let cluster = response["cluster_id"].as_str().map(str::to_owned);
         if let Some(known) = &self.cluster {
-            assert_eq!(cluster.as_ref(), Some(known), "the cluster is forgotten or another: {said}");
-            assert!(said["config_index"].as_u64() >= Some(self.acknowledged), "a report is lost: {said}");
-            let founds = said["decision"] == "bootstrap" || said["decision"] == "resume";
-            assert!(founds, "a founder no more: {said}");
+            assert_eq!(cluster.as_ref(), Some(known), "the cluster id was lost or changed: {response}");
+            assert!(
+                response["config_index"].as_u64() >= Some(self.acknowledged),
+                "a report is lost: {response}"
+            );
+            let is_founder = response["decision"] == "bootstrap" || response["decision"] == "resume";
+            assert!(is_founder, "no longer a founder: {response}");
         }
         self.cluster = cluster;
         self.cluster.clone()
@@ -74,13 +77,13 @@ impl KillTarget {
         if !promised.is_null() {
             let promised =
                 (promised["round"].as_u64().unwrap(), promised["node"].as_str().unwrap().to_owned());
-            assert!(promised >= self.promised, "a promise is taken back: {record}");
+            assert!(promised >= self.promised, "the promised ballot decreased: {record}");
             self.promised = promised;
         } else {
             assert_eq!(self.promised.0, 0, "a promise is lost: {record}");
         }
         self.agent.restart();
-        assert_eq!(own_id(&self.agent), self.id, "it has another id");
+        assert_eq!(own_id(&self.agent), self.id, "the node id changed");
         self.check();
     }
 }
@@ -119,17 +122,17 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
         let clusters: Vec<_> = victims.iter_mut().map(KillTarget::check).collect();
         match &clusters[..] {
             [Some(one), Some(two), Some(three)] => {
-                assert!(one == two && two == three, "two clusters: {clusters:?}");
+                assert!(one == two && two == three, "split brain: {clusters:?}");
                 Ok(())
             }
-            _ => Err(format!("not founded: {clusters:?}")),
+            _ => Err(format!("not bootstrapped: {clusters:?}")),
         }
     });
     let max = victims.iter().map(|victim| victim.acknowledged).max().unwrap();
     poll_until(RECOVERY_TIMEOUT, || {
         victims.iter().try_for_each(|victim| {
-            let said = victim.agent.get("/v1/bootstrap").json();
-            if said["config_index"].as_u64().unwrap() >= max { Ok(()) } else { Err(said.to_string()) }
+            let response = victim.agent.get("/v1/bootstrap").json();
+            if response["config_index"].as_u64().unwrap() >= max { Ok(()) } else { Err(response.to_string()) }
         })
     });
     for victim in &victims {

@@ -39,17 +39,18 @@ pub(crate) struct HostGroundTruth<'a> {
 
 impl HostGroundTruth<'_> {
     fn disk_faults(&self, part: FaultTarget) -> impl Iterator<Item = &DiskFault> {
-        self.disk_faults.iter().filter(move |act| act.host == self.host && act.part == part)
+        self.disk_faults.iter().filter(move |fault| fault.host == self.host && fault.part == part)
     }
 
     /// Returns true if the server's directory was wiped while it held data, and is still empty.
     fn has_lost_data(&self) -> bool {
-        !self.holds_data && self.disk_faults(FaultTarget::Server).any(|act| act.held_data)
+        !self.holds_data && self.disk_faults(FaultTarget::Server).any(|fault| fault.held_data)
     }
 
     /// Returns true if the agent's state was rolled back, so that it may have forgotten that its server had started.
     fn may_have_forgotten(&self) -> bool {
-        self.disk_faults(FaultTarget::Agent).any(|act| matches!(act.kind, DiskFaultKind::RolledBack { .. }))
+        self.disk_faults(FaultTarget::Agent)
+            .any(|fault| matches!(fault.kind, DiskFaultKind::RolledBack { .. }))
     }
 
     /// Returns true if the agent's state was never lost or replaced, so that it knows how often its server was started.
@@ -62,44 +63,44 @@ impl HostGroundTruth<'_> {
 pub(crate) fn check_expected_state(
     truth: &HostGroundTruth<'_>,
     initial_config: &ObservedInitialConfig,
-    said: &PolledStatus,
+    status: &PolledStatus,
 ) -> Result<(), String> {
-    let wrong = |deserved: &str| {
-        let told: Vec<_> = said.reasons.iter().map(|(code, _)| code).collect();
-        Err(format!("host {} deserves {deserved}, and is told {} {told:?}", truth.host, said.decision))
+    let wrong = |expected: &str| {
+        let codes: Vec<_> = status.reasons.iter().map(|(code, _)| code).collect();
+        Err(format!("host {}: expected {expected}, got {} {codes:?}", truth.host, status.decision))
     };
-    let is_founder = initial_config.founders.contains(&said.id);
-    let starts = if said.established { "resume" } else { "bootstrap" };
-    let of_cluster = said.cluster.as_ref() == Some(&initial_config.cluster);
-    let lost = said.decision == "wait" && said.has_reason("server_state_lost");
-    let is_well = match (is_founder, truth.holds_data) {
+    let is_founder = initial_config.founders.contains(&status.id);
+    let starts = if status.established { "resume" } else { "bootstrap" };
+    let of_cluster = status.cluster.as_ref() == Some(&initial_config.cluster);
+    let lost = status.decision == "wait" && status.has_reason("server_state_lost");
+    let is_expected = match (is_founder, truth.holds_data) {
         // Data from a backup lacks the writes acknowledged since. If the agent's state is also lost or old, the other
         // agents know of the last start only if it was gossiped in time.
         (_, true) if truth.is_stale => {
-            let is_told = said.decision == "wait" && said.has_reason("server_state_old");
-            is_told || (!truth.has_intact_state() && said.decision == starts)
+            let is_held_back = status.decision == "wait" && status.has_reason("server_state_old");
+            is_held_back || (!truth.has_intact_state() && status.decision == starts)
         }
-        (_, true) if truth.may_be_stale && said.has_reason("server_state_old") => said.decision == "wait",
-        (true, true) => said.decision == starts,
+        (_, true) if truth.may_be_stale && status.has_reason("server_state_old") => status.decision == "wait",
+        (true, true) => status.decision == starts,
         (true, false) if truth.has_lost_data() && !truth.all_empty => {
             // Rolled-back agent state may predate the server's first start, so the server is told to bootstrap as if it
             // were new. The documented trust model states that restored state is not detected.
-            lost || (truth.may_have_forgotten() && !said.established && said.decision == "bootstrap")
+            lost || (truth.may_have_forgotten() && !status.established && status.decision == "bootstrap")
         }
         // A founder normally starts at once and then holds data. One that was killed in between is indistinguishable
         // from one that lost its data, and is held back if others have started.
         (true, false) => {
-            (!said.established && said.decision == "bootstrap") || (truth.may_have_started && lost)
+            (!status.established && status.decision == "bootstrap") || (truth.may_have_started && lost)
         }
         // A new agent with a voter's data becomes that voter if the others know whose data it is; otherwise the server
         // joins with its data.
         (false, true) if truth.is_founder => {
-            said.decision == starts || (!truth.is_owner_known && said.decision == "join")
+            status.decision == starts || (!truth.is_owner_known && status.decision == "join")
         }
-        (false, _) => said.decision == "join",
+        (false, _) => status.decision == "join",
     };
-    if !is_well || !of_cluster {
-        let deserved = match (is_founder, truth.holds_data) {
+    if !is_expected || !of_cluster {
+        let expected = match (is_founder, truth.holds_data) {
             (_, true) if truth.is_stale => "wait, server_state_old",
             (true, true) => starts,
             (true, false) if truth.has_lost_data() && !truth.all_empty => "wait, server_state_lost",
@@ -107,14 +108,14 @@ pub(crate) fn check_expected_state(
             (false, true) if truth.is_founder => starts,
             (false, _) => "join",
         };
-        return wrong(&format!("{deserved} of {}", initial_config.cluster));
+        return wrong(&format!("{expected} of {}", initial_config.cluster));
     }
-    let beside = ["two_clusters", "server_disagrees", "voters_differ", "duplicate_id"];
-    if let Some(code) = beside.iter().find(|code| said.has_reason(code)) {
+    let forbidden = ["two_clusters", "server_disagrees", "voters_differ", "duplicate_id"];
+    if let Some(code) = forbidden.iter().find(|code| status.has_reason(code)) {
         return wrong(&format!("no {code}"));
     }
-    if said.quorum.has != truth.has_quorum {
-        return wrong(&format!("has_quorum {}, not {}", truth.has_quorum, said.quorum.has));
+    if status.quorum.has != truth.has_quorum {
+        return wrong(&format!("has_quorum {}, not {}", truth.has_quorum, status.quorum.has));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 
 use crate::network::OneWayPartition;
 
-/// Milliseconds in which faults begin.
+/// Faults begin within this many milliseconds of the start.
 const ACTIVE_MS: u64 = 20_000;
 /// Maximum duration of a fault.
 const MAX_FAULT_MS: u64 = 7_000;
@@ -78,11 +78,11 @@ pub(crate) enum NemesisFault {
     Cut { cut: OneWayPartition, both_ways: bool },
     /// Random packet loss, at a rate in thousandths.
     Loss { thousandths: u32 },
-    /// Ended by SIGTERM or by SIGKILL, and started again.
+    /// The processes are stopped with SIGTERM or SIGKILL, and later restarted.
     Down { host: usize, part: FaultTarget, term: bool },
-    /// Stopped, and continued.
+    /// The processes are paused with SIGSTOP, and later resumed.
     Pause { host: usize, part: FaultTarget },
-    /// Killed, and started again with empty directories.
+    /// The processes are killed, and restarted with empty directories.
     Wipe { host: usize, part: FaultTarget },
     /// The processes are killed for a backup and restarted, then later killed again and restored from that backup.
     Rollback { host: usize, part: FaultTarget },
@@ -133,7 +133,7 @@ impl FaultSchedule {
         Self { seed, hosts, expect, keyed, has_drivers: false, starts, steps }
     }
 
-    /// True if this host's server is ever ended, or its disk filled.
+    /// True if this host's server is ever stopped, or its disk filled.
     pub(crate) fn disturbs_server(&self, of: usize) -> bool {
         let disturbs = |step: &ScheduledFault| {
             if let NemesisFault::Down { host, part, .. }

@@ -87,7 +87,7 @@ pub(crate) struct ServerStartRecord {
 impl HistoryEvent {
     /// Returns the agent's response, if this event is one.
     pub(crate) fn status(&self) -> Option<&PolledStatus> {
-        if let HistoryEventKind::Status(said) = &self.kind { Some(said) } else { None }
+        if let HistoryEventKind::Status(status) = &self.kind { Some(status) } else { None }
     }
 }
 
@@ -99,7 +99,7 @@ impl ServerStartRecord {
             values.next().unwrap_or("").to_owned()
         };
         let words: Vec<&str> = line.split(' ').collect();
-        let [held, server, number, ..] = words[..] else { panic!("no start of etcd: {line}") };
+        let [held, server, number, ..] = words[..] else { panic!("invalid etcd start record: {line}") };
         let members = value("--initial-cluster=").split(',').count();
         Self {
             was_empty: held == "blank",
@@ -146,28 +146,28 @@ impl fmt::Display for HistoryEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>6} ms, host {}: ", self.at, self.host)?;
         match &self.kind {
-            HistoryEventKind::Status(said) => {
+            HistoryEventKind::Status(status) => {
                 let short = |id: &String| id.get(id.len().saturating_sub(6)..).unwrap_or(id).to_owned();
                 let ids = |ids: Vec<String>| ids.join(" ");
                 let reasons: Vec<_> =
-                    said.reasons.iter().map(|(code, text)| format!("{code} ({text})")).collect();
+                    status.reasons.iter().map(|(code, text)| format!("{code} ({text})")).collect();
                 write!(
                     f,
-                    "{} says {} of {:?}",
-                    short(&said.id),
-                    said.decision,
-                    said.cluster.as_ref().map(short)
+                    "{} decides {} for cluster {:?}",
+                    short(&status.id),
+                    status.decision,
+                    status.cluster.as_ref().map(short)
                 )?;
-                let founders = ids(said.founders.iter().map(short).collect());
-                let alive = ids(said.quorum.alive.iter().map(short).collect());
-                write!(f, ", founders {founders}, established {}, ", said.established)?;
-                write!(f, "quorum {} of {}, alive {alive}; ", said.quorum.has, said.quorum.voters.len())?;
+                let founders = ids(status.founders.iter().map(short).collect());
+                let alive = ids(status.quorum.alive.iter().map(short).collect());
+                write!(f, ", founders {founders}, established {}, ", status.established)?;
+                write!(f, "quorum {} of {}, alive {alive}; ", status.quorum.has, status.quorum.voters.len())?;
                 f.write_str(&reasons.join("; "))
             }
             HistoryEventKind::Unresponsive => f.write_str("no answer"),
             HistoryEventKind::Started(start) => write!(f, "etcd started: {start:?}"),
-            HistoryEventKind::AgentExited(how) => write!(f, "the agent ended: {how}"),
-            HistoryEventKind::ServerExited(how) => write!(f, "the server ended: {how}"),
+            HistoryEventKind::AgentExited(how) => write!(f, "the agent exited: {how}"),
+            HistoryEventKind::ServerExited(how) => write!(f, "the server exited: {how}"),
             HistoryEventKind::Action(what) => write!(f, "--- {what}"),
         }
     }
@@ -185,7 +185,7 @@ pub(crate) fn watch(
     let mut last = None;
     while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let what = poll_agent(socket)
-            .map_or(HistoryEventKind::Unresponsive, |said| HistoryEventKind::Status(Box::new(said)));
+            .map_or(HistoryEventKind::Unresponsive, |status| HistoryEventKind::Status(Box::new(status)));
         if last.as_ref() != Some(&what) {
             last = Some(what.clone());
             let at = millis_since(begin);

@@ -217,7 +217,7 @@ impl NemesisHost {
 
     /// Asks the selected processes to shut down gracefully.
     pub(crate) fn terminate(&mut self, part: FaultTarget, at: u64) {
-        // A second SIGTERM ends an agent at once, and with another exit code.
+        // A second SIGTERM stops an agent immediately, with a different exit code.
         let asks = |process: &&mut SupervisedProcess| process.child.is_some() && process.terminated.is_none();
         for process in self.processes(part).filter(asks) {
             process.signal(Signal::CONT);
@@ -288,7 +288,7 @@ impl SupervisedProcess {
                 self.kill();
             }
             return (is_late && orderly.is_some())
-                .then(|| format!("not, {SHUTDOWN_TIMEOUT_MS} ms after SIGTERM"));
+                .then(|| format!("killed; still running {SHUTDOWN_TIMEOUT_MS} ms after SIGTERM"));
         };
         let asked = self.terminated.take().is_some();
         (self.child, self.not_before) = (None, at + RESTART_DELAY_MS);

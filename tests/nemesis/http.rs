@@ -39,7 +39,7 @@ fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str)
     write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len())
         .and_then(|()| stream.read_to_string(&mut text))
         .map_err(|error| error.to_string())?;
-    let (head, body) = text.split_once("\r\n\r\n").ok_or_else(|| format!("half an answer: {text}"))?;
+    let (head, body) = text.split_once("\r\n\r\n").ok_or_else(|| format!("incomplete response: {text}"))?;
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
     let status = status.ok_or_else(|| format!("no status: {head}"))?;
     Ok((status, serde_json::from_str(body).unwrap_or_else(|_| Value::from(body))))

@@ -25,18 +25,18 @@ impl NemesisRecord<'_> {
     /// Returns all responses from agents of the cluster under test.
     fn responses(&self) -> impl Iterator<Item = (&HistoryEvent, &PolledStatus)> {
         let answers = self.events.iter().filter_map(|event| Some((event, event.status()?)));
-        answers.filter(|(_, said)| said.name == "nemesis")
+        answers.filter(|(_, polled)| polled.name == "nemesis")
     }
 
     /// Returns the clusters that servers were told to bootstrap or resume, with their founders and the first such
     /// response.
     fn initial_configs(&self) -> BTreeMap<(String, Vec<String>), &HistoryEvent> {
         let mut found = BTreeMap::new();
-        for (event, said) in self.responses() {
-            let is_told =
-                matches!(said.decision.as_str(), "bootstrap" | "resume") && !said.founders.is_empty();
-            if let Some(cluster) = said.cluster.as_ref().filter(|_| is_told) {
-                found.entry((cluster.clone(), said.founders.clone())).or_insert(event);
+        for (event, polled) in self.responses() {
+            let is_decided =
+                matches!(polled.decision.as_str(), "bootstrap" | "resume") && !polled.founders.is_empty();
+            if let Some(cluster) = polled.cluster.as_ref().filter(|_| is_decided) {
+                found.entry((cluster.clone(), polled.founders.clone())).or_insert(event);
             }
         }
         found
@@ -56,7 +56,7 @@ impl NemesisRecord<'_> {
 
     /// Returns the ids of all agents that ever responded under the cluster's name.
     pub(crate) fn ids(&self) -> BTreeSet<&String> {
-        self.responses().map(|(_, said)| &said.id).collect()
+        self.responses().map(|(_, polled)| &polled.id).collect()
     }
 
     /// Returns true if the run broke the assumption that rules out split brain: at most 2N - 1 servers, each with one
@@ -65,7 +65,7 @@ impl NemesisRecord<'_> {
         let votes_may_be_lost = self
             .disk_faults
             .iter()
-            .any(|act| act.part == FaultTarget::Agent && act.kind != DiskFaultKind::Wiped);
+            .any(|fault| fault.part == FaultTarget::Agent && fault.kind != DiskFaultKind::Wiped);
         votes_may_be_lost || self.ids().len() > 2 * self.schedule.expect - 1
     }
 
@@ -83,24 +83,22 @@ impl NemesisRecord<'_> {
     /// refused it at the last moment.
     pub(crate) fn may_have_later_start(&self, last: &StartCounter) -> bool {
         let is_later = |counted: &StartCounter| counted.server == last.server && counted.number > last.number;
-        self.disk_faults.iter().filter_map(|act| act.last_start.as_ref()).any(is_later)
+        self.disk_faults.iter().filter_map(|fault| fault.last_start.as_ref()).any(is_later)
     }
 
     /// Returns true if the host's first agent ran long enough after a start of this server to gossip it, and no copy of
     /// that agent has since announced its own local server.
     pub(crate) fn is_start_gossiped(&self, host: usize, server: &str) -> bool {
-        if self
-            .disk_faults
-            .iter()
-            .any(|act| act.part == FaultTarget::Agent && act.kind == (DiskFaultKind::Copied { from: host }))
-        {
+        if self.disk_faults.iter().any(|fault| {
+            fault.part == FaultTarget::Agent && fault.kind == (DiskFaultKind::Copied { from: host })
+        }) {
             return false;
         }
         let lost = self
             .disk_faults
             .iter()
-            .filter(|act| act.host == host && act.part == FaultTarget::Agent)
-            .map(|act| act.at);
+            .filter(|fault| fault.host == host && fault.part == FaultTarget::Agent)
+            .map(|fault| fault.at);
         let lost = lost.min().unwrap_or(u64::MAX);
         let is_in_time = |event: &&HistoryEvent| event.host == host && event.at + PROPAGATION_MS < lost;
         let is_it = |event: &HistoryEvent| matches!(&event.kind, HistoryEventKind::Started(start) if start.counter.server == server);
@@ -109,7 +107,7 @@ impl NemesisRecord<'_> {
 
     /// The host at which a founder's agent was first seen.
     fn host_of(&self, id: &str) -> Option<usize> {
-        self.responses().find(|(_, said)| said.id == id).map(|(event, _)| event.host)
+        self.responses().find(|(_, polled)| polled.id == id).map(|(event, _)| event.host)
     }
 
     /// The hosts of the founders.
@@ -139,31 +137,31 @@ impl NemesisRecord<'_> {
         if found.len() < 2 || is_excused {
             return Vec::new();
         }
-        let told: Vec<_> = found.values().map(ToString::to_string).collect();
-        vec![format!("two foundings were told:\n{}", told.join("\n"))]
+        let responses: Vec<_> = found.values().map(ToString::to_string).collect();
+        vec![format!("agents returned different initial configurations:\n{}", responses.join("\n"))]
     }
 
     /// Finds servers that had lost their data but were started as members.
     fn find_empty_starts(&self) -> Vec<String> {
-        let seats = self.founder_hosts();
+        let founders = self.founder_hosts();
         let mut findings = Vec::new();
         for event in self.events {
             let HistoryEventKind::Started(start) = &event.kind else { continue };
-            let before = |act: &&DiskFault| act.at < event.at && act.host == event.host;
+            let before = |fault: &&DiskFault| fault.at < event.at && fault.host == event.host;
             let is_lost = self
                 .disk_faults
                 .iter()
                 .filter(before)
-                .any(|act| act.part == FaultTarget::Server && act.held_data);
+                .any(|fault| fault.part == FaultTarget::Server && fault.held_data);
             // Agent state from before the server's first start cannot know of the loss, as the documented trust model
             // states.
-            let knows = |act: &DiskFault| {
-                act.part == FaultTarget::Server || !matches!(act.kind, DiskFaultKind::RolledBack { .. })
+            let knows = |fault: &DiskFault| {
+                fault.part == FaultTarget::Server || !matches!(fault.kind, DiskFaultKind::RolledBack { .. })
             };
             let is_known = self.disk_faults.iter().filter(before).all(knows);
             // A joining server has no data, and the members refuse it until it is added.
             let is_member =
-                start.state == "new" || seats.contains(&event.host) && start.members <= seats.len();
+                start.state == "new" || founders.contains(&event.host) && start.members <= founders.len();
             if start.was_empty && is_lost && is_member && is_known && !start.all_were_empty {
                 findings.push(format!("a server that has lost its data was started as a member: {event}"));
             }
@@ -173,7 +171,7 @@ impl NemesisRecord<'_> {
 
     /// Returns the hosts on which these ids were ever seen: a server is one voter, whichever agent it has.
     fn hosts_of(&self, ids: &BTreeSet<String>) -> BTreeSet<usize> {
-        self.responses().filter(|(_, said)| ids.contains(&said.id)).map(|(event, _)| event.host).collect()
+        self.responses().filter(|(_, polled)| ids.contains(&polled.id)).map(|(event, _)| event.host).collect()
     }
 
     /// Finds pairs of agents that simultaneously claim a quorum of disjoint voters.
@@ -181,22 +179,23 @@ impl NemesisRecord<'_> {
         let mut now: BTreeMap<usize, &HistoryEvent> = BTreeMap::new();
         let mut findings = Vec::new();
         for event in self.events {
-            let HistoryEventKind::Status(said) = &event.kind else {
+            let HistoryEventKind::Status(polled) = &event.kind else {
                 if event.kind == HistoryEventKind::Unresponsive {
                     now.remove(&event.host);
                 }
                 continue;
             };
             now.insert(event.host, event);
-            if !said.quorum.has || said.name != "nemesis" {
+            if !polled.quorum.has || polled.name != "nemesis" {
                 continue;
             }
             for other in now.values().filter(|other| other.host != event.host) {
                 let HistoryEventKind::Status(theirs) = &other.kind else { continue };
-                let counts = theirs.quorum.has && theirs.name == said.name && !theirs.quorum.alive.is_empty();
+                let counts =
+                    theirs.quorum.has && theirs.name == polled.name && !theirs.quorum.alive.is_empty();
                 if counts
-                    && !said.quorum.alive.is_empty()
-                    && self.hosts_of(&said.quorum.alive).is_disjoint(&self.hosts_of(&theirs.quorum.alive))
+                    && !polled.quorum.alive.is_empty()
+                    && self.hosts_of(&polled.quorum.alive).is_disjoint(&self.hosts_of(&theirs.quorum.alive))
                 {
                     findings.push(format!("two quorums:\n{other}\n{event}"));
                 }
@@ -223,7 +222,7 @@ impl NemesisRecord<'_> {
             // An agent cannot start if it cannot write its state: it exits with code 1 and names the state directory.
             let is_documented = full(event) && how.contains("exit status: 1,") && how.contains("state");
             if !is_documented {
-                findings.push(format!("an agent ended by itself: {event}"));
+                findings.push(format!("an agent exited unexpectedly: {event}"));
             }
         }
         findings
@@ -245,33 +244,33 @@ impl NemesisRecord<'_> {
     /// enough were rolled back to before it to elect a leader without it, together with servers that need not have had
     /// it. An empty disk takes no part in an election, because its server is not started.
     fn is_excused(&self, write: &AcknowledgedWrite) -> bool {
-        let seats = self.founder_hosts();
-        let majority = seats.len() / 2 + 1;
+        let founders = self.founder_hosts();
+        let majority = founders.len() / 2 + 1;
         let of = |host: &usize, what: &dyn Fn(&DiskFault) -> bool| {
-            self.disk_faults
-                .iter()
-                .any(|act| act.host == *host && act.part == FaultTarget::Server && act.held_data && what(act))
+            self.disk_faults.iter().any(|fault| {
+                fault.host == *host && fault.part == FaultTarget::Server && fault.held_data && what(fault)
+            })
         };
-        let wiped = |act: &DiskFault| act.kind == DiskFaultKind::Wiped && act.at > write.at;
-        let rolled = |act: &DiskFault| matches!(act.kind, DiskFaultKind::RolledBack { taken } if taken < write.at && write.at < act.at);
+        let wiped = |fault: &DiskFault| fault.kind == DiskFaultKind::Wiped && fault.at > write.at;
+        let rolled = |fault: &DiskFault| matches!(fault.kind, DiskFaultKind::RolledBack { taken } if taken < write.at && write.at < fault.at);
         let (wiped, rolled) = (|host: &&usize| of(host, &wiped), |host: &&usize| of(host, &rolled));
-        let destroyed = seats.iter().filter(|host| wiped(host) || rolled(host)).count();
-        let without = seats.len() - majority + seats.iter().filter(rolled).count();
-        let has_rolled = seats.iter().any(|host| rolled(&host));
+        let destroyed = founders.iter().filter(|host| wiped(host) || rolled(host)).count();
+        let without = founders.len() - majority + founders.iter().filter(rolled).count();
+        let has_rolled = founders.iter().any(|host| rolled(&host));
         destroyed >= majority || (has_rolled && without >= majority)
     }
 
     /// Returns true if enough servers have kept their data for etcd to respond. A server whose log was rolled back may
     /// rightly refuse to run: etcd panics if the leader's commit index exceeds its log.
     pub(crate) fn should_answer(&self) -> bool {
-        let seats = self.founder_hosts();
+        let founders = self.founder_hosts();
         let is_whole = |host: &&usize| {
             !self
                 .disk_faults
                 .iter()
-                .any(|act| act.host == **host && act.part == FaultTarget::Server && act.held_data)
+                .any(|fault| fault.host == **host && fault.part == FaultTarget::Server && fault.held_data)
         };
-        !seats.is_empty() && seats.iter().filter(is_whole).count() > seats.len() / 2
+        !founders.is_empty() && founders.iter().filter(is_whole).count() > founders.len() / 2
     }
 
     /// Reports a violation if more than one cluster, by etcd's cluster id, has acknowledged writes.
@@ -301,7 +300,7 @@ mod tests {
             ids.iter().map(|id| (*id).to_owned()).collect()
         }
         let quorum = PolledQuorum { has: !alive.is_empty(), voters: owned(founders), alive: owned(alive) };
-        let said = PolledStatus {
+        let polled = PolledStatus {
             id: ALL[host].to_owned(),
             name: "nemesis".to_owned(),
             decision: "bootstrap".to_owned(),
@@ -311,7 +310,7 @@ mod tests {
             reasons: Vec::new(),
             quorum,
         };
-        HistoryEvent { at, host, kind: HistoryEventKind::Status(Box::new(said)) }
+        HistoryEvent { at, host, kind: HistoryEventKind::Status(Box::new(polled)) }
     }
 
     /// Returns the history of a three-node cluster that bootstrapped immediately.
@@ -323,18 +322,18 @@ mod tests {
         DiskFault { at, host, part: FaultTarget::Server, kind: what, held_data: true, last_start: None }
     }
 
-    fn count_violations(events: &[HistoryEvent], acts: &[DiskFault]) -> usize {
+    fn count_violations(events: &[HistoryEvent], faults: &[DiskFault]) -> usize {
         let program = FaultSchedule { expect: 3, steps: Vec::new(), ..FaultSchedule::from_seed(1) };
-        NemesisRecord { schedule: &program, events, disk_faults: acts }.violations().len()
+        NemesisRecord { schedule: &program, events, disk_faults: faults }.violations().len()
     }
 
-    fn count_lost_writes(acts: &[DiskFault]) -> usize {
+    fn count_lost_writes(faults: &[DiskFault]) -> usize {
         let (program, events) = (
             FaultSchedule { expect: 3, steps: Vec::new(), ..FaultSchedule::from_seed(1) },
             bootstrapped_history(),
         );
         let write = AcknowledgedWrite { at: 10, host: 0, key: "w".to_owned(), cluster: "1".to_owned() };
-        NemesisRecord { schedule: &program, events: &events, disk_faults: acts }
+        NemesisRecord { schedule: &program, events: &events, disk_faults: faults }
             .lost_writes(&[write], &BTreeSet::new())
             .len()
     }
@@ -347,35 +346,35 @@ mod tests {
         assert_eq!(count_violations(&events, &[]), 1);
         let copied =
             DiskFault { part: FaultTarget::Agent, ..disk_fault(1, 2, DiskFaultKind::Copied { from: 1 }) };
-        assert_eq!(count_violations(&events, &[copied]), 0, "a copied record may vote twice");
+        assert_eq!(count_violations(&events, &[copied]), 0, "copied state may vote twice");
         events[3] = status_event(2, 2, &["c", "b", "a"], "k", &ALL);
-        assert_eq!(count_violations(&events, &[]), 1, "one cluster with two lists");
+        assert_eq!(count_violations(&events, &[]), 1, "one cluster with two founder lists");
         events[3] = status_event(2, 2, &ALL, "k", &["d"]);
-        assert_eq!(count_violations(&events, &[]), 2, "against each of the others");
+        assert_eq!(count_violations(&events, &[]), 2, "one violation per other agent");
     }
 
     #[test]
     fn detects_start_of_server_without_data() {
-        let start = |was_blank: bool, beside_blank: bool| {
+        let start = |was_empty: bool, all_were_empty: bool| {
             let (state, cluster) = ("new".to_owned(), "k".to_owned());
             let counted = StartCounter::default();
             HistoryEventKind::Started(ServerStartRecord {
-                was_empty: was_blank,
+                was_empty,
                 counter: counted,
                 state,
                 cluster,
                 members: 3,
-                all_were_empty: beside_blank,
+                all_were_empty,
             })
         };
         let with = |start: HistoryEventKind| {
             [bootstrapped_history(), vec![HistoryEvent { at: 20, host: 1, kind: start }]].concat()
         };
         let wiped = disk_fault(10, 1, DiskFaultKind::Wiped);
-        assert_eq!(count_violations(&with(start(true, false)), &[]), 0, "it is new");
+        assert_eq!(count_violations(&with(start(true, false)), &[]), 0, "the server is new");
         assert_eq!(count_violations(&with(start(true, false)), from_ref(&wiped)), 1);
         assert_eq!(count_violations(&with(start(false, false)), from_ref(&wiped)), 0, "its data is back");
-        assert_eq!(count_violations(&with(start(true, true)), &[wiped]), 0, "all are blank");
+        assert_eq!(count_violations(&with(start(true, true)), &[wiped]), 0, "no server has data");
     }
 
     #[test]
@@ -410,7 +409,7 @@ mod tests {
         assert_eq!(
             count_lost_writes(&[disk_fault(20, 0, DiskFaultKind::RolledBack { taken: 15 })]),
             1,
-            "the copy has it"
+            "the backup has it"
         );
         assert_eq!(
             count_lost_writes(&[disk_fault(20, 0, DiskFaultKind::RolledBack { taken: 5 })]),

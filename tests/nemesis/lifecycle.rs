@@ -118,7 +118,7 @@ impl LifecyclePhase {
 
 impl fmt::Display for LifecycleScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "life {}:", self.schedule.seed)?;
+        writeln!(f, "lifecycle scenario {}:", self.schedule.seed)?;
         for LifecyclePhase { change, steps } in &self.phases {
             writeln!(f, "  {change:?}")?;
             for ScheduledFault { at_ms, for_ms, fault } in steps {
@@ -130,12 +130,12 @@ impl fmt::Display for LifecycleScenario {
 }
 
 /// Runs a scenario in its own directory; on failure, prints the violations and the history.
-pub(crate) fn run_scenario(life: &LifecycleScenario, place: &Path) {
-    print!("{life}");
+pub(crate) fn run_scenario(scenario: &LifecycleScenario, place: &Path) {
+    print!("{scenario}");
     let (events, incoming) = mpsc::sync_channel(10_000);
-    let mut run = NemesisRun::new(&life.schedule, place, incoming);
+    let mut run = NemesisRun::new(&scenario.schedule, place, incoming);
     run.nodes[FOUNDERS..].iter_mut().for_each(|node| node.hold(FaultTarget::Both));
-    let rng = StdRng::seed_from_u64(life.schedule.seed);
+    let rng = StdRng::seed_from_u64(scenario.schedule.seed);
     let mut cluster = LifecycleCluster {
         run,
         live_hosts: (0..FOUNDERS).collect(),
@@ -145,14 +145,14 @@ pub(crate) fn run_scenario(life: &LifecycleScenario, place: &Path) {
         rng,
     };
     let mut findings = Vec::new();
-    for chapter in &life.phases {
-        findings = cluster.run_phase(chapter, &events);
+    for phase in &scenario.phases {
+        findings = cluster.run_phase(phase, &events);
         if !findings.is_empty() {
             break;
         }
     }
     let LifecycleCluster { run, writes, commands, .. } = cluster;
-    run.finish(life, &format!("{commands} commands"), writes.len(), findings);
+    run.finish(scenario, &format!("{commands} commands"), writes.len(), findings);
 }
 
 /// A cluster and its operator.
@@ -169,17 +169,17 @@ struct LifecycleCluster<'a> {
 
 impl LifecycleCluster<'_> {
     /// Runs one phase, and returns the violations at its end.
-    fn run_phase(&mut self, chapter: &LifecyclePhase, events: &SyncSender<HistoryEvent>) -> Vec<String> {
+    fn run_phase(&mut self, phase: &LifecyclePhase, events: &SyncSender<HistoryEvent>) -> Vec<String> {
         let threads = BackgroundThreads::start(&self.run, events);
-        self.run.note(0, format!("{:?}, while {:?} live", chapter.change, self.live_hosts));
-        let back = self.apply_change(chapter.change);
-        self.run.execute_steps(&chapter.steps, self.run.at());
+        self.run.note(0, format!("{:?}, with live hosts {:?}", phase.change, self.live_hosts));
+        let back = self.apply_change(phase.change);
+        self.run.execute_steps(&phase.steps, self.run.at());
         back.into_iter().for_each(|host| self.set_up(host));
         let mut wrong = self.repair();
         let writes = threads.stop();
         self.run.supervise();
         // Writes held only by the abandoned majority are lost.
-        if chapter.change != LifecycleChange::LoseMajority {
+        if phase.change != LifecycleChange::LoseMajority {
             self.writes.extend(writes);
         }
         if wrong.is_empty() {
@@ -249,7 +249,7 @@ impl LifecycleCluster<'_> {
     fn kill_permanently(&mut self, host: usize) {
         self.run.nodes[host].hold(FaultTarget::Both);
         self.run.nodes[host].kill(FaultTarget::Both);
-        self.run.note(host, "dies for good");
+        self.run.note(host, "fails permanently");
     }
 
     /// Recovers the cluster from one host and abandons the others, as the etcd documentation describes.
@@ -296,23 +296,23 @@ impl LifecycleCluster<'_> {
             let Some(status) = child.try_wait().unwrap() else { return };
             let host = *host;
             self.running_command = None;
-            self.run.note(host, format!("the command ended: {status}"));
+            self.run.note(host, format!("the command exited: {status}"));
         }
         for host in self.live_hosts.clone() {
-            let Ok(said) = poll_agent(&self.run.nodes[host].socket()) else { continue };
-            if said.has_reason("server_state_lost") {
+            let Ok(polled) = poll_agent(&self.run.nodes[host].socket()) else { continue };
+            if polled.has_reason("server_state_lost") {
                 let node = format!("h{host}");
                 let other = *self.live_hosts.iter().find(|other| **other != host).unwrap();
                 let words = ["voters", "replace", &node, "--yes", "--timeout", "30s"];
                 let child = self.command(other, &words).stdout(Stdio::null()).spawn().unwrap();
-                self.run.note(host, format!("voters replace {node}, said at host {other}"));
+                self.run.note(host, format!("voters replace {node}, run on host {other}"));
                 self.running_command = Some((host, child));
                 self.commands += 1;
                 return;
             }
             // If the agent's state was also restored, only etcd itself can detect a very recent backup.
             let is_behind = self.run.nodes[host].server_log().contains("] is out of range [lastIndex(");
-            if said.has_reason("removed_voter") || said.has_reason("server_state_old") || is_behind {
+            if polled.has_reason("removed_voter") || polled.has_reason("server_state_old") || is_behind {
                 self.run.nodes[host].wipe_server();
                 self.run.note(host, "its data directory is emptied");
                 self.commands += 1;
@@ -325,23 +325,27 @@ impl LifecycleCluster<'_> {
         let wanted: BTreeMap<String, bool> =
             self.live_hosts.iter().map(|host| (format!("h{host}"), true)).collect();
         let wrong = |host: &usize| {
-            let said = match poll_agent(&self.run.nodes[*host].socket()) {
-                Ok(said) => said,
+            let polled = match poll_agent(&self.run.nodes[*host].socket()) {
+                Ok(polled) => polled,
                 Err(error) => return Some(format!("host {host} does not answer: {error}")),
             };
-            if said.decision != "resume" || !said.reasons.is_empty() || !said.quorum.has {
-                return Some(format!("host {host} is told {} {:?}", said.decision, said.reasons));
+            if polled.decision != "resume" || !polled.reasons.is_empty() || !polled.quorum.has {
+                return Some(format!(
+                    "host {host} has the decision {} {:?}",
+                    polled.decision, polled.reasons
+                ));
             }
             let listed = request_etcd(NemesisHost::client_addr(*host), "/v3/cluster/member/list", "{}");
             let listed = match listed {
                 Ok((200, answer)) => answer["members"].as_array().cloned().unwrap_or_default(),
-                other => return Some(format!("the etcd of host {host} says {other:?}")),
+                other => return Some(format!("the etcd of host {host} returned {other:?}")),
             };
             let votes = |member: &Value| {
                 (member["name"].as_str().unwrap_or_default().to_owned(), member["isLearner"] != true)
             };
             let listed: BTreeMap<String, bool> = listed.iter().map(votes).collect();
-            (listed != wanted).then(|| format!("{listed:?} vote by the word of host {host}, not {wanted:?}"))
+            (listed != wanted)
+                .then(|| format!("host {host} lists the voters {listed:?}, expected {wanted:?}"))
         };
         self.live_hosts.iter().filter_map(wrong).collect()
     }

@@ -6,7 +6,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a test that cannot go on should stop where it stands, and say why"
+    reason = "tests panic on errors and print diagnostics"
 )]
 
 #[path = "../support"]
@@ -108,8 +108,8 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         return run(seed.parse().unwrap(), place.as_ref());
     }
     require_programs();
-    if let Some(lack) = namespace_error() {
-        println!("NOT TESTED: no namespaces are to be had here: {lack}");
+    if let Some(error) = namespace_error() {
+        println!("NOT TESTED: cannot create namespaces: {error}");
         return;
     }
     let (next, founded, writes, begin) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0), now());
@@ -118,9 +118,9 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         let work = || {
             let mut failed = Vec::new();
             while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
-                let (is_well, message) = run_one(test, timeout, *seed);
-                failed.extend((!is_well).then_some(*seed));
-                founded.fetch_add(u64::from(message.contains(": one founding, ")), Ordering::Relaxed);
+                let (passed, message) = run_one(test, timeout, *seed);
+                failed.extend((!passed).then_some(*seed));
+                founded.fetch_add(u64::from(message.contains(": one bootstrap, ")), Ordering::Relaxed);
                 writes.fetch_add(writes_in(&message), Ordering::Relaxed);
             }
             failed
@@ -135,7 +135,7 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         failed.len(),
         begin.elapsed()
     );
-    assert!(failed.is_empty(), "programs of these seeds have findings: {failed:?}");
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
 /// Runs one program in its own process and namespaces, and prints its output; returns whether it passed, and the
@@ -152,7 +152,7 @@ fn run_one(test: &str, timeout: Duration, seed: u64) -> (bool, String) {
     let message = String::from_utf8_lossy(&stdout).trim().to_owned();
     println!("{message}");
     if !status.success() {
-        println!("{}\nagain: {}", String::from_utf8_lossy(&stderr).trim(), rerun_command(test, seed));
+        println!("{}\nto repeat: {}", String::from_utf8_lossy(&stderr).trim(), rerun_command(test, seed));
     }
     (status.success(), message)
 }
@@ -190,7 +190,7 @@ fn require_programs() {
     let is_there = |command: &&str| std::env::split_paths(&path).any(|place| place.join(command).exists());
     let missing: Vec<_> = needed.iter().filter(|command| !is_there(command)).collect();
     let packages = "etcd-server, iproute2, nftables and util-linux on Debian";
-    assert!(missing.is_empty(), "missing here: {missing:?} ({packages}); tests/run as root installs them");
+    assert!(missing.is_empty(), "not installed: {missing:?} ({packages}); tests/run as root installs them");
 }
 
 /// Returns the reason why this process cannot create namespaces, if any.

@@ -18,13 +18,15 @@ pub(crate) fn report_wrong_cluster(node: &NemesisHost, number: u64) -> String {
 /// Reports, truthfully, that the cluster this agent knows is established.
 pub(crate) fn report(node: &NemesisHost) -> String {
     match poll_agent(&node.socket()) {
-        Ok(said) if matches!(said.decision.as_str(), "bootstrap" | "resume") && node.disks.holds_data() => {
-            let body = json!({ "cluster_id": said.cluster });
+        Ok(status)
+            if matches!(status.decision.as_str(), "bootstrap" | "resume") && node.disks.holds_data() =>
+        {
+            let body = json!({ "cluster_id": status.cluster });
             send_request(node, "PUT", "/v1/bootstrap/established", &body.to_string())
         }
-        Ok(said) => format!(
-            "not reported: it says {} and its server holds data: {}",
-            said.decision,
+        Ok(status) => format!(
+            "not reported: decision {}, server holds data: {}",
+            status.decision,
             node.disks.holds_data()
         ),
         Err(error) => format!("not reported: {error}"),

@@ -108,16 +108,16 @@ impl<'a> NemesisRun<'a> {
     pub(crate) fn finish(
         self,
         plan: &dyn fmt::Display,
-        told: &str,
+        details: &str,
         writes: usize,
         mut findings: Vec<String>,
     ) {
         findings.extend(self.record().violations());
         findings.extend(self.panics());
         let summary = format!(
-            "seed {}: {}, {told}, {writes} writes, {} findings, {} s",
+            "seed {}: {}, {details}, {writes} writes, {} findings, {} s",
             self.schedule.seed,
-            if self.record().initial_config().is_some() { "one founding" } else { "not one founding" },
+            if self.record().initial_config().is_some() { "one bootstrap" } else { "no unique bootstrap" },
             findings.len(),
             self.begin.elapsed().as_secs(),
         );
@@ -151,15 +151,15 @@ impl<'a> NemesisRun<'a> {
         self.attacker.capture();
         let at = self.at();
         for event in self.incoming.try_iter() {
-            if let HistoryEventKind::Status(said) = &event.kind {
-                self.last_status[event.host] = Some((**said).clone());
+            if let HistoryEventKind::Status(status) = &event.kind {
+                self.last_status[event.host] = Some((**status).clone());
             }
             self.events.push(event);
         }
         for host in 0..self.nodes.len() {
             let is_empty = !self.nodes[host].disks.holds_data();
             // A server that is told to join starts once it is added to the cluster, which no operator does here.
-            let joins = self.last_status[host].as_ref().is_some_and(|said| said.decision == "join");
+            let joins = self.last_status[host].as_ref().is_some_and(|status| status.decision == "join");
             let seen = self.nodes[host].supervise(at, self.schedule.has_drivers || !(is_empty && joins));
             for mut what in seen {
                 if let HistoryEventKind::Started(start) = &mut what {
@@ -340,7 +340,7 @@ impl<'a> NemesisRun<'a> {
 
     pub(crate) fn retract(&mut self, host: usize) -> String {
         if !self.unretracted.contains(&host) {
-            return "taken back already".to_owned();
+            return "already retracted".to_owned();
         }
         let answer = operators::retract(&self.nodes[host]);
         if operators::is_accepted(&answer) {
@@ -354,7 +354,7 @@ impl<'a> NemesisRun<'a> {
         let reported = operators::report_wrong_cluster(&self.nodes[other], number);
         self.unretracted.insert(other);
         let against = operators::resolve(&self.nodes[other], &operators::wrong_id(number));
-        let known = poll_agent(&self.nodes[one].socket()).ok().and_then(|said| said.cluster);
+        let known = poll_agent(&self.nodes[one].socket()).ok().and_then(|status| status.cluster);
         let kept = known
             .map_or("no cluster is known".to_owned(), |known| operators::resolve(&self.nodes[one], &known));
         self.has_directives |= operators::is_accepted(&against) || operators::is_accepted(&kept);

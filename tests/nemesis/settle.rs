@@ -23,30 +23,31 @@ impl NemesisRun<'_> {
     /// Applies the operators' repairs, and waits for each host to reach its expected state; returns the remaining
     /// differences.
     pub(crate) fn settle(&mut self) -> Vec<String> {
-        self.note(0, "quiet");
+        self.note(0, "all faults have ended");
         // Restoring a backup may have brought back a copied state directory.
         (0..self.nodes.len()).for_each(|host| self.remove_copy(host));
         // An agent with replaced state does not know its running server until `exec` has inspected it.
         let at = self.at();
         let replaced =
-            self.disk_faults.iter().filter(|act| act.part == FaultTarget::Agent).map(|act| act.host);
+            self.disk_faults.iter().filter(|fault| fault.part == FaultTarget::Agent).map(|fault| fault.host);
         for host in replaced.collect::<BTreeSet<_>>() {
             self.nodes[host].terminate(FaultTarget::Server, at);
         }
-        let (quiet, mut mended) = (now(), BTreeSet::new());
-        let mut wrong = vec!["it was not looked at".to_owned()];
+        let (quiet, mut resolved) = (now(), BTreeSet::new());
+        let mut wrong = vec!["the decisions were never checked".to_owned()];
         while quiet.elapsed() < SETTLE_TIMEOUT {
             self.wait_until(self.at() + 300);
             for host in self.unretracted.clone() {
                 let answer = self.retract(host);
-                self.note(host, format!("the report is taken back: {answer}"));
+                self.note(host, format!("retracted the report: {answer}"));
             }
             if let Some(initial_config) = self.record().initial_config().filter(|_| self.has_directives) {
-                for host in (0..self.nodes.len()).filter(|host| !mended.contains(host)).collect::<Vec<_>>() {
+                for host in (0..self.nodes.len()).filter(|host| !resolved.contains(host)).collect::<Vec<_>>()
+                {
                     let answer = operators::resolve(&self.nodes[host], &initial_config.cluster);
-                    self.note(host, format!("the founded cluster is meant: {answer}"));
+                    self.note(host, format!("resolved in favour of the real cluster: {answer}"));
                     if operators::is_accepted(&answer) {
-                        mended.insert(host);
+                        resolved.insert(host);
                     }
                 }
             }
@@ -54,7 +55,7 @@ impl NemesisRun<'_> {
             self.reset_non_voting_agents();
             wrong = self.check_decisions();
             if wrong.is_empty() {
-                self.note(0, "all is as it should be");
+                self.note(0, "all hosts are in their expected state");
                 break;
             }
         }
@@ -65,10 +66,11 @@ impl NemesisRun<'_> {
     /// `claim_unconfirmed` advises.
     fn retire_unconfirmed_clusters(&mut self) {
         for host in 0..self.nodes.len() {
-            let Ok(said) = poll_agent(&self.nodes[host].socket()) else { continue };
-            if let Some(cluster) = said.cluster.as_ref().filter(|_| said.has_reason("claim_unconfirmed")) {
+            let Ok(status) = poll_agent(&self.nodes[host].socket()) else { continue };
+            if let Some(cluster) = status.cluster.as_ref().filter(|_| status.has_reason("claim_unconfirmed"))
+            {
                 let answer = operators::retire_cluster(&self.nodes[host], cluster);
-                self.note(host, format!("the cluster that nobody has is given up: {answer}"));
+                self.note(host, format!("retired the unconfirmed cluster: {answer}"));
             }
         }
     }
@@ -80,78 +82,79 @@ impl NemesisRun<'_> {
         }
         for host in 0..self.nodes.len() {
             let message = poll_agent(&self.nodes[host].socket());
-            if message
-                .is_ok_and(|said| said.has_reason("key_was_copied") || said.has_reason("record_rolled_back"))
-            {
+            if message.is_ok_and(|status| {
+                status.has_reason("key_was_copied") || status.has_reason("record_rolled_back")
+            }) {
                 let answer = operators::reset_agent(&self.nodes[host]);
-                self.note(host, format!("this agent starts over: {answer}"));
+                self.note(host, format!("reset the agent: {answer}"));
             }
         }
     }
 
     /// Returns the differences between each host's expected and current decision.
     fn check_decisions(&self) -> Vec<String> {
-        let account = self.record();
+        let history = self.record();
         let answers: Vec<_> = self.nodes.iter().map(|node| poll_agent(&node.socket())).collect();
         let silent = |host: usize| {
             answers[host].as_ref().err().map(|error| format!("host {host} does not answer: {error}"))
         };
         let silent: Vec<String> = (0..answers.len()).filter_map(silent).collect();
-        let said: Vec<&PolledStatus> = answers.iter().flatten().collect();
+        let status: Vec<&PolledStatus> = answers.iter().flatten().collect();
         if !silent.is_empty() {
             return silent;
         }
-        let Some(initial_config) = account.initial_config() else {
-            return if account.may_split_brain() && account.is_bootstrapped() {
+        let Some(initial_config) = history.initial_config() else {
+            return if history.may_split_brain() && history.is_bootstrapped() {
                 Vec::new()
             } else {
-                self.check_not_bootstrapped(&said)
+                self.check_not_bootstrapped(&status)
             };
         };
-        let truths = self.ground_truths(&initial_config, &said);
+        let truths = self.ground_truths(&initial_config, &status);
         truths
             .iter()
-            .zip(&said)
-            .filter_map(|(truth, said)| check_expected_state(truth, &initial_config, said).err())
+            .zip(&status)
+            .filter_map(|(truth, status)| check_expected_state(truth, &initial_config, status).err())
             .collect()
     }
 
-    fn check_not_bootstrapped(&self, said: &[&PolledStatus]) -> Vec<String> {
+    fn check_not_bootstrapped(&self, status: &[&PolledStatus]) -> Vec<String> {
         if self.record().ids().len() < 2 * self.schedule.expect {
-            return vec!["no cluster is founded".to_owned()];
+            return vec!["no cluster was bootstrapped".to_owned()];
         }
-        let is_told = |said: &&PolledStatus| said.decision == "wait" && said.has_reason("too_many_servers");
-        let host = said.iter().position(|said| !is_told(said));
-        host.map(|host| format!("host {host} deserves wait, too_many_servers")).into_iter().collect()
+        let is_waiting =
+            |status: &&PolledStatus| status.decision == "wait" && status.has_reason("too_many_servers");
+        let host = status.iter().position(|status| !is_waiting(status));
+        host.map(|host| format!("host {host}: expected wait, too_many_servers")).into_iter().collect()
     }
 
     fn ground_truths(
         &self,
         initial_config: &ObservedInitialConfig,
-        said: &[&PolledStatus],
+        status: &[&PolledStatus],
     ) -> Vec<HostGroundTruth<'_>> {
-        let seats = self.record().founder_hosts();
-        let all_blank = self.nodes.iter().all(|node| !node.disks.holds_data());
+        let founders = self.record().founder_hosts();
+        let all_empty = self.nodes.iter().all(|node| !node.disks.holds_data());
         let is_here = |host: &&usize| {
-            let (said, node) = (said[**host], &self.nodes[**host]);
+            let (status, node) = (status[**host], &self.nodes[**host]);
             // A server with old data and a new agent waits to be replaced.
-            let is_started = matches!(said.decision.as_str(), "bootstrap" | "resume");
-            initial_config.founders.contains(&said.id) || (node.disks.holds_data() && is_started)
+            let is_started = matches!(status.decision.as_str(), "bootstrap" | "resume");
+            initial_config.founders.contains(&status.id) || (node.disks.holds_data() && is_started)
         };
-        let has_quorum = seats.iter().filter(is_here).count() > initial_config.founders.len() / 2;
+        let has_quorum = founders.iter().filter(is_here).count() > initial_config.founders.len() / 2;
         let truth = |node: &NemesisHost| {
             let (host, holds_data) = (node.host, node.disks.holds_data());
             let last = node.disks.last_start();
             HostGroundTruth {
                 may_have_started: self.schedule.disturbs_server(host),
                 host,
-                is_founder: seats.contains(&host),
+                is_founder: founders.contains(&host),
                 holds_data,
                 is_stale: last.as_ref().is_some_and(|last| self.record().has_later_start(last)),
                 may_be_stale: last.as_ref().is_some_and(|last| self.record().may_have_later_start(last)),
                 is_owner_known: last.is_some_and(|last| self.record().is_start_gossiped(host, &last.server)),
                 disk_faults: &self.disk_faults,
-                all_empty: all_blank,
+                all_empty,
                 has_quorum,
             }
         };
@@ -161,7 +164,7 @@ impl NemesisRun<'_> {
     /// Checks that the acknowledged writes exist, through any server that responds.
     pub(crate) fn check_writes(&mut self, writes: &[AcknowledgedWrite]) -> Vec<String> {
         let mut findings = self.record().find_split_brain(writes);
-        let (asked, mut last) = (now(), "nobody was asked".to_owned());
+        let (asked, mut last) = (now(), "no server was queried".to_owned());
         let timeout = if self.record().should_answer() { ELECTION_TIMEOUT } else { Duration::from_secs(3) };
         while asked.elapsed() < timeout {
             self.wait_until(self.at() + 200);

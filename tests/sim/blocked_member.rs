@@ -32,26 +32,26 @@ impl Simulation {
 
     /// Ends the anomaly: sends the held output, then delivers the held input.
     pub(crate) fn unblock(&mut self, node: HostIndex) {
-        let BlockedIo { received: came, transmits, dials } = self.hosts[node].blocked.take().unwrap();
+        let BlockedIo { received, transmits, dials } = self.hosts[node].blocked.take().unwrap();
         for Transmit { to, payload } in transmits {
             self.send_datagram(node, to, payload);
         }
         for dial in dials {
             self.open_stream(node, dial);
         }
-        for happening in came {
-            self.deliver(node, happening);
+        for event in received {
+            self.deliver(node, event);
         }
     }
 
     /// Holds input for a blocked member; returns the input if it should be delivered now.
-    pub(super) fn hold_back(&mut self, node: HostIndex, happening: SimEvent) -> Option<SimEvent> {
-        let Some(blocked) = &mut self.hosts[node].blocked else { return Some(happening) };
-        match happening {
-            SimEvent::Wake(_) | SimEvent::Heartbeat(..) => Some(happening),
+    pub(super) fn hold_back(&mut self, node: HostIndex, event: SimEvent) -> Option<SimEvent> {
+        let Some(blocked) = &mut self.hosts[node].blocked else { return Some(event) };
+        match event {
+            SimEvent::Wake(_) | SimEvent::Heartbeat(..) => Some(event),
             SimEvent::Datagram { .. } | SimEvent::Request { .. } | SimEvent::Reply { .. } => {
                 if blocked.received.len() < SOCKET_BUFFER {
-                    blocked.received.push(happening);
+                    blocked.received.push(event);
                 }
                 None
             }

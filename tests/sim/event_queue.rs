@@ -13,14 +13,14 @@ pub(super) struct SimEventQueue {
 }
 
 impl SimEventQueue {
-    pub(super) fn push(&mut self, at: Instant, happening: SimEvent) {
+    pub(super) fn push(&mut self, at: Instant, event: SimEvent) {
         self.queued += 1;
-        self.events.insert((at, self.queued), happening);
+        self.events.insert((at, self.queued), event);
     }
 
     pub(super) fn pop(&mut self) -> Option<(Instant, SimEvent)> {
-        let ((at, _), happening) = self.events.pop_first()?;
-        Some((at, happening))
+        let ((at, _), event) = self.events.pop_first()?;
+        Some((at, event))
     }
 
     /// Returns the time of the next event.

@@ -22,11 +22,11 @@ pub(crate) struct ObservedStatusChange {
 #[derive(Default)]
 pub(crate) struct MembershipHistory {
     pub(crate) changes: Vec<ObservedStatusChange>,
-    /// Keeps the changes to `Failed` alone: 10,000 nodes that join make 100 million changes to `Alive`.
+    /// Records only changes to `Failed`, because 10,000 nodes that join make 100 million changes to `Alive`.
     pub(crate) only_failures: bool,
     /// Events that each host's core emitted for its I/O layer.
     pub(crate) events: Vec<(HostIndex, Event)>,
-    /// Counter that increases whenever anything changes that a `World::run_until` condition can depend on.
+    /// Counter that increases whenever anything changes that a `Simulation::run_until` condition can depend on.
     pub(super) version: u64,
 }
 

@@ -119,8 +119,8 @@ impl Simulation {
 
     /// Resumes a paused process. Buffered input is delivered before timers fire, as `Gossip` requires.
     pub(crate) fn resume(&mut self, node: HostIndex) {
-        for happening in self.hosts[node].paused.take().unwrap() {
-            self.deliver(node, happening);
+        for event in self.hosts[node].paused.take().unwrap() {
+            self.deliver(node, event);
         }
         self.hosts[node].next_wake = None;
         self.wake(node);

@@ -29,12 +29,13 @@ impl InvariantChecker {
                 let is_lost = |reason: &Reason| {
                     matches!(reason, Reason::ServerStateLost { .. } | Reason::StateLostUnseen { .. })
                 };
-                // The rollback guard delays the decision after a restart, but the agent must still know the same cluster.
+                // The rollback guard delays the decision after a restart, but the agent must still know the same
+                // cluster.
                 let is_delayed = (is_guarded(reasons) || *reasons == [Reason::Saving])
                     && status.cluster.as_ref().is_some_and(|cluster| self.clusters.contains(&cluster.id));
-                let taken_back = !is_delayed && !reasons.iter().any(is_lost);
-                if taken_back && self.decided.contains(&who) {
-                    self.violations.push(format!("{who} forgot what it was told: {reasons:?}"));
+                let is_withdrawn = !is_delayed && !reasons.iter().any(is_lost);
+                if is_withdrawn && self.decided.contains(&who) {
+                    self.violations.push(format!("the decision of {who} was withdrawn: {reasons:?}"));
                 }
                 return;
             }
@@ -45,12 +46,13 @@ impl InvariantChecker {
         }
         self.decided.insert(who);
         if self.clusters.len() > 1 {
-            self.violations.push(format!("two foundings: {:?}", self.clusters));
+            self.violations.push(format!("split brain: {:?}", self.clusters));
         }
         if let Decision::Bootstrap(group) = decision {
-            let told = self.founders.entry((who, group.cluster_id)).or_insert_with(|| group.founders.clone());
-            if *told != group.founders {
-                self.violations.push(format!("the founders that {who} was told have changed"));
+            let first_seen =
+                self.founders.entry((who, group.cluster_id)).or_insert_with(|| group.founders.clone());
+            if *first_seen != group.founders {
+                self.violations.push(format!("the founders in the decision of {who} changed"));
             }
         }
     }
@@ -65,17 +67,14 @@ impl InvariantChecker {
             ("its id", was.node_id() != is.node_id()),
             ("its promise", was.promised > is.promised),
             (
-                "what it accepted",
+                "its accepted ballot",
                 was.accepted.as_ref().map(|accepted| accepted.ballot)
                     > is.accepted.as_ref().map(|accepted| accepted.ballot),
             ),
-            ("a founding", !was.knowledge.foundings.keys().all(knows)),
-            ("what it reported", own(was) > own(is)),
-            (
-                "who has retired",
-                !was.knowledge.retired.keys().all(|id| is.knowledge.retired.contains_key(id)),
-            ),
-            ("what it told its server", was.notes.is_some() && is.notes.is_none()),
+            ("an initial configuration", !was.knowledge.foundings.keys().all(knows)),
+            ("its latest report", own(was) > own(is)),
+            ("a retired node", !was.knowledge.retired.keys().all(|id| is.knowledge.retired.contains_key(id))),
+            ("the decision given to its server", was.notes.is_some() && is.notes.is_none()),
         ];
         for (what, _) in went_back.into_iter().filter(|(_, went_back)| *went_back) {
             self.violations.push(format!("{} forgot {what}", was.node_id()));

@@ -29,7 +29,7 @@ impl Simulation {
             return;
         }
         host.seen_index = process.gossip().index();
-        assert_eq!(process.gossip().counters().overlooked, 0, "n{node} showed a member wrongly");
+        assert_eq!(process.gossip().counters().overlooked, 0, "n{node} published a stale member entry");
         self.history.version += 1;
         let now = self.now;
         let changed = process.poll_changed(|status| self.history.keeps(status));
@@ -109,8 +109,8 @@ impl Simulation {
     }
 }
 
-/// Returns [`Simulation::all_know_each_other`] as a condition for repeated checks. Each check resumes at the node where the
-/// last one stopped, and succeeds only if all nodes pass in one go.
+/// Returns [`Simulation::all_know_each_other`] as a condition for repeated checks. Each check resumes at the node where
+/// the last one stopped, and succeeds only if all nodes pass in one go.
 pub(crate) fn come_to_know_each_other(nodes: &[HostIndex]) -> impl Fn(&Simulation) -> bool {
     let doubtful = Cell::new(0);
     move |world| {

@@ -187,8 +187,8 @@ impl Simulation {
         match wire::open(cluster, &payload) {
             Ok((Kind::Swim, message)) if from == *node && is_coordinate(message) => {
                 let lie = lies[usize::try_from(self.traffic.datagrams).unwrap() % lies.len()];
-                let told = [&message[..message.len() - lie.len()], &lie[..]].concat();
-                wire::seal(cluster, Kind::Swim, &told)
+                let forged = [&message[..message.len() - lie.len()], &lie[..]].concat();
+                wire::seal(cluster, Kind::Swim, &forged)
             }
             // A TCP reply wraps the datagram, whose header matches the frame's except for the kind.
             Ok((Kind::Reply, reply)) if from == *node => {
@@ -197,8 +197,8 @@ impl Simulation {
                     return payload;
                 };
                 let (head, datagram) = reply.split_at(at.saturating_sub(4));
-                let told = self.forge_coordinate(from, Bytes::copy_from_slice(datagram));
-                wire::seal(cluster, Kind::Reply, &[head, &told].concat())
+                let forged = self.forge_coordinate(from, Bytes::copy_from_slice(datagram));
+                wire::seal(cluster, Kind::Reply, &[head, &forged].concat())
             }
             Ok(_) | Err(_) => payload,
         }
@@ -252,10 +252,10 @@ impl Simulation {
     }
 
     /// Sends over TCP. Lost segments delay delivery, and the connection times out after `STREAM_TIMEOUT`.
-    pub(super) fn send_stream(&mut self, from: HostIndex, to: HostIndex, happening: SimEvent) {
+    pub(super) fn send_stream(&mut self, from: HostIndex, to: HostIndex, event: SimEvent) {
         let mut late = Duration::ZERO;
         let loss = self.network.loss_from(from).max(self.network.loss_from(to));
-        self.traffic.bytes += happening.length();
+        self.traffic.bytes += event.length();
         for _segment in 0..2 {
             let mut wait = RETRANSMIT;
             while self.rng.random_bool(loss) {
@@ -265,7 +265,7 @@ impl Simulation {
         }
         let at = self.now + self.latency(from, Some(to)) * 2 + late.min(2 * STREAM_TIMEOUT);
         let broken = late > STREAM_TIMEOUT || self.network.is_cut_either_way(from, to);
-        let dialler = match &happening {
+        let dialler = match &event {
             SimEvent::Request { from, boot, exchange, .. } => Some((*from, *boot, *exchange)),
             SimEvent::Reply { to, boot, exchange, .. } => Some((*to, *boot, *exchange)),
             SimEvent::Datagram { .. } | SimEvent::Wake(_) | SimEvent::Heartbeat(..) => None,
@@ -276,7 +276,7 @@ impl Simulation {
                 let reply = SimEvent::Reply { to, boot, exchange, answer };
                 self.push(self.now + STREAM_TIMEOUT, reply);
             }
-            _ => self.push(at, happening),
+            _ => self.push(at, event),
         }
     }
 }

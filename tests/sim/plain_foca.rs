@@ -123,7 +123,8 @@ impl PlainFoca {
     }
 }
 
-/// memberlist's default configuration, with `SuspicionMult` 4, and without Lifeguard, which memberlist cannot switch off.
+/// memberlist's default configuration, with `SuspicionMult` 4, and without Lifeguard, which memberlist cannot switch
+/// off.
 pub(crate) fn memberlist_config(size: u32) -> Config {
     let mut config = Config::new_lan(size.try_into().unwrap());
     config.suspect_to_down_after = Duration::from_secs(4).mul_f64(f64::from(size).log10().max(1.0));
@@ -133,7 +134,7 @@ pub(crate) fn memberlist_config(size: u32) -> Config {
 struct PlainFocaCodec;
 
 #[derive(Debug, thiserror::Error)]
-#[error("does not fit, or does not read")]
+#[error("buffer too small or invalid encoding")]
 struct PlainFocaCodecError;
 
 const PEER_LEN: usize = 16 + 4 + 2 + 8 + 2;

@@ -27,7 +27,7 @@ impl SimProcess {
         match self {
             Self::Gossip(gossip) => gossip,
             Self::Machine(machine) => machine.gossip(),
-            Self::PlainFoca(_) => panic!("nothing but an engine runs on this host"),
+            Self::PlainFoca(_) => panic!("this host runs only the SWIM engine"),
         }
     }
 

@@ -60,8 +60,8 @@ impl Simulation {
         tape.filter(|packet| packet.transport == PacketTransport::Stream).map(|packet| packet.to)
     }
 
-    /// Sends each packet again, at once, to its addressee and to every other host. Returns how many requests were answered
-    /// with more than a challenge.
+    /// Sends each packet again, at once, to its addressee and to every other host. Returns how many requests were
+    /// answered with more than a challenge.
     pub(crate) fn replay(&mut self, tape: &[RecordedPacket]) -> usize {
         let mut answered = 0;
         for packet in tape {
@@ -86,14 +86,14 @@ impl Simulation {
     /// Replaces a running process's gossip keys.
     pub(crate) fn set_keyring(&mut self, node: HostIndex, keyring: &Keyring) {
         let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
-        gossip.expect("gossip runs there alone").set_keyring(keyring.clone());
+        gossip.expect("the host runs only gossip").set_keyring(keyring.clone());
     }
 
     /// Makes a running process ask all members for their keys, and waits for the answers.
     pub(crate) fn query_keys(&mut self, node: HostIndex, change: Option<KeyChange>) -> Vec<MemberKeys> {
         let now = self.now;
         let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
-        let asked = gossip.expect("gossip runs there alone").ask_keys(change, now).expect("it has keys");
+        let asked = gossip.expect("the host runs only gossip").ask_keys(change, now).expect("it has keys");
         self.drain(node);
         let answered = |world: &Self| {
             world.history.events.iter().find_map(|(_, event)| {
@@ -106,6 +106,6 @@ impl Simulation {
             })
         };
         self.run_until(Duration::from_secs(20), |world| answered(world).is_some());
-        answered(self).expect("a question ends")
+        answered(self).expect("the key query completes")
     }
 }

@@ -97,11 +97,11 @@ impl Simulation {
     /// Starts new servers, and waits until they have bootstrapped a cluster and settled.
     pub(crate) fn bootstrap(&mut self, nodes: &[HostIndex], limit: Duration) {
         self.start_all(nodes);
-        let founded = self.run_until(limit, |world| {
+        let took = self.run_until(limit, |world| {
             let decided = |node: &HostIndex| !matches!(world.decision(*node), Decision::Wait { .. });
             nodes.iter().all(decided) && world.all_agree(nodes)
         });
-        assert!(founded.is_some(), "not founded\n{}", self.describe());
+        assert!(took.is_some(), "not bootstrapped\n{}", self.describe());
         self.run_for(Duration::from_secs(30));
     }
 
@@ -287,10 +287,10 @@ impl Simulation {
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
         machine.set_seeds(host.seeds.iter().copied(), self.now);
         host.process = Some(SimProcess::Machine(Box::new(machine)));
-        let life = host.boot;
+        let boot = host.boot;
         if host.server.is_some() {
             let after = self.rng.random_range(10..500);
-            self.push(self.now + Duration::from_millis(after), SimEvent::Heartbeat(node, life));
+            self.push(self.now + Duration::from_millis(after), SimEvent::Heartbeat(node, boot));
         }
     }
 
@@ -332,13 +332,13 @@ impl Simulation {
     }
 
     /// Sends the server's heartbeat, and carries out the decision that it reads.
-    pub(super) fn send_heartbeat(&mut self, node: HostIndex, life: u32) {
+    pub(super) fn send_heartbeat(&mut self, node: HostIndex, boot: u32) {
         let now = self.now;
         let host = &mut self.hosts[node];
         let (Some(SimProcess::Machine(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
             return;
         };
-        if host.boot != life {
+        if host.boot != boot {
             return;
         }
         let server_id = format!("{}-{}", host.name, server.number).try_into().unwrap();
@@ -374,7 +374,7 @@ impl Simulation {
             Decision::Resume(group) | Decision::Join(group) => server.cluster = Some(group.cluster_id),
             Decision::Wait { .. } | Decision::Conflict(_) => {}
         }
-        self.retry_heartbeat(SimEvent::Heartbeat(node, life));
+        self.retry_heartbeat(SimEvent::Heartbeat(node, boot));
     }
 
     pub(super) fn retry_heartbeat(&mut self, heartbeat: SimEvent) {

@@ -6,7 +6,7 @@
 //! core):
 //!
 //! ```text
-//! FOUNDING_SEEDS=0..10000 cargo test --no-default-features --test all -- founding_sim::campaigns
+//! FOUNDING_SEEDS=0..10000 cargo test --no-default-features --test all -- bootstrap_faults::random_faults
 //! ```
 
 use std::{fmt::Write as _, ops::Range, time::Duration};
@@ -131,7 +131,7 @@ impl BootstrapFaultRun {
             }
             7 | 8 => {
                 self.world.heal();
-                "mend"
+                "heal"
             }
             9 if self.rng.random_bool(0.2) => {
                 self.nodes.clone().into_iter().for_each(|node| self.world.crash(node));
@@ -208,7 +208,7 @@ impl BootstrapFaultRun {
         // A server that knew the others only through one that is gone needs the provider to find them.
         let addrs: Vec<_> = self.nodes.iter().map(|node| Simulation::addr_of(*node)).collect();
         self.nodes.iter().for_each(|node| self.world.set_seeds(*node, addrs.clone()));
-        self.note("peace");
+        self.note("faults end");
         self.run(Duration::from_secs(30))?;
         let waiting = |node: &HostIndex| {
             // A server may keep waiting for an operator if it lost its data or its cluster has no majority.
@@ -217,7 +217,7 @@ impl BootstrapFaultRun {
                 && !self.world.lacks_majority(*node)
         };
         if self.nodes.iter().any(waiting) {
-            let problem = format!("undecided after 30 s of peace:\n{}", self.world.describe());
+            let problem = format!("undecided 30 s after the last fault:\n{}", self.world.describe());
             let late = self.world.run_until(Duration::from_secs(300), |world| {
                 self.nodes.iter().all(|node| world.decision_name(*node) != "wait")
             });

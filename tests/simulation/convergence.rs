@@ -119,7 +119,7 @@ fn crash_and_restart(seed: u64) {
     world.start(2);
     let back = world.run_until(SECOND, |world| world.all_agree(&nodes));
     assert!(back.is_some(), "seed {seed}: not back within 1 s");
-    assert_eq!(world.id(2), id, "it is the same node");
+    assert_eq!(world.id(2), id, "the node id must not change");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn check_leave(seed: u64) {
     let left = world.run_until(SECOND, |world| world.all_report_status(&nodes[..9], 9, Left));
     assert!(left.is_some(), "seed {seed}");
     world.run_for(60 * SECOND);
-    assert!(world.all_report_status(&nodes[..9], 9, Left), "seed {seed}: it stays so");
+    assert!(world.all_report_status(&nodes[..9], 9, Left), "seed {seed}: the member must stay left");
     assert!(
         !world.history.changes.iter().any(|change| change.subject == 9 && change.status == Failed),
         "seed {seed}"
@@ -144,7 +144,7 @@ fn check_leave(seed: u64) {
     world.start(9);
     assert!(
         world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some(),
-        "seed {seed}: it may come back"
+        "seed {seed}: the member did not rejoin"
     );
 }
 
@@ -237,8 +237,8 @@ fn two_clusters(seed: u64) {
     world.start_all(&[a.clone(), b.clone()].concat());
     assert!(world.run_until(5 * SECOND, |world| world.all_agree(&a) && world.all_agree(&b)).is_some());
     world.run_for(300 * SECOND);
-    assert!(world.all_agree(&a) && world.all_agree(&b), "each still lists its own three and nobody else");
-    assert!(world.gossip(0).counters().foreign > 0, "they did meet");
+    assert!(world.all_agree(&a) && world.all_agree(&b), "each cluster must list only its own members");
+    assert!(world.gossip(0).counters().foreign > 0, "the clusters never exchanged a packet");
     // Two hosts are down, and the others go on dialling them: the members stay listed.
     world.crash(2);
     world.crash(5);

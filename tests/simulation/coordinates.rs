@@ -52,10 +52,10 @@ fn rtt_estimates_converge_within_one_minute() {
         let (mut world, nodes) = cluster_on_plane(seed);
         world.run_for(60 * SECOND);
         let errors = errors(&mut world, &nodes);
-        let (median, max) = (errors[errors.len() / 2], errors[errors.len() * 9 / 10]);
-        println!("seed {seed}: median {median:.3}, 90th percentile {max:.3}");
+        let (median, p90) = (errors[errors.len() / 2], errors[errors.len() * 9 / 10]);
+        println!("seed {seed}: median {median:.3}, 90th percentile {p90:.3}");
         assert!(median < 0.15, "seed {seed}: the median is {median}");
-        assert!(max < 0.5, "seed {seed}: the 90th percentile is {max}");
+        assert!(p90 < 0.5, "seed {seed}: the 90th percentile is {p90}");
     }
 }
 
@@ -70,13 +70,17 @@ fn false_coordinates_do_not_distort_other_nodes() {
             let (mut world, mut nodes) = cluster_on_plane(seed);
             world.network.liar = Some(CoordinateForger { node: 19, false_coordinates: lies.clone() });
             world.run_for(60 * SECOND);
-            let told = world.member(0, 19).unwrap().coordinate;
-            assert_eq!(told.is_none(), lies == [nowhere], "seed {seed}: the lie is heard, or refused");
-            assert!(world.all_agree(&nodes), "seed {seed}: a lie costs nobody its life");
+            let received = world.member(0, 19).unwrap().coordinate;
+            assert_eq!(
+                received.is_none(),
+                lies == [nowhere],
+                "seed {seed}: only invalid coordinates are rejected"
+            );
+            assert!(world.all_agree(&nodes), "seed {seed}: false coordinates must not cause failures");
             nodes.truncate(19);
             let errors = errors(&mut world, &nodes);
             let median = errors[errors.len() / 2];
-            println!("seed {seed}, {} lies: median {median:.3}", lies.len());
+            println!("seed {seed}, {} false coordinates: median {median:.3}", lies.len());
             assert!(median < 0.2, "seed {seed}: the median is {median}");
         }
     }

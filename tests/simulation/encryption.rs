@@ -56,7 +56,7 @@ fn missing_proof_causes_no_suspicion_in_healthy_cluster() {
     assert!(world.all_agree(&nodes));
     assert!(
         !world.history.changes.iter().any(|change| change.status == Failed),
-        "a member was called failed"
+        "a member was declared failed"
     );
 }
 
@@ -66,7 +66,10 @@ fn crash_and_restart(seed: u64) {
     let failed = |world: &Simulation| nodes[..4].iter().all(|node| world.status(*node, 4) == Some(Failed));
     assert!(world.run_until(20 * SECOND, failed).is_some(), "the crash is not noticed");
     world.start(4);
-    assert!(world.run_until(10 * SECOND, |world| world.all_agree(&nodes)).is_some(), "it is not back");
+    assert!(
+        world.run_until(10 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        "the member did not rejoin"
+    );
 }
 
 #[test]
@@ -80,7 +83,10 @@ fn check_partition_heals(seed: u64) {
     world.run_for(60 * SECOND);
     assert_eq!(world.status(0, 5), Some(Failed));
     world.heal();
-    assert!(world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(), "they do not heal");
+    assert!(
+        world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        "the partition did not heal"
+    );
 }
 
 #[test]
@@ -92,13 +98,13 @@ fn check_foreign_key(seed: u64, theirs: Option<u8>) {
     let theirs = theirs.map(|key| keyring(key, &[]));
     let (mut world, nodes) = cluster(seed, 3);
     world.keyring = theirs.clone();
-    let stranger = world.add_host("chronik", vec![Simulation::addr_of(0)]);
-    world.start(stranger);
+    let outsider = world.add_host("chronik", vec![Simulation::addr_of(0)]);
+    world.start(outsider);
     world.run_for(60 * SECOND);
-    assert!(world.all_agree(&nodes), "they see more than themselves");
-    assert!(nodes.iter().all(|node| world.status(*node, stranger).is_none()));
-    assert_eq!(world.gossip(stranger).membership().members.len(), 1);
-    let seen = world.gossip(0).stranger().expect("it has knocked").why.to_string();
+    assert!(world.all_agree(&nodes), "the members must list only each other");
+    assert!(nodes.iter().all(|node| world.status(*node, outsider).is_none()));
+    assert_eq!(world.gossip(outsider).membership().members.len(), 1);
+    let seen = world.gossip(0).stranger().expect("a rejected peer is recorded").why.to_string();
     match theirs {
         Some(keys) => assert!(seen.contains(&keys.sending().id().to_string()), "{seen}"),
         None => assert!(seen.starts_with("it is not encrypted"), "{seen}"),
@@ -125,17 +131,17 @@ fn check_down_during_rotation(seed: u64) {
         }
     }
     world.run_for(100 * SECOND);
-    assert!(world.all_agree(&nodes[..7]), "the rotation parts those who are there");
+    assert!(world.all_agree(&nodes[..7]), "the rotation split the running members");
     world.keyring = Some(keyring(1, &[]));
     world.start(7);
     let back = world.run_until(10 * SECOND, |world| world.all_agree(&nodes));
-    assert!(back.is_some(), "seed {seed}: it is stranded");
+    assert!(back.is_some(), "seed {seed}: the member did not rejoin");
     let changes = world.history.changes.len();
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&nodes), "seed {seed}");
     assert!(
         !world.history.changes[changes..].iter().any(|change| change.status == Failed),
-        "seed {seed}: it is not heard"
+        "seed {seed}: a member was declared failed"
     );
     let keys = world.gossip(7).keyring().unwrap().ids().count();
     assert_eq!(keys, 1, "a member with the old key has learnt the new one");
@@ -144,7 +150,7 @@ fn check_down_during_rotation(seed: u64) {
     }
     assert!(world.run_until(30 * SECOND, |world| world.status(0, 7) == Some(Failed)).is_some());
     let why = |node, key: u8| {
-        let why = world.gossip(node).stranger().expect("it has knocked").why.to_string();
+        let why = world.gossip(node).stranger().expect("a rejected peer is recorded").why.to_string();
         assert!(
             why.starts_with(&format!("wrong key: it is encrypted under key {}", self::key(key).id())),
             "{why}"
@@ -155,7 +161,7 @@ fn check_down_during_rotation(seed: u64) {
     world.set_keyring(7, &keyring(2, &[]));
     assert!(
         world.run_until(60 * SECOND, |world| world.all_agree(&nodes)).is_some(),
-        "seed {seed}: it does not return"
+        "seed {seed}: the member did not rejoin with the new key"
     );
 }
 

@@ -53,7 +53,7 @@ fn detection_times(
         let (gone, others) = nodes.split_last().unwrap();
         end(&mut world, others, *gone);
         let known = world.run_until(20 * SECOND, |world| world.all_report_status(others, *gone, Failed));
-        known.unwrap_or_else(|| panic!("seed {seed}: not known after 20 s"))
+        known.unwrap_or_else(|| panic!("seed {seed}: not detected after 20 s"))
     };
     (0..seeds).map(one).collect()
 }
@@ -78,7 +78,7 @@ fn crash_is_detected_within_target_time() {
 fn unreachable_host_is_detected_within_target_time() {
     for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)] {
         let took = detection_times(count, seeds, |world, others, gone| world.cut(others, &[gone]));
-        let measured = summarize(&format!("a silent host, {count} members"), took);
+        let measured = summarize(&format!("an unreachable host, {count} members"), took);
         assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
     }
 }
@@ -97,7 +97,7 @@ fn detection_time_recovers_soon_after_overload() {
         assert_eq!(failures(world), []);
         world.cut(others, &[gone]);
     });
-    let measured = summarize("a silent host after an overload", took);
+    let measured = summarize("an unreachable host after an overload", took);
     assert!(measured.median <= 1.1 && measured.worst <= 1.6, "{measured:?}");
 }
 
@@ -167,7 +167,7 @@ fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
         let renewals: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
         assert_eq!(renewals, 0, "{loss} lost, {count} members, seed {seed}: renewed without cause");
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
-        assert!(calm.is_some(), "{loss} lost, {count} members, seed {seed}: no peace");
+        assert!(calm.is_some(), "{loss} lost, {count} members, seed {seed}: did not converge");
     }
 }
 
@@ -185,7 +185,7 @@ fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
 }
 
 #[test]
-#[ignore = "takes minutes: the same for longer"]
+#[ignore = "takes minutes"]
 fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
     assert_all_sizes_tolerate_loss(10, 3_600 * SECOND);
 }
@@ -203,7 +203,7 @@ fn pause_fails_no_peer_and_short_pause_is_tolerated() {
             let failed = failures(&world);
             let wrong = |failure: &&ObservedStatusChange| failure.subject != 3 || pause_ms <= 1_000;
             assert_eq!(failed.iter().find(wrong), None, "{pause_ms} ms, seed {seed}");
-            assert!(world.all_agree(&nodes), "{pause_ms} ms, seed {seed}: not together again");
+            assert!(world.all_agree(&nodes), "{pause_ms} ms, seed {seed}: did not converge again");
         }
     }
 }
@@ -233,7 +233,7 @@ fn repeatedly_stalling_member_is_degraded_without_flapping() {
         let late = failed.iter().filter(|failure| failure.at > begin + 10 * SECOND).count();
         assert_eq!(late, 0, "seed {seed}: it flaps: {failed:?}");
         world.run_for(30 * SECOND);
-        assert!(!world.member(0, 4).unwrap().degraded, "seed {seed}: for ever");
+        assert!(!world.member(0, 4).unwrap().degraded, "seed {seed}: the degraded flag was never cleared");
     }
 }
 
@@ -254,7 +254,7 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
             failures(world).len() - before
         };
         assert!(outage(&mut world, 6) > 0 && outage(&mut world, 6) > 0, "seed {seed}: no member noticed");
-        assert_eq!(outage(&mut world, 15), 0, "seed {seed}: the third time it has patience");
+        assert_eq!(outage(&mut world, 15), 0, "seed {seed}: the third pause must be tolerated");
         world.network.loss = 0.2;
         world.run_for(60 * SECOND);
         world.network.loss = 0.0;
@@ -290,7 +290,7 @@ fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
     let (mut world, _) = settled(1, 3);
     world.network.udp_cuts.extend([(0, 1), (1, 0)]);
     world.run_for(60 * SECOND);
-    assert_eq!(failures(&world), [], "a helper or a stream always brings an answer");
+    assert_eq!(failures(&world), [], "indirect or TCP probes must succeed");
     let reach = |world: &mut Simulation, of| world.member(0, of).unwrap().reach;
     assert!(
         matches!(reach(&mut world, 1), Some(Reach::Stream | Reach::Others)),
@@ -302,7 +302,7 @@ fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
     let (mut world, _) = settled(2, 2);
     world.network.udp_cuts.extend([(0, 1), (1, 0)]);
     world.run_for(60 * SECOND);
-    assert_eq!(failures(&world), [], "of two, no helper");
+    assert_eq!(failures(&world), [], "TCP probes alone must succeed");
     assert_eq!(reach(&mut world, 1), Some(Reach::Stream));
     assert!(world.all_report_status(&[0], 1, Alive));
 }
@@ -318,20 +318,20 @@ fn round_trip_times_are_measured() {
 
 /// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
 fn degraded_percent(count: usize, loss: f64) -> f64 {
-    let (mut marks, mut looks) = (0.0, 0.0);
+    let (mut marks, mut samples) = (0.0, 0.0);
     for seed in 0..4 {
         let (mut world, nodes) = settled(seed, count);
         world.network.loss = loss;
         for _ in 0..60 {
             world.run_for(SECOND);
             for (by, of) in nodes.iter().flat_map(|by| nodes.iter().map(move |of| (*by, *of))) {
-                looks += f64::from(by != of);
+                samples += f64::from(by != of);
                 marks += f64::from(by != of && world.member(by, of).is_some_and(|member| member.degraded));
             }
         }
     }
-    let percent = marks * 100.0 / looks;
-    eprintln!("{count} members, {loss} lost: marked degraded in {percent:.1} % of looks");
+    let percent = marks * 100.0 / samples;
+    eprintln!("{count} members, {loss} lost: marked degraded in {percent:.1} % of samples");
     percent
 }
 

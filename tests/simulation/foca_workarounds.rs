@@ -71,9 +71,9 @@ fn refuted_suspicion_causes_no_renewal() {
             renewals += renewed;
         }
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
-        assert!(calm.is_some(), "seed {seed}: did not come to rest");
+        assert!(calm.is_some(), "seed {seed}: did not converge");
     }
-    assert!(suspicions > 5, "the network was too kind to show anything: {suspicions} suspicions");
+    assert!(suspicions > 5, "too little packet loss to test anything: {suspicions} suspicions");
     assert_eq!(renewals, 0, "renewals without any failure, after {suspicions} suspicions");
 }
 
@@ -105,7 +105,7 @@ fn check_crash_rumour_spreads(seed: u64) {
     });
     assert!(first.is_some(), "seed {seed}: no member noticed");
     let all = world.run_until(SECOND, |world| world.all_report_status(&nodes[..19], 19, Failed));
-    assert!(all.is_some(), "seed {seed}: a member keeps a ghost");
+    assert!(all.is_some(), "seed {seed}: a member missed the failure");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn older_disk(seed: u64) {
     assert!(world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some());
     assert!(world.traffic.datagrams - sent < 150, "{} datagrams: a storm", world.traffic.datagrams - sent);
     assert!(world.gossip(2).counters().renewals <= 3);
-    assert!(world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000), "the jump is on the disk");
+    assert!(world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000), "the new epoch must be saved");
 }
 
 #[test]
@@ -166,17 +166,17 @@ fn copied_disk(seed: u64) {
     world.run_for(SECOND);
     world.start(copy);
     let stopped = world.run_until(30 * SECOND, |world| world.gossip(copy).is_duplicate());
-    assert!(stopped.is_some(), "the copy goes on");
+    assert!(stopped.is_some(), "the copy did not stop");
     world.run_for(30 * SECOND);
-    assert!(world.all_agree(&nodes), "the three are as they were");
-    let told = |node| {
+    assert!(world.all_agree(&nodes), "the original members must be unaffected");
+    let reported = |node| {
         world
             .history
             .events
             .iter()
             .any(|(at, event)| *at == node && matches!(event, Event::DuplicateId { .. }))
     };
-    assert!(told(2) && told(copy), "both say so");
+    assert!(reported(2) && reported(copy), "both nodes must report the duplicate id");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn idle_cluster_sends_no_rumours() {
         world.run_for(60 * SECOND);
         // One probe and its answer each period: 5 nodes × 200 periods × 2, and nothing else.
         let sent = world.traffic.datagrams - before;
-        assert!(sent <= 2_010, "{length} bytes of metadata: {sent} datagrams in a minute of rest");
+        assert!(sent <= 2_010, "{length} bytes of metadata: {sent} datagrams in an idle minute");
     }
 }
 
@@ -232,7 +232,7 @@ fn old_rumours(seed: u64) {
     world.network.duplication = Some(DatagramDuplication { fraction: 0.3, max_delay: 10 * SECOND });
     let from = world.history.changes.len();
     let mut read = vec![0; nodes.len()];
-    let mut look = |world: &mut Simulation, time: Duration| {
+    let mut observe = |world: &mut Simulation, time: Duration| {
         let end = world.elapsed() + time;
         while world.elapsed() < end {
             world.run_for(Duration::from_millis(10));
@@ -251,26 +251,30 @@ fn old_rumours(seed: u64) {
             world.heal();
         }
         set_version(&mut world, version);
-        look(&mut world, SECOND / 4);
+        observe(&mut world, SECOND / 4);
     }
-    look(&mut world, 15 * SECOND);
+    observe(&mut world, 15 * SECOND);
     assert!(
         nodes.iter().all(|node| version_at(&world, *node) == 40),
-        "seed {seed}: a member missed the last"
+        "seed {seed}: a member missed the last version"
     );
     let own_side = |change: &&ObservedStatusChange| {
         change.status == Failed
             && (change.observer == 5) == (change.subject == 5)
             && change.observer != change.subject
     };
-    assert_eq!(world.history.changes[from..].iter().find(own_side), None, "seed {seed}: by an old rumour");
+    assert_eq!(
+        world.history.changes[from..].iter().find(own_side),
+        None,
+        "seed {seed}: failure caused by a stale rumour"
+    );
     world.network.duplication = None;
     world.run_for(20 * SECOND);
     let before = world.traffic.datagrams;
     world.run_for(60 * SECOND);
     // Only probes and acks, as in an idle cluster.
     let sent = world.traffic.datagrams - before;
-    assert!(sent <= 2_412, "seed {seed}: old rumours go round for ever, {sent} datagrams in a minute");
+    assert!(sent <= 2_412, "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute");
 }
 
 #[test]
@@ -291,8 +295,8 @@ fn own_seed(seed: u64) {
     assert!(world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias));
     let exchanges = world.gossip(alone).counters().exchanges_out;
     world.run_for(600 * SECOND);
-    assert_eq!(world.gossip(alone).counters().exchanges_out, exchanges, "it goes on dialling itself");
-    assert_eq!(world.gossip(alone).membership().members.len(), 1, "itself, once");
+    assert_eq!(world.gossip(alone).counters().exchanges_out, exchanges, "the node keeps dialling itself");
+    assert_eq!(world.gossip(alone).membership().members.len(), 1, "the node must list only itself");
     assert!(
         !world.gossip(alone).is_duplicate() && world.history.events.is_empty(),
         "{:?}",
@@ -304,7 +308,7 @@ fn own_seed(seed: u64) {
     world.start_all(&others);
     assert!(world.run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2])).is_some());
     world.run_for(60 * SECOND);
-    assert!(world.all_agree(&[0, 1, 2]), "it lasts");
+    assert!(world.all_agree(&[0, 1, 2]), "the cluster must stay converged");
     assert!((0..3).all(|node| world.gossip(node).counters().renewals == 0));
 }
 
@@ -323,14 +327,17 @@ fn check_discarded_timers(seed: u64) {
         world.heal();
         assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(), "seed {seed}");
     }
-    assert!(nodes.iter().any(|node| world.gossip(*node).counters().renewals >= 3), "nobody gave way");
+    assert!(
+        nodes.iter().any(|node| world.gossip(*node).counters().renewals >= 3),
+        "no node renewed after each partition"
+    );
     world.run_for(30 * SECOND);
     let refused =
         |world: &Simulation| nodes.iter().map(|node| world.gossip(*node).counters().refused).sum::<u64>();
     let (sent, odd) = (world.traffic.datagrams, refused(&world));
     world.run_for(60 * SECOND);
     let sent = world.traffic.datagrams - sent;
-    assert!(sent <= 2_010, "seed {seed}: {sent} datagrams in a minute of rest");
+    assert!(sent <= 2_010, "seed {seed}: {sent} datagrams in an idle minute");
     assert_eq!(refused(&world), odd, "seed {seed}: the engine refused a timer");
 }
 

@@ -1,4 +1,4 @@
-//! Providers that list ten thousand addresses, nearly all of them dead: the live ones are found, and it costs little.
+//! Tests providers that list ten thousand addresses, nearly all of them dead. The live ones must be found cheaply.
 
 use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr, time::Duration};
 
@@ -52,16 +52,16 @@ fn finds_live_seed_among_ten_thousand() {
         if listed == SEED_COUNT { Ok(()) } else { Err(format!("{listed} addresses")) }
     });
     let p99 = p99(&b, 300);
-    let said = b.get("/v1/bootstrap");
+    let response = b.get("/v1/bootstrap");
     eprintln!(
         "{SEED_COUNT} addresses: joined after {joined:.2?}, p99 of the API {p99:.2?}, {} MB at the peak, {} bytes of reasons",
         rss_mb(&b),
-        said.body.len()
+        response.body.len()
     );
     assert!(p99 < Duration::from_millis(500), "{p99:?}");
     assert!(rss_mb(&b) < MAX_RSS_MB, "{} MB", rss_mb(&b));
     // A message that lists ten thousand addresses would be unusable.
-    assert!(said.body.len() < 4_096, "{}", said.body);
+    assert!(response.body.len() < 4_096, "{}", response.body);
     assert!(b.log().lines().all(|line| line.len() < 16_384), "a line of the log is too long");
 }
 
@@ -84,7 +84,7 @@ fn thousands_of_unresponsive_seeds_are_all_dialled_and_retried() {
         world.run_for(Duration::from_secs(if round == 0 { 160 } else { 320 }));
         let dialled: BTreeSet<_> = world.dialled().collect();
         let missed = seeds.iter().filter(|seed| !dialled.contains(seed)).count();
-        assert_eq!(missed, 0, "of 4,000, in round {round}");
+        assert_eq!(missed, 0, "seeds not dialled in round {round}, out of 4,000");
         world.traffic.recording = Some(Vec::new());
     }
 }

@@ -1,14 +1,14 @@
-//! A node-year: thousands of clusters of three to ten whole agents, each from its seed, with an hour of life in which a
-//! fault happens every minute or two. No member may be called failed if the fault does not explain it, members on the
-//! side of the majority keep their identities and the quorum, and once a fault is over all agree again.
+//! Simulates a node-year: clusters of three to ten complete agents, one per random seed, each run for an hour in which
+//! a fault happens every minute or two. No member may be declared failed if the fault does not explain it, members on
+//! the side of the majority keep their identities and the quorum, and once a fault is over all agree again.
 //!
-//! Then storms: several faults at once. A failing seed is printed with everything that was done. The year, one seed again,
-//! and more storms:
+//! Also simulates storms, in which several faults overlap. A failing seed is printed with its faults. To run the whole
+//! year, one seed, or more storms:
 //!
 //! ```text
 //! tests/nightly node-year
-//! NODE_YEAR_SEEDS=17..18 cargo test --no-default-features --test all -- node_year:: --ignored --nocapture
-//! NODE_YEAR_SEEDS=100..8000 cargo test --no-default-features --test all -- node_year::after_storms
+//! NODE_YEAR_SEEDS=17..18 cargo test --no-default-features --test all -- full_node_year --ignored --nocapture
+//! NODE_YEAR_SEEDS=100..8000 cargo test --no-default-features --test all -- after_fault_storms
 //! ```
 
 mod fault;
@@ -99,14 +99,14 @@ impl SoakRun {
         world.bootstrap(&nodes, agrees);
         let log = format!("{count} members, {expect} expected, {:?}\n", world.timing.probe_period);
         let voters = BTreeSet::new();
-        let mut life =
+        let mut soak =
             Self { world, rng, nodes, voters, convergence_timeout: agrees, stats: SoakStats::default(), log };
-        let cluster = life.world.machine(0).founding().cluster.clone().unwrap();
+        let cluster = soak.world.machine(0).founding().cluster.clone().unwrap();
         let is_voter =
-            |node: &HostIndex| cluster.voters.iter().any(|voter| voter.id == Some(life.world.id(*node)));
-        life.voters = life.nodes.iter().copied().filter(is_voter).collect();
-        assert!(life.voters.len() * 2 > count, "{:?} vote", life.voters);
-        life
+            |node: &HostIndex| cluster.voters.iter().any(|voter| voter.id == Some(soak.world.id(*node)));
+        soak.voters = soak.nodes.iter().copied().filter(is_voter).collect();
+        assert!(soak.voters.len() * 2 > count, "too few voters: {:?}", soak.voters);
+        soak
     }
 
     fn pick_fault(&mut self) -> SoakFault {
@@ -163,7 +163,7 @@ impl SoakRun {
         // A graceful leave takes a few seconds.
         let all_left = |world: &Simulation| leaving.iter().all(|node| !world.is_running(*node));
         if !all_left(&self.world) {
-            self.world.run_until(10 * SECOND, all_left).expect("they leave");
+            self.world.run_until(10 * SECOND, all_left).expect("the graceful leaves complete");
         }
         let gone: Vec<_> = self.nodes.iter().copied().filter(|node| !self.world.is_running(*node)).collect();
         if faults.iter().any(|fault| matches!(fault, SoakFault::Blackout)) {
@@ -178,14 +178,14 @@ impl SoakRun {
         let (world, nodes) = (&mut self.world, &self.nodes);
         if world.run_until(self.convergence_timeout, |world| world.all_agree(nodes)).is_none() {
             return Err(format!(
-                "{}\nnot together again {:?} after it",
+                "{}\nnot converged {:?} after the fault",
                 world.describe(),
                 self.convergence_timeout
             ));
         }
         world.run_for(self.convergence_timeout / 3);
         if !world.all_agree(nodes) {
-            return Err("it does not last".to_owned());
+            return Err("the cluster did not stay converged".to_owned());
         }
         let without = nodes.iter().find(|node| !world.quorum(**node).has_quorum());
         let silent =
@@ -232,8 +232,8 @@ impl SoakRun {
         *self.stats.faults.entry(fault.name()).or_default() += 1;
         let undisturbed = self.undisturbed(&fault);
         let from = self.world.history.changes.len();
-        let renewals = |life: &Self| life.counts(&undisturbed, |counters| counters.renewals);
-        let stalls = |life: &Self| life.counts(&undisturbed, |counters| counters.stalls);
+        let renewals = |soak: &Self| soak.counts(&undisturbed, |counters| counters.renewals);
+        let stalls = |soak: &Self| soak.counts(&undisturbed, |counters| counters.stalls);
         let (renewed, stalled) = (renewals(self), stalls(self));
         self.begin(&fault);
         self.world.run_for(lasts);
@@ -246,19 +246,19 @@ impl SoakRun {
         }
         // If a partition heals before the larger side has declared the smaller one failed, the smaller side may have
         // done so first, and the member that it declared failed renews its identity.
-        let judged = undisturbed.iter().all(|node| {
+        let all_declared = undisturbed.iter().all(|node| {
             let gone = |of: &&HostIndex| fault.faulty().contains(of) != fault.faulty().contains(node);
             self.nodes.iter().filter(gone).all(|of| self.world.status(*node, *of) == Some(Failed))
         });
         self.end(std::slice::from_ref(&fault));
         self.check_converged()?;
         let after = renewals(self);
-        if renewed != after && (judged || !matches!(fault, SoakFault::Partition(_))) {
-            return Err(format!("on the side of the majority renewed itself: {renewed:?}, {after:?}"));
+        if renewed != after && (all_declared || !matches!(fault, SoakFault::Partition(_))) {
+            return Err(format!("a member of the majority renewed its identity: {renewed:?}, {after:?}"));
         }
         let after = stalls(self);
         if stalled != after {
-            return Err(format!("a member says that it was paused: {stalled:?}, {after:?}"));
+            return Err(format!("an undisturbed member detected a stall: {stalled:?}, {after:?}"));
         }
         self.check_changes(&fault, &undisturbed, from)
     }
@@ -270,18 +270,18 @@ impl SoakRun {
         undisturbed: &[HostIndex],
         from: usize,
     ) -> Result<(), String> {
-        let said = &self.world.history.changes[from..];
-        self.stats.suspicions += said.iter().filter(|change| change.status == Suspect).count();
-        self.stats.failures += said.iter().filter(|change| change.status == Failed).count();
+        let recent = &self.world.history.changes[from..];
+        self.stats.suspicions += recent.iter().filter(|change| change.status == Suspect).count();
+        self.stats.failures += recent.iter().filter(|change| change.status == Failed).count();
         // Each side declares the other failed, and after a short partition the smaller side receives those declarations
         // about itself.
-        let beside = |node: HostIndex| undisturbed.contains(&node);
-        let wrong = said.iter().filter(|change| change.status == Failed).find(|change| {
+        let is_undisturbed = |node: HostIndex| undisturbed.contains(&node);
+        let wrong = recent.iter().filter(|change| change.status == Failed).find(|change| {
             let ObservedStatusChange { observer, subject, .. } = **change;
-            !fault.explains(observer, subject) || (beside(observer) && beside(subject))
+            !fault.explains(observer, subject) || (is_undisturbed(observer) && is_undisturbed(subject))
         });
         if let Some(ObservedStatusChange { at, observer, subject, .. }) = wrong {
-            return Err(format!("at {at:?} n{observer} called n{subject} failed, which nothing explains"));
+            return Err(format!("at {at:?} n{observer} declared n{subject} failed without cause"));
         }
         self.check_decisions()
     }
@@ -290,16 +290,17 @@ impl SoakRun {
     fn run_without_faults(&mut self) -> Result<(), String> {
         let from = self.world.history.changes.len();
         self.world.run_for(Duration::from_millis(self.rng.random_range(5_000..180_000)));
-        let said = self.world.history.changes[from..].iter().find(|change| change.status == Failed);
-        said.map_or(Ok(()), |said| Err(format!("at rest a member says {said:?}")))
+        let recent = self.world.history.changes[from..].iter().find(|change| change.status == Failed);
+        recent
+            .map_or(Ok(()), |recent| Err(format!("a member was declared failed without a fault: {recent:?}")))
     }
 
     fn run_with_faults(&mut self, time: Duration) -> Result<(), String> {
         while self.world.elapsed() < time {
             self.run_without_faults()?;
             let from = self.world.history.changes.len();
-            let suffered = self.inject_fault();
-            suffered.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
+            let result = self.inject_fault();
+            result.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
         }
         self.stats.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
         Ok(())
@@ -310,21 +311,21 @@ impl SoakRun {
 type SoakWorkload = fn(&mut SoakRun, Duration) -> Result<(), String>;
 
 /// Runs the cluster for one random seed. The error lists the injected faults, followed by what went wrong.
-fn run_seed(seed: u64, live: SoakWorkload, time: Duration) -> Result<SoakStats, String> {
-    let lived = catch_unwind(AssertUnwindSafe(|| {
-        let mut life = SoakRun::new(seed);
-        match live(&mut life, time) {
-            Ok(()) => Ok(life.stats),
-            Err(problem) => Err(format!("{}{problem}", life.log)),
+fn run_seed(seed: u64, workload: SoakWorkload, time: Duration) -> Result<SoakStats, String> {
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        let mut soak = SoakRun::new(seed);
+        match workload(&mut soak, time) {
+            Ok(()) => Ok(soak.stats),
+            Err(problem) => Err(format!("{}{problem}", soak.log)),
         }
     }));
-    lived
+    outcome
         .unwrap_or_else(|_| Err("a panic, above".to_owned()))
         .map_err(|problem| format!("seed {seed}: {problem}"))
 }
 
 /// Runs the clusters for all the given random seeds, with one thread per core.
-fn run_seeds(seeds: Range<u64>, live: SoakWorkload, time: Duration) -> SoakStats {
+fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakStats {
     let (next, end) = (AtomicU64::new(seeds.start), seeds.end);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let worker = || {
@@ -334,8 +335,8 @@ fn run_seeds(seeds: Range<u64>, live: SoakWorkload, time: Duration) -> SoakStats
             if seed >= end {
                 return (tally, failed);
             }
-            match run_seed(seed, live, time) {
-                Ok(lived) => tally.add(lived),
+            match run_seed(seed, workload, time) {
+                Ok(outcome) => tally.add(outcome),
                 Err(problem) => failed.push(problem),
             }
         }

@@ -211,7 +211,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
     stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
     match stream.read(&mut answer) {
         Ok(0) => true,
-        Ok(_) => panic!("an answer to a stranger: {answer:?}"),
+        Ok(_) => panic!("the agent responded to an untrusted peer: {answer:?}"),
         Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
     }
 }
@@ -228,7 +228,7 @@ fn untrusted_connections_are_closed_cheaply() {
     rng.fill_bytes(&mut random);
     let mut short = 100_u32.to_be_bytes().to_vec();
     short.extend(&random[..100]);
-    let sayings: [&[u8]; 6] = [
+    let payloads: [&[u8]; 6] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         &u32::MAX.to_be_bytes(),
         &(9_u32 << 20).to_be_bytes(),
@@ -236,16 +236,16 @@ fn untrusted_connections_are_closed_cheaply() {
         &short,
         &[0, 0, 0, 0],
     ];
-    for saying in sayings {
+    for payload in payloads {
         let mut stream = TcpStream::connect(to).unwrap();
-        stream.write_all(saying).unwrap();
-        let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| format!("open after {saying:?}"));
+        stream.write_all(payload).unwrap();
+        let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| format!("open after {payload:?}"));
         poll_until(Duration::from_secs(2), end);
     }
     // The counters are published once a second.
     let counted = || match refused(&a) - before {
-        count if count == sayings.len() as u64 => Ok(()),
-        count => Err(format!("{count} of {} refused", sayings.len())),
+        count if count == payloads.len() as u64 => Ok(()),
+        count => Err(format!("{count} of {} refused", payloads.len())),
     };
     poll_until(Duration::from_secs(3), counted);
     // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one

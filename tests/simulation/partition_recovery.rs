@@ -31,14 +31,14 @@ fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Du
     let (larger, smaller) = if left * 2 > count { (one, other) } else { (other, one) };
     assert!(
         smaller.iter().all(|gone| world.all_report_status(larger, *gone, Failed)),
-        "seed {seed}: not parted"
+        "seed {seed}: the partition was not detected"
     );
     let before = renewals(&world, larger);
     world.heal();
     let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
     let healed = healed.unwrap_or_else(|| panic!("seed {seed}: {left} of {count} did not heal in 60 s"));
     world.run_for(20 * SECOND);
-    assert!(world.all_agree(&nodes), "seed {seed}: it does not last");
+    assert!(world.all_agree(&nodes), "seed {seed}: the cluster did not stay converged");
     let side = |node: &HostIndex| *node < left;
     let own = |change: &&ObservedStatusChange| {
         change.status == Failed && side(&change.observer) == side(&change.subject)
@@ -46,7 +46,7 @@ fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Du
     assert_eq!(
         world.history.changes.iter().find(own),
         None,
-        "seed {seed}: {left} of {count}: called failed by its own side"
+        "seed {seed}: {left} of {count}: declared failed by its own side"
     );
     if left * 2 != count {
         assert_eq!(renewals(&world, larger), before, "seed {seed}: the larger side has renewed itself");
@@ -65,8 +65,10 @@ fn partition_heals_within_three_seconds_without_disruption() {
                 .collect();
             took.sort_unstable();
             let (median, worst) = (took[took.len() / 2], took[took.len() - 1]);
-            eprintln!("{left} of {count} parted for {time} s: healed after {median:.2?}, worst {worst:.2?}");
-            assert!(worst <= 3 * SECOND, "{left} of {count} parted for {time} s: {took:?}");
+            eprintln!(
+                "{left} of {count} partitioned for {time} s: healed after {median:.2?}, worst {worst:.2?}"
+            );
+            assert!(worst <= 3 * SECOND, "{left} of {count} partitioned for {time} s: {took:?}");
         }
     }
 }
@@ -104,14 +106,14 @@ fn assert_agreement(
     what: &str,
 ) {
     let agreed = world.run_until(limit, |world| world.all_agree(nodes));
-    let said = world.history.changes[from..].to_vec();
-    assert!(agreed.is_some(), "{what}: not together again, {said:?}");
+    let recent = world.history.changes[from..].to_vec();
+    assert!(agreed.is_some(), "{what}: did not converge again, {recent:?}");
     world.run_for(30 * SECOND);
-    assert!(world.all_agree(nodes), "{what}: it does not last");
+    assert!(world.all_agree(nodes), "{what}: the cluster did not stay converged");
     let wrong = world.history.changes[from..].iter().find(|change| {
         change.status == Failed && these.contains(&change.observer) && these.contains(&change.subject)
     });
-    assert_eq!(wrong, None, "{what}: {said:?}");
+    assert_eq!(wrong, None, "{what}: {recent:?}");
 }
 
 /// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
@@ -146,11 +148,11 @@ fn check_heal_during_declarations(seed: u64) {
     let (from, before) = (world.history.changes.len(), renewals(&world, larger));
     world.cut(smaller, larger);
     world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-    let judged = smaller.iter().all(|gone| world.all_report_status(larger, *gone, Failed));
+    let all_declared = smaller.iter().all(|gone| world.all_report_status(larger, *gone, Failed));
     world.heal();
     let what = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
     assert_agreement(&mut world, 90 * SECOND, &nodes, larger, from, &what);
-    if judged {
+    if all_declared {
         assert_eq!(renewals(&world, larger), before, "{what}: the larger side renews itself");
     }
 }

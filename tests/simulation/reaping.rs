@@ -49,7 +49,10 @@ fn long_absent_member_is_reaped_everywhere_permanently() {
         );
         let took = world.run_until(REAP_LEFT_AFTER, |world| is_gone(world, &all, left));
         assert!(took.is_some_and(|took| took < 15 * SECOND), "seed {seed}: {took:?}");
-        assert!(world.all_report_status(&all, failed, Failed), "seed {seed}: it has its own time");
+        assert!(
+            world.all_report_status(&all, failed, Failed),
+            "seed {seed}: the failed member was reaped too early"
+        );
         let took = world.run_until(REAP_FAILED_AFTER, |world| is_gone(world, &all, failed));
         assert!(
             took.is_some_and(|took| took < REAP_FAILED_AFTER - REAP_LEFT_AFTER + 10 * SECOND),
@@ -58,7 +61,10 @@ fn long_absent_member_is_reaped_everywhere_permanently() {
         // Long enough for many anti-entropy rounds between every pair.
         for _ in 0..600 {
             world.run_for(SECOND);
-            assert!(is_gone(&world, &all, left) && is_gone(&world, &all, failed), "seed {seed}: one is back");
+            assert!(
+                is_gone(&world, &all, left) && is_gone(&world, &all, failed),
+                "seed {seed}: a reaped member reappeared"
+            );
         }
         world.start(failed);
         assert!(
@@ -78,7 +84,7 @@ fn sides_that_reaped_each_other_rejoin_via_seeds() {
         assert!(other.iter().all(|gone| is_gone(&world, one, *gone)), "seed {seed}");
         world.heal();
         let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
-        assert!(healed.is_some(), "seed {seed}: they do not find each other");
+        assert!(healed.is_some(), "seed {seed}: the sides did not reconnect");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Large clusters in the simulated world: all join through one seed within 50 ms, and one crashes. Each run prints a line
+//! Simulates large clusters: all nodes join through one seed within 50 ms, and then one crashes. Each run prints a line
 //! of raw results, and adds it to the file that `SIM_RESULTS` names; CONTRIBUTING.md has the commands.
 
 use std::{fs, process, time::Duration};
@@ -56,12 +56,12 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
             cost(),
             world.traffic.bytes
         );
-        assert!(world.elapsed() - begin < 60 * SECOND, "{count} nodes, seed {seed}: not together");
+        assert!(world.elapsed() - begin < 60 * SECOND, "{count} nodes, seed {seed}: did not converge");
     }
     let took = world.elapsed() - begin;
     print_result("join", count, seed, took, &world);
     let each = world.traffic.bytes / (count * count) as u64;
-    eprintln!("{each} bytes sent for each member that each has learnt of");
+    eprintln!("{each} bytes sent per pair of nodes");
     // Without the signature, which adds 104 bytes to each record, 200 clusters of 100 nodes used at most 541 bytes, and
     // larger ones fewer. Exchanging full state to fetch missing metadata took 809 for 100 nodes, and more for larger
     // clusters.
@@ -74,7 +74,7 @@ fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
     let (gone, others) = nodes.split_last().unwrap();
     world.crash(*gone);
     let known = world.run_until(60 * SECOND, |world| world.all_report_status(others, *gone, Failed));
-    let known = known.unwrap_or_else(|| panic!("seed {seed}: not known after a minute"));
+    let known = known.unwrap_or_else(|| panic!("seed {seed}: not detected after a minute"));
     print_result("crash", nodes.len(), seed, known, world);
     known
 }
@@ -83,7 +83,7 @@ fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
 fn wait_for_quiet(world: &mut Simulation, nodes: &[HostIndex], count: usize, seed: u64, after: &str) {
     let begin = world.elapsed();
     while !is_quiet(world, nodes) {
-        assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours that do not end");
+        assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours are still circulating");
         world.run_for(SECOND / 4);
     }
     print_result(&format!("quiet after a {after}"), count, seed, world.elapsed() - begin, world);
@@ -105,7 +105,7 @@ fn measure_idle_traffic(
     world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
     let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
     world.run_for(lasts);
-    assert!(is_quiet(world, nodes), "seed {seed}: rumours that begin again");
+    assert!(is_quiet(world, nodes), "seed {seed}: rumours restarted in an idle cluster");
     let bytes_per_s = (world.traffic.bytes - sent) / nodes.len() as u64 / lasts.as_secs();
     detector_experiments::print_result(&json!({
         "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "bytes_per_s": bytes_per_s,
@@ -127,7 +127,7 @@ fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_wi
         assert_eq!(
             world.history.changes.iter().find(failed),
             None,
-            "seed {seed}: a healthy member was called failed"
+            "seed {seed}: a healthy member was declared failed"
         );
     }
 }
@@ -149,10 +149,10 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
     let (begin, sent) = (world.elapsed(), world.traffic.bytes);
     let all_know =
         |world: &Simulation| silent.iter().all(|node| world.all_report_status(others, *node, Failed));
-    world.run_until(60 * SECOND, all_know).expect("all ten are called failed");
+    world.run_until(60 * SECOND, all_know).expect("all ten are declared failed");
     let known = world.elapsed() - begin;
     let is_quiet = |world: &Simulation| others.iter().all(|node| world.gossip(*node).backlog().items == 0);
-    world.run_until(60 * SECOND, is_quiet).expect("rumours that end");
+    world.run_until(60 * SECOND, is_quiet).expect("the rumours stop");
     let (quiet, each) = (world.elapsed() - begin, (world.traffic.bytes - sent) / 100);
     eprintln!("known after {known:?}, quiet after {quiet:?}, {each} bytes a node");
     // Over eight seeds all know after 2.8 to 4.3 s, 3.2 in the median.
@@ -165,7 +165,7 @@ fn metadata_received_over_tcp_is_not_gossiped_again() {
     let (mut world, nodes, _) = join(300, 4);
     world.run_for(5 * SECOND);
     let waiting = nodes.iter().filter(|node| world.gossip(**node).backlog() != Backlog::default()).count();
-    assert_eq!(waiting, 0, "nodes that have rumours to pass on after all know all");
+    assert_eq!(waiting, 0, "nodes with queued rumours after convergence");
 }
 
 #[test]
@@ -174,37 +174,37 @@ fn join_and_crash_25_members_in_40_clusters() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn join_and_crash_10_members_in_20_clusters() {
     join_and_crash_one(10, 20, 3 * SECOND, 3 * SECOND);
 }
 
 #[test]
-#[ignore = "takes a minute: a measurement"]
+#[ignore = "benchmark; takes a minute"]
 fn join_and_crash_100_members_in_200_clusters() {
     join_and_crash_one(100, 200, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
-#[ignore = "takes minutes: a measurement"]
+#[ignore = "benchmark; takes minutes"]
 fn join_and_crash_300_members() {
     join_and_crash_one(300, 8, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
-#[ignore = "takes minutes: a measurement"]
+#[ignore = "benchmark; takes minutes"]
 fn join_and_crash_1000_members() {
     join_and_crash_one(1_000, 1, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
-#[ignore = "takes many minutes: a measurement"]
+#[ignore = "benchmark; takes many minutes"]
 fn join_and_crash_2000_members() {
     join_and_crash_one(2_000, 1, 5 * SECOND, 5 * SECOND);
 }
 
 #[test]
-#[ignore = "takes an hour and 18 GB: a measurement"]
+#[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {
     join_and_crash_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
 }

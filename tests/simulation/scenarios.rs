@@ -61,11 +61,11 @@ fn bootstrapped_cluster(
         };
         nodes.iter().all(done)
     });
-    assert!(settled.is_some(), "seed {seed}: not founded\n{}", world.describe());
+    assert!(settled.is_some(), "seed {seed}: not bootstrapped\n{}", world.describe());
     (world, nodes)
 }
 
-/// Stops all, lets months pass, and starts `those`.
+/// Crashes `all`, advances the wall clock by three months, and starts `those`.
 fn restart_months_later(world: &mut Simulation, all: &[HostIndex], those: &[HostIndex]) {
     world.run_for(5 * SECOND);
     all.iter().for_each(|node| world.crash(*node));

@@ -67,7 +67,7 @@ pub(crate) fn all_list_members<'a>(
     for agent in agents {
         let found = statuses(agent);
         if found != wanted {
-            return Err(format!("the agent at {} says {found:?}", agent.http));
+            return Err(format!("the agent at {} lists {found:?}", agent.http));
         }
     }
     Ok(())
@@ -75,7 +75,7 @@ pub(crate) fn all_list_members<'a>(
 
 /// Returns whether the agent has ever logged this status for the named member.
 pub(crate) fn ever_logged_status(agent: &AgentProcess, name: &str, status: &str) -> bool {
-    let message =
+    let has_status =
         |line: &&str| line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"));
-    agent.log().lines().any(|line| message(&line))
+    agent.log().lines().any(|line| has_status(&line))
 }

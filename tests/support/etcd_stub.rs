@@ -1,4 +1,5 @@
-//! A stub of etcd's JSON gateway that serves responses from files, for errors that a real etcd cannot produce on demand.
+//! A stub of etcd's JSON gateway that serves responses from files, for errors that a real etcd cannot produce on
+//! demand.
 
 use std::{
     fs,

@@ -156,7 +156,7 @@ impl AgentProcess {
         self.child.wait().unwrap();
     }
 
-    /// Starts the agent again with the same flags, after it has ended.
+    /// Starts the agent again with the same flags, after it has exited.
     pub(crate) fn restart(&mut self) {
         (self.child, self.http) = spawn(&self.dir, &self.wrapper, &self.args);
     }
@@ -202,11 +202,11 @@ impl AgentProcess {
         exchange(&mut stream, head, body)
     }
 
-    /// Waits for the agent to end by itself, and returns its exit code.
+    /// Waits for the agent to exit, and returns its exit code.
     pub(crate) fn wait_for_exit(&mut self) -> i32 {
-        let ended = || self.child.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
+        let ended = || self.child.try_wait().unwrap().ok_or_else(|| "the agent is still running".to_owned());
         let (status, _) = poll_until(STEP_TIMEOUT, ended);
-        status.code().unwrap_or_else(|| panic!("the agent ended by a signal:\n{}", read_log(&self.dir)))
+        status.code().unwrap_or_else(|| panic!("the agent was killed by a signal:\n{}", read_log(&self.dir)))
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -242,7 +242,7 @@ fn spawn(dir: &TestDir, wrapper: &[String], args: &[String]) -> (Child, SocketAd
             .and_then(|(_, rest)| rest.split(['"', '\n', ' ']).next());
         match addr {
             Some(addr) => Ok(format!("127.{addr}").parse().unwrap()),
-            None if ended.is_some() => panic!("the agent has ended:\n{log}"),
+            None if ended.is_some() => panic!("the agent has exited:\n{log}"),
             None => Err(format!("no API yet:\n{log}")),
         }
     });

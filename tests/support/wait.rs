@@ -8,25 +8,28 @@ use std::{
 /// Polling interval, well below any duration that a test measures.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Polls `look` until it succeeds, and returns its result and the elapsed time.
+/// Polls `check` until it succeeds, and returns its result and the elapsed time.
 ///
 /// # Panics
-/// Panics with the last error if `look` does not succeed within `timeout`.
+/// Panics with the last error if `check` does not succeed within `timeout`.
 #[track_caller]
-pub(crate) fn poll_until<T>(timeout: Duration, mut look: impl FnMut() -> Result<T, String>) -> (T, Duration) {
+pub(crate) fn poll_until<T>(
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<T, String>,
+) -> (T, Duration) {
     let begin = now();
     loop {
-        match look() {
+        match check() {
             Ok(found) => return (found, begin.elapsed()),
             Err(missing) if begin.elapsed() > timeout => panic!("not within {timeout:?}: {missing}"),
-            #[expect(clippy::disallowed_methods, reason = "between two looks at a thing in another process")]
+            #[expect(clippy::disallowed_methods, reason = "pause between polls of another process")]
             Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 /// Returns the real time, for timing real processes and as an arbitrary start time for simulations.
-#[expect(clippy::disallowed_methods, reason = "the agents under test run on it")]
+#[expect(clippy::disallowed_methods, reason = "the agents under test use the real clock")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

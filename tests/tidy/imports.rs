@@ -70,8 +70,8 @@ fn imported<'a>(here: &str, text: &str, modules: &ModuleFiles<'a>) -> BTreeSet<&
     found
 }
 
-/// The module that a path leads into, and the rest of the path; `None` for paths out of the crate. `names` are the modules
-/// that the file has imported.
+/// The module that a path leads into, and the rest of the path; `None` for paths out of the crate. `names` are the
+/// modules that the file has imported.
 fn resolve<'p>(
     path: &'p [&'p str],
     here: &str,

@@ -11,7 +11,8 @@ pub(super) fn parse(page: &str) -> Vec<Vec<&str>> {
     lines.map(|line| line.split_whitespace().collect()).collect()
 }
 
-/// Finds imports from the same layer, a higher layer, or a module in no layer. A file belongs to the module of its folder.
+/// Finds imports from the same layer, a higher layer, or a module in no layer. A file belongs to the module of its
+/// folder.
 pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, String)]) -> Vec<String> {
     let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests the messages that give advice in prose; `messages` covers those that name a command. Each test sends the
+//! Tests the messages that give advice in prose; `errors` covers those that name a command. Each test sends the
 //! rejected input and then follows the advice. A message without a row in the table fails the check.
 
 use std::time::Duration;

@@ -210,7 +210,7 @@ pub(crate) fn check_rows(rows: &[(&str, Option<&str>)], is_meant: impl Fn(&str) 
     assert!(missing.is_empty(), "no row for:\n{}", missing.join("\n"));
     let tests = all_test_names();
     for ((piece, test), used) in rows.iter().zip(used) {
-        assert!(used, "nothing says any more: {piece}");
+        assert!(used, "no message contains this fragment: {piece}");
         assert!(test.is_none_or(|name| tests.contains(name)), "{piece}: no test {test:?}");
     }
 }
@@ -328,7 +328,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
     assert_eq!(ended.code, 1);
     assert!(
         run_suggested_command(&agent, &ended.stderr, &[]).stdout.contains("join_only"),
-        "it says why there is none"
+        "the output must explain why no cluster is known"
     );
     let ended = run(["bootstrap", "resolve", "--keep", "x", "--yes", &agent.http_flag()]);
     assert_ne!(ended.code, 0);

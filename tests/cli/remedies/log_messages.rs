@@ -69,7 +69,11 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
         ["quorum is lost without node-2, node-3: 1 of 3", "this agent has no contact with node-2, node-3"];
     assert!(lost.contains("ERROR") && message.iter().any(|message| lost.contains(message)), "{lost}");
     assert!(lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"), "{lost}");
-    assert!(lines(watcher, "member-failed").len() <= 1, "no line a member: {}", watcher.log());
+    assert!(
+        lines(watcher, "member-failed").len() <= 1,
+        "expected no separate line for each member: {}",
+        watcher.log()
+    );
     for host in hosts(&lost) {
         let number: usize = host.strip_prefix("node-").unwrap().parse().unwrap();
         others[number - 2].restart();
@@ -138,5 +142,5 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
     let place = Path::new("/proc").join(pid.trim());
-    poll_until(TIMEOUT, || if place.exists() { Err("it still runs".to_owned()) } else { Ok(()) });
+    poll_until(TIMEOUT, || if place.exists() { Err("the hook is still running".to_owned()) } else { Ok(()) });
 }

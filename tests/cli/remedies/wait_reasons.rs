@@ -89,7 +89,7 @@ fn every_reason_has_table_row_and_test() {
             ReasonResolution::Elsewhere(test) => assert!(tests.contains(test), "{code}: no test {test}"),
             ReasonResolution::Remedy => {
                 let name = format!("{code}_ends_");
-                assert!(tests.iter().any(|test| test.starts_with(&name)), "{code}: the test has its name");
+                assert!(tests.iter().any(|test| test.starts_with(&name)), "no test name starts with {name}");
             }
             ReasonResolution::Automatic => {
                 let mut rows = Reason::TABLE.iter().filter(|entry| entry.code == code);
@@ -197,7 +197,11 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
         let here = agent.get("/v1/self").json()["id"].clone();
         let shown = agent.get(PEEK_DECISION_PATH).json()["vouched"].clone();
         let word = &shown.as_array().unwrap()[0];
-        assert_eq!((&word["gone"], &word["said_at"]), (&json!(dead), &here), "as long as it stands");
+        assert_eq!(
+            (&word["gone"], &word["said_at"]),
+            (&json!(dead), &here),
+            "the directive must be listed while it applies"
+        );
     }
     agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
     let _back = places[3].start(&["--join-only", "--join", &all]);
@@ -391,7 +395,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
         }
     };
     copy(&data, &backup);
-    assert_eq!(exec(&format!("echo 2 >> {wal}")).code, 0, "its own data is not old");
+    assert_eq!(exec(&format!("echo 2 >> {wal}")).code, 0, "current data must not be treated as a backup");
     fs::remove_dir_all(&data).unwrap();
     copy(&backup, &data);
     let waits = exec(&format!("echo 3 >> {wal}"));
@@ -406,7 +410,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
         let CliOutput { stdout: out, stderr: error, .. } = run(["bootstrap", &at, "--format", "json"]);
         if out.contains(r#""decision":"join""#) { Ok(()) } else { Err(out + &error) }
     });
-    assert_eq!(exec("true").code, 0, "it joins as a new one");
+    assert_eq!(exec("true").code, 0, "the server must join as a new member");
 }
 
 /// All servers were restored at once, so no newer data exists.
@@ -442,7 +446,7 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     let file = text.split(' ').find(|word| word.starts_with(".chronik-")).unwrap();
     fs::remove_file(data.join(file)).unwrap();
     assert_eq!(exec().code, 0);
-    assert_eq!(exec().code, 0, "the count goes on, and its own data is not old");
+    assert_eq!(exec().code, 0, "the start counter must continue after the deletion");
 }
 
 #[test]
@@ -518,7 +522,11 @@ fn server_disagrees_ends_with_the_right_report() {
     assert!(message(&agents[1], "server_disagrees").contains("correct what it reports"));
     assert_eq!(report(&agents[1], &answer["cluster_id"], 1, &[1, 2, 3]).0, 200);
     assert_eq!(await_decision(&agents[1], "resume")["reasons"], json!([]));
-    assert_eq!(await_decision(&agents[0], "resume")["reasons"], json!([]), "nobody else was told of it");
+    assert_eq!(
+        await_decision(&agents[0], "resume")["reasons"],
+        json!([]),
+        "the wrong report must not spread"
+    );
 }
 
 #[test]

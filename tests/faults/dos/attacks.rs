@@ -98,15 +98,15 @@ pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU6
     let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
     let host = loopback();
     let socket = UdpSocket::bind((host, 0)).unwrap();
-    let strangers = fake_nodes(&mut rng, FAKE_NODES, |_| third);
+    let fakes = fake_nodes(&mut rng, FAKE_NODES, |_| third);
     if target.stolen.is_some() {
-        introduce(target, host, &mut envelopes, &strangers);
+        introduce(target, host, &mut envelopes, &fakes);
     }
     let dst = target.generation();
     let mut kinds: Vec<Vec<u8>> = Vec::new();
-    for (number, stranger) in strangers.iter().enumerate() {
-        let (src, rumour) = (stranger.peer(), stranger.rumour(1, &metadata(number)));
-        let other = strangers[(number + 1) % FAKE_NODES].peer();
+    for (number, fake) in fakes.iter().enumerate() {
+        let (src, rumour) = (fake.peer(), fake.rumour(1, &metadata(number)));
+        let other = fakes[(number + 1) % FAKE_NODES].peer();
         kinds.push(frames::swim(&src, &dst, 1, &[7], &[], &[rumour]));
         for (tag, rest) in [(1, vec![8]), (7, vec![]), (9, vec![]), (11, vec![])] {
             kinds.push(frames::swim(&src, &dst, tag, &rest, &[], &[]));
@@ -147,12 +147,11 @@ pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU6
 }
 
 /// Joins the fake nodes to the cluster, because with a gossip key only members' messages are accepted.
-fn introduce(target: AttackTarget, host: Ipv4Addr, envelopes: &mut EnvelopeBuilder, strangers: &[FakeNode]) {
-    let members: Vec<u8> =
-        strangers.iter().flat_map(|stranger| frames::member(&stranger.peer(), 0, 0)).collect();
+fn introduce(target: AttackTarget, host: Ipv4Addr, envelopes: &mut EnvelopeBuilder, fakes: &[FakeNode]) {
+    let members: Vec<u8> = fakes.iter().flat_map(|fake| frames::member(&fake.peer(), 0, 0)).collect();
     let records: Vec<_> =
-        strangers.iter().enumerate().map(|(number, one)| one.record(1, &metadata(number))).collect();
-    let state = frames::variant(0, &[frames::state(&strangers[0].peer(), &members, &[], &records)]);
+        fakes.iter().enumerate().map(|(number, one)| one.record(1, &metadata(number))).collect();
+    let state = frames::variant(0, &[frames::state(&fakes[0].peer(), &members, &[], &records)]);
     // The first request is answered with a challenge.
     (0..2).for_each(|_| target.request(host, envelopes, &state));
 }
@@ -164,31 +163,27 @@ pub(crate) fn frames(target: AttackTarget) {
     let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
     let hosts = [loopback(), loopback(), loopback()];
     let nowhere: SocketAddr = ([127, 0, 0, 1], 9).into();
-    let strangers = fake_nodes(&mut rng, FAKE_NODES, |number| {
+    let fakes = fake_nodes(&mut rng, FAKE_NODES, |number| {
         ([127, 200, u8::try_from(number / 250).unwrap(), u8::try_from(1 + number % 250).unwrap()], 7).into()
     });
     let sender = FakeNode::new(&mut rng, nowhere);
     let me = sender.peer();
     let own = sender.record(1, &metadata(0));
     let ids = |rng: &mut StdRng, count: usize| -> Vec<u8> {
-        let life = |rng: &mut StdRng| [&rng.random::<[u8; 16]>()[..], &(5_u64 << 16).to_be_bytes()].concat();
-        (0..count).flat_map(|_| frames::member(&frames::peer(&life(rng), nowhere), 0, 0)).collect()
+        let generation =
+            |rng: &mut StdRng| [&rng.random::<[u8; 16]>()[..], &(5_u64 << 16).to_be_bytes()].concat();
+        (0..count).flat_map(|_| frames::member(&frames::peer(&generation(rng), nowhere), 0, 0)).collect()
     };
-    let records: Vec<_> = strangers
-        .iter()
-        .enumerate()
-        .map(|(number, stranger)| stranger.record(1, &metadata(number)))
-        .collect();
-    let members: Vec<u8> =
-        strangers.iter().flat_map(|stranger| frames::member(&stranger.peer(), 0, 0)).collect();
-    let goodbyes = |is_right: bool| -> Vec<u8> {
-        strangers.iter().flat_map(|one| one.leave_message(is_right)).collect()
-    };
-    let (right, forged) = (goodbyes(true), goodbyes(false).repeat(100));
+    let records: Vec<_> =
+        fakes.iter().enumerate().map(|(number, fake)| fake.record(1, &metadata(number))).collect();
+    let members: Vec<u8> = fakes.iter().flat_map(|fake| frames::member(&fake.peer(), 0, 0)).collect();
+    let leave_messages =
+        |is_right: bool| -> Vec<u8> { fakes.iter().flat_map(|one| one.leave_message(is_right)).collect() };
+    let (right, forged) = (leave_messages(true), leave_messages(false).repeat(100));
     let state = |members: &[u8], left: &[u8], records: &[Vec<u8>]| {
         frames::state(&me, members, left, &[std::slice::from_ref(&own), records].concat())
     };
-    let later: Vec<_> = strangers.iter().map(|stranger| stranger.record(2, &metadata(9))).collect();
+    let later: Vec<_> = fakes.iter().map(|fake| fake.record(2, &metadata(9))).collect();
     let mine = frames::member(&frames::peer(&[&target.id[..], &[0; 8]].concat(), nowhere), 0, 0);
     let requests = frames::bytes(&vec![7; 7 << 20]);
     let few = |all: &[u8], each: usize| all[..4 * each].to_vec();
@@ -229,10 +224,10 @@ pub(crate) fn send_signed_state(target: AttackTarget) {
     let mut rng = StdRng::seed_from_u64(8);
     let mut envelopes = EnvelopeBuilder::new(&mut rng, target.stolen);
     let sender = FakeNode::new(&mut rng, ([127, 0, 0, 1], 9).into());
-    let told = sender.bootstrap_request(target.id);
+    let request = sender.bootstrap_request(target.id);
     let host = loopback();
     while !target.is_past_deadline() {
-        target.request(host, &mut envelopes, &told);
+        target.request(host, &mut envelopes, &request);
     }
 }
 
@@ -322,7 +317,7 @@ pub(crate) fn slow_readers(target: AttackTarget) {
         let begin = now();
         poll_until(Duration::from_secs(60), || {
             let is_over = target.is_past_deadline() || begin.elapsed() > Duration::from_secs(2);
-            is_over.then_some(()).ok_or_else(|| "they stay".to_owned())
+            is_over.then_some(()).ok_or_else(|| "the clients are still connected".to_owned())
         });
     }
 }

@@ -101,8 +101,8 @@ impl EnvelopeBuilder {
             nonce[16..].copy_from_slice(&number);
             nonce[16] = mark;
             let name = [&[u8::try_from(CLUSTER.len()).unwrap()], CLUSTER.as_bytes()].concat();
-            let beside = [before, &name, request, more].concat();
-            cipher.encrypt_inout_detached(&nonce, &beside, InOutBuf::from(text)).unwrap().to_vec()
+            let associated_data = [before, &name, request, more].concat();
+            cipher.encrypt_inout_detached(&nonce, &associated_data, InOutBuf::from(text)).unwrap().to_vec()
         };
         let shown = if is_long {
             seal(1, &head, &((length + TAG_LEN) as u64).to_be_bytes(), &mut [])

@@ -111,12 +111,12 @@ pub(crate) fn statement(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u
     list(&[text(CLUSTER), bytes(content), bytes(&sign(key, domain, content))])
 }
 
-pub(crate) fn peer(life: &[u8], addr: SocketAddr) -> Vec<u8> {
+pub(crate) fn peer(generation: &[u8], addr: SocketAddr) -> Vec<u8> {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => [&[4], &ip.octets()[..]].concat(),
         IpAddr::V6(ip) => [&[6], &ip.octets()[..]].concat(),
     };
-    [life, &ip, &addr.port().to_be_bytes()].concat()
+    [generation, &ip, &addr.port().to_be_bytes()].concat()
 }
 
 /// Encodes a member's state: 0 alive, 1 suspect, 2 failed.

@@ -278,7 +278,7 @@ impl BootstrapSimulation {
             }
         }
         if let Some(at) = self.machine(server).poll_timeout() {
-            assert!(at > now, "a timeout that is due already was not served");
+            assert!(at > now, "an expired timeout was not handled");
             self.schedule(server, at - now, BootstrapSimEvent::Timeout);
         }
         self.check_decision(server);

@@ -28,7 +28,7 @@ fn assert_bootstrapped(world: &BootstrapSimulation) {
     assert_eq!(
         world.decided_clusters.len(),
         1,
-        "foundings: {:?}, waiting: {reasons:?}",
+        "clusters: {:?}, waiting: {reasons:?}",
         world.decided_clusters
     );
     assert!(!world.decisions().contains("wait"), "waiting: {reasons:?}");
@@ -138,9 +138,9 @@ fn isolated_halves_bootstrap_twice_and_report_split_brain() {
         world.add_all(&[3; 6]);
         (3..6).for_each(|server| world.servers[server].side = 1);
         world.run(seconds(20));
-        let foundings: Vec<_> = world.decided_clusters.values().collect();
-        assert_eq!(foundings.len(), 2);
-        assert!(foundings[0].iter().all(|founder| !foundings[1].contains(founder)));
+        let clusters: Vec<_> = world.decided_clusters.values().collect();
+        assert_eq!(clusters.len(), 2);
+        assert!(clusters[0].iter().all(|founder| !clusters[1].contains(founder)));
         (3..6).for_each(|server| world.servers[server].side = 0);
         world.run(seconds(10));
         assert_eq!(world.decisions(), ["conflict"].into());

@@ -68,10 +68,13 @@ fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> Asym
 }
 
 fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, flips: usize) {
-    let AsymmetricLossRun { declarations: verdicts, faulty } = run;
-    eprintln!("{what}, seed {seed}: {verdicts:?}");
-    assert!(verdicts.failed.iter().all(|node| faulty.contains(node)), "{what}, seed {seed}: {verdicts:?}");
-    assert!(verdicts.flips <= flips, "{what}, seed {seed}: {verdicts:?}");
+    let AsymmetricLossRun { declarations, faulty } = run;
+    eprintln!("{what}, seed {seed}: {declarations:?}");
+    assert!(
+        declarations.failed.iter().all(|node| faulty.contains(node)),
+        "{what}, seed {seed}: {declarations:?}"
+    );
+    assert!(declarations.flips <= flips, "{what}, seed {seed}: {declarations:?}");
 }
 
 #[test]
@@ -80,14 +83,14 @@ fn only_members_with_ingress_loss_are_declared_failed() {
     for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)]) {
         let run = run_ingress_loss(seed, count, 1, rounds);
         assert!(!run.declarations.failed.is_empty(), "seed {seed}: no member noticed");
-        assert_only_faulty_failed("deaf", seed, &run, 1);
+        assert_only_faulty_failed("ingress loss", seed, &run, 1);
     }
 }
 
 #[test]
 fn only_members_with_egress_loss_are_declared_failed() {
     for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
-        assert_only_faulty_failed("mute", seed, &run_egress_loss(seed, count, 1, 60), 1);
+        assert_only_faulty_failed("egress loss", seed, &run_egress_loss(seed, count, 1, 60), 1);
     }
 }
 
@@ -147,7 +150,7 @@ fn members_with_egress_loss_stay_marked_degraded() {
         assert!(after_s <= f64::from(within), "{count} members, seed {seed}: {after_s} s until all mark it");
         assert!(
             lapses_s <= 6.0,
-            "{count} members, seed {seed}: {lapses_s} s in which a member takes it for healthy"
+            "{count} members, seed {seed}: {lapses_s} s in which a member considers it healthy"
         );
     }
 }
@@ -155,36 +158,33 @@ fn members_with_egress_loss_stay_marked_degraded() {
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
-    for (count, seeds, most_after, most_lapses) in
+    for (count, seeds, max_after, max_lapses) in
         [(3, 8, 4.5, 0.5), (10, 8, 7.0, 0.5), (32, 8, 9.0, 0.5), (64, 4, 11.0, 0.5)]
     {
         let each: Vec<_> = (0..seeds).map(|seed| measure_degraded_flag(count, seed)).collect();
         let mean =
             |value: fn(&DegradedFlagTiming) -> f64| each.iter().map(value).sum::<f64>() / each.len() as f64;
         for (mean, max, what) in [
-            (mean(|marks| marks.after_s), most_after, "until all mark it"),
-            (mean(|marks| marks.lapses_s), most_lapses, "in which a member takes it for healthy"),
+            (mean(|marks| marks.after_s), max_after, "until all mark it"),
+            (mean(|marks| marks.lapses_s), max_lapses, "in which a member considers it healthy"),
         ] {
-            eprintln!("{count} members: {mean:.1} s {what}, in the mean");
-            assert!(mean <= max, "{count} members: of 120 s {mean} {what}: {each:?}");
+            eprintln!("{count} members: {mean:.1} s {what}, on average");
+            assert!(mean <= max, "{count} members: {mean} of 120 s {what}: {each:?}");
         }
     }
 }
 
-fn print_benchmark_result(
-    what: &str,
-    AsymmetricLossRun { declarations: verdicts, faulty }: &AsymmetricLossRun,
-) {
-    let wrong = verdicts.failed.iter().filter(|node| !faulty.contains(node)).count();
+fn print_benchmark_result(what: &str, AsymmetricLossRun { declarations, faulty }: &AsymmetricLossRun) {
+    let wrong = declarations.failed.iter().filter(|node| !faulty.contains(node)).count();
     print_result(&json!({
         "suite": "campaign", "scenario": what, "n": 1_000, "seed": 0, "agent": "chronik",
-        "faulty": faulty.len(), "faulty_called_failed": verdicts.failed.len() - wrong,
-        "healthy_called_failed": wrong, "flips": verdicts.flips,
+        "faulty": faulty.len(), "faulty_called_failed": declarations.failed.len() - wrong,
+        "healthy_called_failed": wrong, "flips": declarations.flips,
     }));
 }
 
 #[test]
-#[ignore = "takes minutes: a measurement"]
+#[ignore = "benchmark; takes minutes"]
 fn benchmark_1000_members_with_10_faulty() {
     print_benchmark_result("deaf", &run_ingress_loss(0, 1_000, 10, 5));
     print_benchmark_result("mute", &run_egress_loss(0, 1_000, 10, 400));

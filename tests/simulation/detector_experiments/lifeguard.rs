@@ -40,7 +40,7 @@ impl DetectorVariant {
     /// Returns all detectors, or only the one that `SIM_AGENT` names.
     fn measured() -> impl Iterator<Item = Self> {
         let only = environment::text("SIM_AGENT");
-        Self::ALL.into_iter().filter(move |column| only.as_ref().is_none_or(|only| only == column.name()))
+        Self::ALL.into_iter().filter(move |variant| only.as_ref().is_none_or(|only| only == variant.name()))
     }
 }
 
@@ -87,14 +87,17 @@ fn config_with_agent_constants(size: u32) -> Config {
     config
 }
 
-fn converged_cluster(column: DetectorVariant, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+fn converged_cluster(variant: DetectorVariant, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     let mut world = Simulation::new(seed);
     let size = u32::try_from(count).unwrap();
-    let nodes = match column {
+    let nodes = match variant {
         DetectorVariant::Shipped => {
             let nodes = world.add_hosts(count, "chronik");
             world.start_all(&nodes);
-            assert!(world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(), "not together");
+            assert!(
+                world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+                "did not converge"
+            );
             nodes
         }
         DetectorVariant::Swim => world.add_plain_foca_hosts(count, config_with_agent_constants(size)),
@@ -106,13 +109,13 @@ fn converged_cluster(column: DetectorVariant, seed: u64, count: usize) -> (Simul
 
 /// Stalls the first members and crashes the last one, and returns the outcome.
 fn run(
-    column: DetectorVariant,
+    variant: DetectorVariant,
     seed: u64,
     count: usize,
     anomaly: StallAnomaly,
     lasts: Duration,
 ) -> LifeguardResult {
-    let (mut world, nodes) = converged_cluster(column, seed, count);
+    let (mut world, nodes) = converged_cluster(variant, seed, count);
     let anomalous: BTreeSet<_> = nodes[..anomaly.members].iter().copied().collect();
     let (crashed, others) = nodes.split_last().unwrap();
     let healthy = &others[anomaly.members..];
@@ -152,16 +155,16 @@ fn run(
 
 fn measure(
     scenario: &str,
-    column: DetectorVariant,
+    variant: DetectorVariant,
     seed: u64,
     count: usize,
     anomaly: StallAnomaly,
 ) -> LifeguardResult {
-    let outcome = run(column, seed, count, anomaly, 120 * SECOND);
+    let outcome = run(variant, seed, count, anomaly, 120 * SECOND);
     let rounded = |seconds: Option<f64>| seconds.map(|seconds| (seconds * 1_000.0).round() / 1_000.0);
     print_result(&json!({
         "suite": "campaign", "scenario": scenario, "n": count, "seed": seed,
-        "agent": column.name(),
+        "agent": variant.name(),
         "anomalous": anomaly.members, "still_ms": anomaly.stall.as_millis() as u64,
         "between_ms": anomaly.between.map(|between| between.as_millis() as u64),
         "false_failed": outcome.false_failed, "false_failed_by_healthy": outcome.false_failed_by_healthy,
@@ -174,7 +177,7 @@ fn measure(
 
 /// Asserts at most 1.5 % of the false failures of SWIM with the same constants; Lifeguard's published share is 1.53 %.
 fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
-    assert!(swim >= 67, "{what}: the anomalies were too kind to show anything: {swim}");
+    assert!(swim >= 67, "{what}: too few false failures in plain SWIM to compare: {swim}");
     assert!(shipped * 1_000 <= swim * 15, "{what}: {shipped} of SWIM's {swim}");
 }
 
@@ -182,46 +185,46 @@ fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
 fn stalled_members_cause_few_false_failures() {
     let (mut shipped, mut swim) = (LifeguardResult::default(), LifeguardResult::default());
     let anomalies = [(8, 4_096, None), (8, 8_192, None), (4, 2_048, Some(64))];
-    for (seed, (members, still_ms, between_ms)) in (0..).zip(anomalies) {
+    for (seed, (members, stall_ms, between_ms)) in (0..).zip(anomalies) {
         let anomaly = StallAnomaly {
             members,
-            stall: Duration::from_millis(still_ms),
+            stall: Duration::from_millis(stall_ms),
             between: between_ms.map(Duration::from_millis),
         };
-        for (column, sum) in [(DetectorVariant::Shipped, &mut shipped), (DetectorVariant::Swim, &mut swim)] {
-            let outcome = run(column, seed, 32, anomaly, 10 * SECOND);
-            eprintln!("{column:?} {anomaly:?}: {outcome:?}");
+        for (variant, sum) in [(DetectorVariant::Shipped, &mut shipped), (DetectorVariant::Swim, &mut swim)] {
+            let outcome = run(variant, seed, 32, anomaly, 10 * SECOND);
+            eprintln!("{variant:?} {anomaly:?}: {outcome:?}");
             sum.false_failed += outcome.false_failed;
             sum.false_failed_by_healthy += outcome.false_failed_by_healthy;
-            assert!(outcome.all_s.is_some(), "{column:?}: a crash did not show");
+            assert!(outcome.all_s.is_some(), "{variant:?}: the crash was not detected");
         }
     }
     assert_false_failure_ratio(shipped.false_failed, swim.false_failed, "by any member");
 }
 
 #[test]
-#[ignore = "takes an hour: a measurement"]
+#[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_threshold_experiment() {
-    for still_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
+    for stall_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for members in [1, 4, 8, 12, 16, 20, 24, 28, 32] {
-            let anomaly = StallAnomaly { members, stall: Duration::from_millis(still_ms), between: None };
-            for column in DetectorVariant::measured() {
-                measure("threshold", column, still_ms + members as u64, 128, anomaly);
+            let anomaly = StallAnomaly { members, stall: Duration::from_millis(stall_ms), between: None };
+            for variant in DetectorVariant::measured() {
+                measure("threshold", variant, stall_ms + members as u64, 128, anomaly);
             }
         }
     }
 }
 
 #[test]
-#[ignore = "takes an hour: a measurement"]
+#[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_interval_experiment() {
-    for still_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
+    for stall_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for between_ms in [1, 4, 16, 64, 256, 1_024, 4_096, 16_384] {
             for members in [4, 16] {
                 let between = Some(Duration::from_millis(between_ms));
-                let anomaly = StallAnomaly { members, stall: Duration::from_millis(still_ms), between };
-                for column in DetectorVariant::measured() {
-                    measure("interval", column, still_ms + between_ms, 128, anomaly);
+                let anomaly = StallAnomaly { members, stall: Duration::from_millis(stall_ms), between };
+                for variant in DetectorVariant::measured() {
+                    measure("interval", variant, stall_ms + between_ms, 128, anomaly);
                 }
             }
         }

@@ -120,7 +120,7 @@ fn print_point(suspicion: f64, period: f64) {
 }
 
 #[test]
-#[ignore = "takes minutes: a measurement"]
+#[ignore = "benchmark; takes minutes"]
 fn benchmark_suspicion_timeout_and_probe_period() {
     for suspicion in [0.25, 0.5, 1.0, 2.0, 4.0] {
         print_point(suspicion, 1.0);

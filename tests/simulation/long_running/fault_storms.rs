@@ -51,12 +51,12 @@ impl SoakRun {
     pub(super) fn run_with_storms(&mut self, time: Duration) -> Result<(), String> {
         while self.world.elapsed() < time {
             let from = self.world.history.changes.len();
-            let weathered = self.run_storm();
-            weathered.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
+            let result = self.run_storm();
+            result.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
             self.world.run_for(60 * SECOND);
         }
-        let said = |what| self.world.history.changes.iter().filter(|change| change.status == what).count();
-        (self.stats.suspicions, self.stats.failures) = (said(Suspect), said(Failed));
+        let count = |what| self.world.history.changes.iter().filter(|change| change.status == what).count();
+        (self.stats.suspicions, self.stats.failures) = (count(Suspect), count(Failed));
         self.stats.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
         Ok(())
     }

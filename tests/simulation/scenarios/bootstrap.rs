@@ -73,7 +73,7 @@ fn fourth_server_joins_via_one_seed() {
         assert_eq!(voters, nodes.iter().map(|node| Some(world.id(*node))).collect());
         world.run_for(10 * SECOND);
         let after: Vec<_> = nodes.iter().map(|node| group(&world, *node).clone()).collect();
-        assert_eq!(before, after, "nobody else is told anything new");
+        assert_eq!(before, after, "the founders' decisions must not change");
         assert_invariants(&world);
     }
 }
@@ -82,10 +82,10 @@ fn more_than_expected(seed: u64) {
     let mut world = Simulation::new(seed);
     let nodes = world.add_servers(5, 3);
     world.start_all(&nodes);
-    let told =
+    let matching =
         |world: &Simulation, word| nodes.iter().filter(|node| world.decision_name(**node) == word).count();
-    let decided =
-        world.run_until(5 * SECOND, |world| (told(world, "bootstrap"), told(world, "join")) == (3, 2));
+    let decided = world
+        .run_until(5 * SECOND, |world| (matching(world, "bootstrap"), matching(world, "join")) == (3, 2));
     assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
     assert_invariants(&world);
 }
@@ -266,9 +266,9 @@ fn provider_zone_is_default_zone_tag() {
         let zone = |node: &HostIndex| members.get(&world.id(*node))?.metadata.tags.values().next().cloned();
         nodes.iter().map(zone).collect::<Vec<_>>()
     };
-    let told = world
+    let matching = world
         .run_until(3 * SECOND, |world| zones(world) == [Some("a".to_owned()), Some("b".to_owned()), None]);
-    assert!(told.is_some(), "{:?}", zones(&world));
+    assert!(matching.is_some(), "{:?}", zones(&world));
 }
 
 /// Counts the ballots that three servers need over forty random seeds, if every link has a round-trip time of
@@ -298,5 +298,5 @@ fn wan_profile_bootstraps_in_first_ballot_over_slow_links() {
     assert_eq!(ballots(0.0, Timing::LAN, BallotTiming::LAN), 40);
     assert_eq!(ballots(300.0, Timing::WAN, BallotTiming::WAN), 40);
     let overtaken = ballots(300.0, Timing::WAN, BallotTiming::LAN);
-    assert!(overtaken > 50, "{overtaken}: the measure no longer tells the two apart");
+    assert!(overtaken > 50, "{overtaken}: the ballot count no longer distinguishes the profiles");
 }

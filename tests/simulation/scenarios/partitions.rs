@@ -37,7 +37,7 @@ fn partition_after_bootstrap_leaves_quorum_to_majority_only() {
             let (mut world, nodes) =
                 bootstrapped_cluster(seed, count, u16::try_from(count).unwrap(), servers);
             world.run_for(5 * SECOND);
-            let told: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
+            let decided: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
             let (left, right) = nodes.split_at(one);
             world.cut(left, right);
             world.run_for(60 * SECOND);
@@ -59,7 +59,7 @@ fn partition_after_bootstrap_leaves_quorum_to_majority_only() {
             });
             assert!(healed.is_some(), "{one}|{other}, seed {seed}");
             let after: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
-            assert_eq!(told, after, "nobody is told anything else");
+            assert_eq!(decided, after, "no decision may change");
             assert_invariants(&world);
         }
     }
@@ -105,7 +105,7 @@ fn isolated_node_reports_no_quorum_after_three_seconds() {
             assert!(!quorum.expect_met && !quorum.has_quorum(), "seed {seed}: {quorum:?}");
         }
         let later = world.quorum(2);
-        assert!(!later.stale, "seed {seed}: after half a minute it judges: {later:?}");
+        assert!(!later.stale, "seed {seed}: still stale after half a minute: {later:?}");
         assert_eq!((later.voters_alive, later.missing.len()), (1, 2), "seed {seed}: {later:?}");
         world.heal();
         let back = world.run_until(15 * SECOND, |world| {
@@ -132,8 +132,8 @@ fn node_isolated_before_bootstrap_counts_only_itself() {
     world.set_seeds(more[0], vec![Simulation::addr_of(0)]);
     world.start_all(&more);
     let all = [&nodes[..], &more].concat();
-    let told = world.run_until(30 * SECOND, |world| all_decided(world, &all, "bootstrap"));
-    assert!(told.is_some(), "{}", world.describe());
+    let decided = world.run_until(30 * SECOND, |world| all_decided(world, &all, "bootstrap"));
+    assert!(decided.is_some(), "{}", world.describe());
     assert_invariants(&world);
 }
 

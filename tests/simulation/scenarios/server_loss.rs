@@ -35,7 +35,7 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
             all_decided(world, &nodes[1..], word)
                 && nodes[1..].iter().all(|node| world.quorum(*node).voters_alive == 2)
         });
-        assert!(up.is_some(), "they wait for the dead one\n{}", world.describe());
+        assert!(up.is_some(), "the survivors wait for the lost founder\n{}", world.describe());
         assert_two_of_three(&world, &nodes[1..]);
         assert_invariants(&world);
     }
@@ -159,7 +159,7 @@ fn server_returns_with_wiped_disk() {
         world.wipe(1);
         world.run_for(5 * SECOND);
         world.start(1);
-        assert_ne!(world.id(1), before, "it is another server");
+        assert_ne!(world.id(1), before, "a wiped server must get a new id");
         assert!(
             world.run_until(SECOND, |world| world.decision_name(1) == "join").is_some(),
             "\n{}",
@@ -269,9 +269,9 @@ fn copied_record(seed: u64) -> (Simulation, HostIndex) {
     world.clone_disk(2, copy);
     world.run_for(SECOND);
     world.start(copy);
-    let told = world.run_until(30 * SECOND, |world| all_decided(world, &[2, copy], "conflict"));
-    assert!(told.is_some(), "\n{}", world.describe());
-    assert_eq!(world.decision_name(0), "bootstrap", "the others go on");
+    let reported = world.run_until(30 * SECOND, |world| all_decided(world, &[2, copy], "conflict"));
+    assert!(reported.is_some(), "\n{}", world.describe());
+    assert_eq!(world.decision_name(0), "bootstrap", "the other servers must be unaffected");
     (world, copy)
 }
 
@@ -300,7 +300,7 @@ fn remaining_duplicate_continues_after_other_stops() {
         let (seen, quorum) = (world.member(0, stays), world.quorum(0));
         assert!(
             back.is_some(),
-            "seed {seed}, copy goes: {copy_goes}\n{}\n{seen:?}\n{quorum:?}",
+            "seed {seed}, copy stopped: {copy_goes}\n{}\n{seen:?}\n{quorum:?}",
             world.describe()
         );
     }
@@ -369,7 +369,7 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let kept = world.record(2).clone();
     world.start(0);
     world.run_for(30 * SECOND);
-    assert!(world.gossip(2).me().epoch() > kept.epoch, "it did renew itself");
+    assert!(world.gossip(2).me().epoch() > kept.epoch, "the node must have renewed its identity");
     assert_eq!(*world.record(2), kept);
     assert!(matches!(world.reasons(2), [Reason::Fault { .. }, ..]), "\n{}", world.describe());
     assert!(world.all_agree(&nodes) && all_decided(&world, &nodes, "wait"), "\n{}", world.describe());
