@@ -420,7 +420,7 @@ fn module_names_are_not_generic() {
 }
 
 #[test]
-fn tests_do_not_sleep() {
+fn tests_poll_instead_of_sleeping() {
     let files = files(".rs").into_iter();
     let may = |path: &str| MAY_SLEEP.iter().any(|(allowed, _)| *allowed == path);
     let found = files.filter(|(path, text)| !may(path) && sleeps(tests_of(path, text)));
@@ -463,9 +463,9 @@ fn missing_tests(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<St
 
 #[test]
 fn tests_named_for_each_foca_workaround_exist() {
-    let text_of = |file: &str| fs::read_to_string(root().join(format!("tests/{file}.rs"))).ok();
-    let guards = text_of("guards").unwrap();
-    let lines: Vec<_> = guards.lines().take_while(|line| line.starts_with("//!")).collect();
+    let text_of = |file: &str| fs::read_to_string(root().join(format!("tests/simulation/{file}.rs"))).ok();
+    let list = text_of("foca_workarounds").unwrap();
+    let lines: Vec<_> = list.lines().take_while(|line| line.starts_with("//!")).collect();
     let rows: Vec<_> = lines.into_iter().filter(|line| line.contains('`')).collect();
     assert_eq!(rows.len(), 10, "ten pitfalls");
     assert_no_violations(missing_tests(&rows.concat(), text_of), "a pitfall has a test");

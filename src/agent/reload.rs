@@ -76,6 +76,9 @@ impl ConfigReloader {
         let announced = settings::metadata(&config, handle.snapshot().about.advertised);
         let announced = handle.announce(announced.endpoints, announced.tags).await;
         announced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        if token.as_ref().zip(before.token.as_ref()).is_some_and(|(new, old)| !new.is_same_as(old)) {
+            tracing::info!("replaced the API token");
+        }
         self.levels.set(&config.log_level);
         self.sources = sources;
         let waiting = changes.iter().filter(|change| change.waits).cloned().collect();
@@ -121,7 +124,7 @@ fn validate_change(
 fn log_result(changed: &ConfigUpdateResult) {
     match changed {
         Ok(changes) if changes.is_empty() => {
-            tracing::info!("reloaded the configuration: nothing has changed")
+            tracing::info!("reloaded the configuration: no setting has changed")
         }
         Ok(changes) => {
             for change in changes {

@@ -66,6 +66,11 @@ impl Token {
         Self::parse(&text::decode(&bytes).map_err(unreadable)?).map_err(fault)
     }
 
+    /// Returns true if both tokens are equal. Not constant-time, so never use it on a client's input.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+
     fn parse(text: &str) -> Result<Self, String> {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";

@@ -297,7 +297,7 @@ fn cluster_bootstraps_on_slow_disk_without_failures() {
     let _slow = FsyncFaultInjector::new(&c, &format!("delay_exit={sync_ms}ms"));
     let [a, b] = start_others(&addrs, &seeds);
     let (_, took) = poll_until(Duration::from_secs(240), || agreed_cluster_id(&[&a, &b, &c]));
-    eprintln!("founded in {took:.2?} where each sync of one disk takes {sync_ms} ms");
+    eprintln!("bootstrapped in {took:.2?} while each sync of one disk takes {sync_ms} ms");
     assert!(took > Duration::from_millis(4 * sync_ms), "the disk was not slow");
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());

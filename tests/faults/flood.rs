@@ -112,7 +112,7 @@ fn flood(flags: &[&str]) -> u64 {
     took.sort();
     let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize];
     eprintln!(
-        "{:.0} datagrams sent and {:.0} taken in a second, for {seconds} s; {} answers of the API: median {:.2?}, p99 {:.2?}; \
+        "{:.0} datagrams sent and {:.0} received per second, for {seconds} s; {} answers of the API: median {:.2?}, p99 {:.2?}; \
          {} MB resident at the peak",
         sent.load(Ordering::Relaxed) as f64 / elapsed,
         (after - before) as f64 / elapsed,

@@ -130,7 +130,7 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
     });
     let (founded, writes) = (founded.into_inner(), writes.into_inner());
     println!(
-        "{} programs, {founded} founded, {} with findings, {writes} writes, {:.0?}",
+        "{} programs, {founded} bootstrapped, {} with findings, {writes} writes, {:.0?}",
         seeds.len(),
         failed.len(),
         begin.elapsed()

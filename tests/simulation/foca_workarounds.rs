@@ -1,35 +1,35 @@
-//! The guards of the core against the weaknesses of the SWIM engine, each with the run that fails without the guard.
+//! Lists foca's weaknesses that the core works around, each with the tests that fail without the workaround.
 //!
-//! 1. A refuted suspicion still ends in a verdict: `guards::refuted_suspicion_causes_no_renewal`
-//! 2. Alone, the engine falls idle for ever: `guards::isolated_nodes_rejoin`
-//!    - healing::two_partitioned_nodes_reconnect
+//! 1. A refuted suspicion still ends in a failure declaration: `foca_workarounds::refuted_suspicion_causes_no_renewal`
+//! 2. An isolated node stays idle forever: `foca_workarounds::isolated_nodes_rejoin`
+//!    - partition_recovery::two_partitioned_nodes_reconnect
 //!    - convergence::node_started_before_its_seed_joins_later
-//! 3. A healed partition makes all renew themselves: `healing::partition_heals_within_three_seconds_without_disruption`
-//! 4. A restart with an older epoch, and two nodes with one id: `guards::restart_with_older_clock_joins_immediately`
-//!    - guards::node_with_rolled_back_disk_skips_past_later_epoch
-//!    - guards::copied_state_directory_is_reported_and_copy_stops
-//! 5. A late packet brings back a member that has left: `guards::late_packets_do_not_bring_back_member_that_left`
+//! 3. A healed partition makes every node renew its identity: `partition_recovery::partition_heals_within_three_seconds_without_disruption`
+//! 4. A restart with an older epoch, and two nodes with one id: `foca_workarounds::restart_with_older_clock_joins_immediately`
+//!    - foca_workarounds::node_with_rolled_back_disk_skips_past_later_epoch
+//!    - foca_workarounds::copied_state_directory_is_reported_and_copy_stops
+//! 5. A late packet brings back a member that has left: `foca_workarounds::late_packets_do_not_bring_back_member_that_left`
 //!    - convergence::leave_spreads_immediately_and_is_not_a_failure
-//! 6. A paused process judges the others: `guards::paused_node_does_not_declare_peers_failed`
-//!    - detection::pause_fails_no_peer_and_short_pause_is_tolerated
-//!    - scenarios::parting::paused_agent_marks_quorum_stale_and_recovers
-//!    - guards::suspicion_expired_during_pause_can_be_refuted
-//!    - campaigns::lifeguard::stalled_members_cause_few_false_failures
-//! 7. Lost packets are taken for failures: `detection::packet_loss_causes_no_failures`
-//!    - detection::packet_loss_causes_no_failure_or_renewal_at_any_size
-//!    - detection::tcp_probes_keep_members_alive_if_udp_is_blocked
-//! 8. A rumour misses a member, or never ends: `guards::rumour_reaches_all_members`
-//!    - guards::idle_cluster_sends_no_rumours
+//! 6. A paused process declares its peers failed: `foca_workarounds::paused_node_does_not_declare_peers_failed`
+//!    - failure_detection::pause_fails_no_peer_and_short_pause_is_tolerated
+//!    - scenarios::partitions::paused_agent_marks_quorum_stale_and_recovers
+//!    - foca_workarounds::suspicion_expired_during_pause_can_be_refuted
+//!    - detector_experiments::lifeguard::stalled_members_cause_few_false_failures
+//! 7. Lost packets are mistaken for failures: `failure_detection::packet_loss_causes_no_failures`
+//!    - failure_detection::packet_loss_causes_no_failure_or_renewal_at_any_size
+//!    - failure_detection::tcp_probes_keep_members_alive_if_udp_is_blocked
+//! 8. A rumour misses a member, or circulates forever: `foca_workarounds::rumour_reaches_all_members`
+//!    - foca_workarounds::idle_cluster_sends_no_rumours
 //!    - scale::join_and_crash_100_members
 //!    - scale::join_and_crash_25_members_in_40_clusters
 //! 9. Metadata is too large, old or missed: `convergence::oversized_metadata_reaches_all_members`
-//!    - guards::newest_rumour_wins_over_delayed_duplicates
-//!    - guards::idle_cluster_sends_no_rumours
-//! 10. Input is hostile: `hostile::hundred_thousand_malicious_datagrams_have_no_effect`
-//!    - hostile::untrusted_connections_are_closed_cheaply
+//!    - foca_workarounds::newest_rumour_wins_over_delayed_duplicates
+//!    - foca_workarounds::idle_cluster_sends_no_rumours
+//! 10. Input is malicious: `malicious_packets::hundred_thousand_malicious_datagrams_have_no_effect`
+//!    - malicious_packets::untrusted_connections_are_closed_cheaply
 //!    - convergence::clusters_with_shared_seeds_never_merge
-//!    - guards::node_does_not_join_itself_via_own_seed
-//!    - guards::timers_of_discarded_foca_instance_are_dropped
+//!    - foca_workarounds::node_does_not_join_itself_via_own_seed
+//!    - foca_workarounds::timers_of_discarded_foca_instance_are_dropped
 
 use std::time::Duration;
 
@@ -476,7 +476,7 @@ fn additional_tests_listed_for_each_workaround_exist() {
     assert_eq!(further.len(), 20);
     for name in further {
         let (file, test) = name.rsplit_once("::").unwrap();
-        let path = format!("{}/tests/{}.rs", env!("CARGO_MANIFEST_DIR"), file.replace("::", "/"));
+        let path = format!("{}/tests/simulation/{}.rs", env!("CARGO_MANIFEST_DIR"), file.replace("::", "/"));
         let text = std::fs::read_to_string(path).unwrap();
         assert!(text.contains(&format!("#[test]\nfn {test}() {{")), "{name} is no test");
     }

@@ -1,7 +1,11 @@
 //! Implements `debug bundle`, which collects the agent's diagnostics in one file for troubleshooting.
 
 use std::{
-    fs::OpenOptions, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf, time::Duration,
+    fs::{OpenOptions, Permissions},
+    io::Write as _,
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::PathBuf,
+    time::Duration,
 };
 
 use clap::{Args, Subcommand};
@@ -75,7 +79,14 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
     }
     // Make the file private, because member names and addresses are sensitive too.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&file);
-    if let Err(error) = opened.and_then(|mut opened| opened.write_all(&text)) {
+    let written = opened.and_then(|mut opened| {
+        // The mode above applies only to a new file. A device such as /dev/null keeps its own.
+        if opened.metadata()?.is_file() {
+            opened.set_permissions(Permissions::from_mode(0o600))?;
+        }
+        opened.write_all(&text)
+    });
+    if let Err(error) = written {
         writeln!(
             output.err,
             "--output {}: cannot be written: {error}; name another file, or -",

@@ -144,7 +144,7 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Spare { before, after } => {
-                write!(f, "the cluster tolerates {before} more failures now, and {after} after this step")
+                write!(f, "this step changes the number of failures tolerated from {before} to {after}")
             }
             Self::Even { voters } => {
                 write!(f, "{voters} voters tolerate no more failures than {}", voters.saturating_sub(1))

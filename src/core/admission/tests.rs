@@ -408,7 +408,7 @@ fn plan_describes_steps_and_consequences() {
     assert_eq!(ask(&keyless(ETCD, 3), &OperatorRequest::Add(id(0))), "done");
     assert_eq!(
         ask(&look(ETCD, 3, 0), &OperatorRequest::Remove(member(0))),
-        "first remove a; the cluster tolerates 1 more failures now, and 0 after this step; 2 voters tolerate no more \
+        "first remove a; this step changes the number of failures tolerated from 1 to 0; 2 voters tolerate no more \
          failures than 1"
     );
     assert_eq!(ask(&look(ETCD, 3, 0), &OperatorRequest::Remove(member(5))), "done");
@@ -431,7 +431,7 @@ fn replacement_uses_learner_joiner_or_same_server_emptied() {
     ready.list.kind = ZOOKEEPER;
     assert_eq!(
         ask(&ready, &OperatorRequest::Replace(member(0))),
-        "first remove a and promote d, in one change; the cluster tolerates 0 more failures now, and 1 after this step"
+        "first remove a and promote d, in one change; this step changes the number of failures tolerated from 0 to 1"
     );
     member_mut(&mut ready, 3).seen = ObservedHealth::Up;
     assert_eq!(ask(&ready, &OperatorRequest::Replace(member(0))), "catching_up");

@@ -10,7 +10,7 @@
 //!   number of times, and sends periodic gossip to random members.
 //! - It acknowledges pings, and relays indirect probes for other members.
 //! - It notifies a sender that it has been marked down, and renews this node's identity when an update declares it
-//! down.
+//!   down.
 //! - It requests the timers that drive probing and gossip, and numbers and encodes each probe's ping.
 //!
 //! # What we add

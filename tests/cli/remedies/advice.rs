@@ -61,7 +61,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
         ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
-        ("the maximum is {most}: give fewer", Test("tag_and_endpoint_counts_are_limited")),
+        ("the maximum is {max}: give fewer", Test("tag_and_endpoint_counts_are_limited")),
         (
             "write 10m, or never",
             Flags("--replace-failed soon", &["--replace-failed 10m", "--replace-failed never"]),

@@ -103,7 +103,7 @@ impl PhaseTwoIndex {
     }
 
     /// Returns true if the production proposer would consider these acceptances sufficient to choose the configuration.
-    fn is_chosen(&mut self, instance: &Instance, ballot: usize, founding: usize, accepted: u8) -> bool {
+    fn is_chosen(&mut self, instance: &Instance, ballot: usize, config: usize, accepted: u8) -> bool {
         if let Some(enough) = self.chosen_cache.get(&(ballot, config, accepted)) {
             return *enough;
         }
