@@ -173,7 +173,7 @@ pub(crate) const CONFLICT: NoticeRow = row(EventName::Conflict, Level::ERROR, "{
 pub(crate) const PROVIDER_FAILED: NoticeRow = row(
     EventName::ProviderFailed,
     Level::WARN,
-    "provider {provider} has failed {failures} times in a row, and the {known} seeds it gave before are used: {reason}",
+    "provider {provider} has failed {failures} times in a row, so its {known} previously discovered seeds are used: {reason}",
     "fix the cause; the provider is retried automatically, and immediately on `systemctl reload chronik-agent`",
 );
 /// Notice that a seed provider has recovered.

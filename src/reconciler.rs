@@ -153,8 +153,10 @@ impl Reconciler {
                 None => self.handle_response(response, &snapshot).await,
             },
             Err(error) if error.fault.is_inconclusive() => {
-                let problem =
-                    format!("{} at {error}; until then its state is unknown", self.driver.kind().word());
+                let problem = format!(
+                    "{} at {error}; the server's state is unknown until this is fixed",
+                    self.driver.kind().word()
+                );
                 self.handle_failed_poll(LocalServerState::Unknown, problem, true).await
             }
             Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {

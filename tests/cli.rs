@@ -154,7 +154,7 @@ fn address_in_use_is_reported_immediately() {
     let CliOutput { code, stderr: log, .. } =
         run(["--bind", "127.0.0.1:0", "--http", &http, "--state-dir", &state]);
     assert_eq!(code, 1);
-    let expected = format!("--http {http}: address in use: another agent? choose another --http");
+    let expected = format!("--http {http}: address in use, possibly by another agent: choose another --http");
     assert!(log.contains(&expected), "{log}");
 }
 
@@ -225,7 +225,7 @@ fn wait_exits_when_condition_holds_or_on_timeout() {
     let CliOutput { code, stdout: answer, .. } = wait("members=1");
     assert!(code == 0 && answer.starts_with("{\"cluster\":\"chronik\""), "{answer}");
     assert_eq!(wait("members=9"), CliOutput::failed(3, "timed out after 400ms: 1 of 9 members are alive\n"));
-    let expected = "timed out after 400ms: the agent has not been in contact with another one\n";
+    let expected = "timed out after 400ms: the agent has not been in contact with any other agent\n";
     assert_eq!(wait("joined"), CliOutput::failed(3, expected));
 }
 
@@ -444,7 +444,10 @@ fn check_reports_startup_problems_on_this_host() {
     let CliOutput { code, stderr: error, .. } = check();
     let message: Vec<&str> = error.lines().collect();
     assert_eq!((code, message.len()), (1, 2), "{error}");
-    assert!(message[0].ends_with("address in use: another agent? choose another --http"), "{error}");
+    assert!(
+        message[0].ends_with("address in use, possibly by another agent: choose another --http"),
+        "{error}"
+    );
     assert!(message[1].contains(&format!("--bind {addr}:7946: cannot listen on UDP")), "{error}");
     drop(taken);
 

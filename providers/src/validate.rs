@@ -156,7 +156,7 @@ fn no_usable_address_message(
     if let Some(first) = elsewhere {
         let (this, other) = if reach == Reach::V4 { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
         reasons.push(format!(
-            "this agent listens on {this} alone, and {first} is {other}: choose a --bind of that family, or [::] for both"
+            "this agent listens only on {this}, but {first} is {other}: choose a --bind of that family, or [::] for both"
         ));
     }
     format!("none of the {listed} addresses listed can be a seed: {}", reasons.join("; "))
@@ -254,7 +254,7 @@ mod tests {
         }
         assert_eq!(
             check(seeds(&["[fd00::1]:1"]), Reach::V4).unwrap_err(),
-            "none of the 1 addresses listed can be a seed: this agent listens on IPv4 alone, and [fd00::1]:1 is IPv6: \
+            "none of the 1 addresses listed can be a seed: this agent listens only on IPv4, but [fd00::1]:1 is IPv6: \
              choose a --bind of that family, or [::] for both"
         );
     }

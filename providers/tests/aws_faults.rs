@@ -54,7 +54,7 @@ async fn classifies_error_responses_and_recovers() {
             refusal(503, "RequestLimitExceeded"),
             3,
             Throttled,
-            "the account makes too many requests (RequestLimitExceeded: Said so., HTTP 503)",
+            "the account has exceeded its API rate limit (RequestLimitExceeded: Said so., HTTP 503)",
         ),
         (refusal(401, "AuthFailure"), 1, Rejected, wrong),
         (refusal(403, "InvalidClientTokenId"), 1, Rejected, refused),
@@ -193,7 +193,10 @@ async fn pages_without_end() {
         );
     let asked = provider(&endless.url());
     let error = fail(asked.as_ref()).await;
-    assert_eq!(error.message, "EC2 returned too many pages: stopped after 200; is the endpoint EC2?");
+    assert_eq!(
+        error.message,
+        "EC2 returned too many pages: stopped after 200; check that the endpoint is an EC2 API"
+    );
     assert_eq!(endless.requests(), 200);
     succeed(asked.as_ref()).await;
     let same = HttpDouble::start(move |_, _| page("t"));

@@ -108,7 +108,7 @@ impl Condition {
         let unmet = match self {
             Self::Joined => {
                 let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
-                (!myself.joined).then(|| "the agent has not been in contact with another one".to_owned())
+                (!myself.joined).then(|| "the agent has not been in contact with any other agent".to_owned())
             }
             Self::Members(wanted) => {
                 let members: api::Members = client.parse(self.path(), response)?;

@@ -60,9 +60,9 @@ counters! {
     /// response.
     withheld: "Messages that were truncated or not sent because the destination address had not yet responded.",
     /// Times that this node started a new generation because other members had declared it failed.
-    renewals: "Times this agent had to renew its identity after being declared failed.",
+    renewals: "Times this agent rejoined with a new incarnation after being declared failed.",
     /// Times that this process detected that it had been paused or starved of CPU.
-    stalls: "Times the process was found paused or starved.",
+    stalls: "Times the process was paused or starved of CPU.",
     /// Suspicions that this node opened against other members.
     suspicions: "Times this agent suspected a member of having failed.",
     /// Stale entries in the membership view that only a full audit found. A value above 0 indicates a bug in the agent.

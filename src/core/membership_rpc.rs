@@ -311,7 +311,7 @@ impl MembershipRpc {
             let ticket = request.ticket.map(|id| self.tickets.remove(&id));
             let is_valid = |ticket: &Ticket| ticket.holder == from && ticket.expires_at > now;
             let is_void = ticket.is_some_and(|ticket| !ticket.as_ref().is_some_and(is_valid));
-            is_void.then(|| refuse("the plan has expired: ask for a new one"))
+            is_void.then(|| refuse("the membership change plan has expired: ask for a new one"))
         };
         match refused {
             Some(outcome) => self.outbox.push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),

@@ -139,7 +139,7 @@ impl Quorum {
             let clusters: Vec<_> = conflict.clusters.iter().map(ToString::to_string).collect();
             quorum.status = QuorumStatus::Conflict;
             quorum.reasons = vec![format!(
-                "clusters {} both claim this name: `chronik-agent bootstrap` says more",
+                "clusters {} have the same cluster name: run `chronik-agent bootstrap` for details",
                 clusters.join(" and ")
             )];
         }

@@ -100,7 +100,7 @@ pub(super) fn snapshot(index: u64) -> Snapshot {
             cluster: "chronik".parse().unwrap(),
             bound: "0.0.0.0:7946".parse().unwrap(),
             advertised: "10.0.0.1:7946".parse().unwrap(),
-            advertised_because: "as --advertise says".to_owned(),
+            advertised_because: "selected by --advertise".to_owned(),
             state_dir: "/var/lib/chronik-agent".to_owned(),
             profile: "lan",
             started,

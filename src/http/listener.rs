@@ -141,7 +141,7 @@ fn describe_bind_error(error: io::Error) -> String {
     message_for_error_kind(
         &error,
         [
-            (io::ErrorKind::AddrInUse, "address in use: another agent? choose another --http"),
+            (io::ErrorKind::AddrInUse, "address in use, possibly by another agent: choose another --http"),
             (io::ErrorKind::AddrNotAvailable, "this host has no such address: choose another --http"),
             (io::ErrorKind::PermissionDenied, "not permitted: choose a port above 1023"),
         ],

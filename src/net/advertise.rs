@@ -106,14 +106,14 @@ pub fn choose(
         Some(Advertise::Addr(ip, _)) if !supports_family(bound, *ip) => {
             Err(AdvertiseError::OtherFamily { asked: *ip, bound })
         }
-        Some(Advertise::Addr(ip, port)) => at(*ip, *port, "as --advertise says".to_owned()),
+        Some(Advertise::Addr(ip, port)) => at(*ip, *port, "selected by --advertise".to_owned()),
         Some(Advertise::Interface(name, port)) => {
             let own = candidates(interfaces, bound, |addr| addr.name == *name);
             let first = own.first().ok_or_else(|| AdvertiseError::NoInterface {
                 name: name.clone(),
                 there: format_available(interfaces, |addr| addr.name.clone()),
             })?;
-            at(first.ip, *port, format!("the address of {name}, as --advertise says"))
+            at(first.ip, *port, format!("the address of {name}, selected by --advertise"))
         }
         Some(Advertise::Network(network, port)) => {
             let inside = candidates(interfaces, bound, |addr| network.contains(&addr.ip));
@@ -121,7 +121,7 @@ pub fn choose(
                 network: network.to_string(),
                 there: format_available(interfaces, |addr| addr.ip.to_string()),
             })?;
-            let because = format!("the address of {} in {network}, as --advertise says", first.name);
+            let because = format!("the address of {} in {network}, selected by --advertise", first.name);
             at(first.ip, *port, because)
         }
         None if !bound.ip().is_unspecified() => {
@@ -235,7 +235,7 @@ fn explain_choice(chosen: &InterfaceAddr, of: usize) -> String {
     let name = &chosen.name;
     match rank(chosen) {
         Rank::Private => format!("the private address of {name}{others}"),
-        Rank::Public => format!("the address of {name}, as there is no private one{others}"),
+        Rank::Public => format!("the address of {name}, because this host has no private address{others}"),
         Rank::Bridge => {
             let but = if chosen.is_up { "that looks like a container network" } else { "that has no link" };
             format!("the address of {name}, though {but}{others}")
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn advertise_flag_takes_precedence() {
         let ip = "198.51.100.7".parse().unwrap();
-        let because = "as --advertise says";
+        let because = "selected by --advertise";
         chosen(
             Some(Advertise::Addr(ip, None)),
             "0.0.0.0:7946",
@@ -324,13 +324,13 @@ mod tests {
             Some(Advertise::Interface("eth1".to_owned(), None)),
             "0.0.0.0:7946",
             &typical_interfaces(),
-            ("203.0.113.9:7946", "the address of eth1, as --advertise says"),
+            ("203.0.113.9:7946", "the address of eth1, selected by --advertise"),
         );
         chosen(
             Some(Advertise::Network("172.16.0.0/12".parse().unwrap(), Some(1))),
             "0.0.0.0:7946",
             &typical_interfaces(),
-            ("172.17.0.1:1", "the address of docker0 in 172.16.0.0/12, as --advertise says"),
+            ("172.17.0.1:1", "the address of docker0 in 172.16.0.0/12, selected by --advertise"),
         );
     }
 
@@ -341,7 +341,12 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"), "{error}");
-        chosen(Some(asked), "[::]:7946", &typical_interfaces(), ("198.51.100.7:7946", "as --advertise says"));
+        chosen(
+            Some(asked),
+            "[::]:7946",
+            &typical_interfaces(),
+            ("198.51.100.7:7946", "selected by --advertise"),
+        );
     }
 
     #[test]
@@ -382,7 +387,7 @@ mod tests {
             &public,
             (
                 "203.0.113.9:1",
-                "the address of eth0, as there is no private one, preferred to 1 more; --advertise picks another",
+                "the address of eth0, because this host has no private address, preferred to 1 more; --advertise picks another",
             ),
         );
         chosen(
@@ -436,7 +441,7 @@ mod tests {
             at("10.1.2.4:7946")
         );
         let fixed = Advertise::Addr("10.1.2.3".parse().unwrap(), None);
-        assert_eq!(next(Some(&fixed), "10.1.2.3:7946", &[lo, second]), None, "as --advertise says");
+        assert_eq!(next(Some(&fixed), "10.1.2.3:7946", &[lo, second]), None, "selected by --advertise");
     }
 
     #[test]

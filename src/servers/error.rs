@@ -43,7 +43,9 @@ pub enum Fault {
     #[error("answered with more than {0} bytes: set --server to the server's address")]
     TooLong(usize),
     /// The response is not in the format expected from this kind of server.
-    #[error("gave no usable reply ({0}): fix that, or check the kind and address in --server")]
+    #[error(
+        "gave no usable reply ({0}): fix the reported problem, or check the kind and address in --server"
+    )]
     NotUnderstood(String),
     /// Two responses in the same poll came from different servers, as happens behind a load balancer.
     #[error("answered for two servers, {0} and {1}: set --server to the local server, not a load balancer")]

@@ -83,7 +83,7 @@ impl Etcd {
             MemberChange::Remove { member, .. } if *member == poll.identity.member => {
                 let leader = self.transfer_leadership(&poll).await?;
                 Err(self.refusal(&format!(
-                    "leadership moved to {}, whose agent removes this member",
+                    "leadership moved to {}, whose agent will remove this member",
                     leader.name
                 )))
             }

@@ -145,7 +145,9 @@ impl Nats {
         // Only the leader reassigns the replicas of a removed server, and NATS 2.10 skips that if it is removed itself.
         if meta.leader == member {
             command(&mut server, STEP_DOWN, &json!({})).await?;
-            return Err(Fault::refused("the leader is stepping down first; the next leader removes it"));
+            return Err(Fault::refused(
+                "the leader is stepping down first; the next leader will remove this server",
+            ));
         }
         let members = meta.members();
         let running = members_not_down(&members);

@@ -117,7 +117,7 @@ impl RabbitMq {
             .find(|error| error.fault.is_inconclusive());
         match (running.map(|status| (status.members.len(), status.started_ms)).max(), unknown) {
             (Some((1, started_ms)), _) if i128::from(started_ms) >= i128::from(now_ms) => Some(
-                "this host's clock is behind that of the node it joins; correct the clock, or wait"
+                "this host's clock is behind the clock of the node to be joined; correct the clock, or wait"
                     .to_owned(),
             ),
             (Some(_), _) => None,
@@ -158,7 +158,7 @@ impl RabbitMq {
             let result = execute(&mut node, &plan).await;
             if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
                 return Err(Fault::Refused(
-                    "the node is handing over; the next leader's agent removes it".to_owned(),
+                    "the node is transferring leadership; the next leader's agent will remove it".to_owned(),
                 ));
             }
             result?;

@@ -178,7 +178,9 @@ impl Redis {
         removal::check_others(&self.server, &monitor, member, gone).await?;
         if member == me {
             self.failover.run(&self.server, sentinel, &monitor).await?;
-            return refused("the master role was transferred; the new master's agent removes this member");
+            return refused(
+                "the master role was transferred; the new master's agent will remove this member",
+            );
         }
         removal::remove((&self.server, sentinel), &monitor, member, gone).await
     }

@@ -75,14 +75,14 @@ impl Token {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";
         if line.len() > MAX_LEN || line.contains('\n') {
-            return Err(format!("holds more than one line of at most {MAX_LEN} characters: {remedy}"));
+            return Err(format!("holds more than one line, or more than {MAX_LEN} characters: {remedy}"));
         }
         if line.len() < MIN_LEN {
             return Err(format!("holds less than {MIN_LEN} characters: {remedy}"));
         }
         // RFC 6750 allows these characters in a bearer token.
         if !line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
-            return Err(format!("holds other characters than letters, digits and -._~+/=: {remedy}"));
+            return Err(format!("holds characters other than letters, digits and -._~+/=: {remedy}"));
         }
         Ok(Self(line.to_owned()))
     }
@@ -134,11 +134,11 @@ mod tests {
             ("0123456789abcde\n", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
             (
                 "0123456789abcdef\nx",
-                "holds more than one line of at most 512 characters: make one with `openssl rand -hex 32`",
+                "holds more than one line, or more than 512 characters: make one with `openssl rand -hex 32`",
             ),
             (
                 "0123456789 abcdef",
-                "holds other characters than letters, digits and -._~+/=: make one with `openssl rand -hex 32`",
+                "holds characters other than letters, digits and -._~+/=: make one with `openssl rand -hex 32`",
             ),
         ] {
             assert_eq!(Token::parse(text).unwrap_err(), expected, "{text:?}");

@@ -304,7 +304,7 @@ mod tests {
         fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(scratch.0.join("passwd"), "").unwrap();
         let error = StateDir::open(&scratch.0).unwrap_err().to_string();
-        let expected = "is open to others (mode 0755) and holds \"passwd\", which is not the agent's: give the agent \
+        let expected = "is open to others (mode 0755) and contains the unrelated entry \"passwd\": give the agent \
                         a directory of its own, or chmod 700 this one";
         assert!(error.ends_with(expected), "{error}");
         assert_eq!((mode(&scratch.0), scratch.0.join("lock").exists()), (0o755, false));

@@ -45,7 +45,7 @@ fn advertise_accepts_interface_name_or_network() {
     let b = start("b", "0.0.0.0:0", &["--advertise", "127.0.0.0/8", "--join", &addr(&a)]);
     assert!(addr(&b).starts_with("127.0.0.1:"), "{}", addr(&b));
     let why = b.get("/v1/self").json()["addr_because"].clone();
-    assert_eq!(why, "the address of lo in 127.0.0.0/8, as --advertise says");
+    assert_eq!(why, "the address of lo in 127.0.0.0/8, selected by --advertise");
     poll_until(TIMEOUT, || all_list_members([&a, &b], &BOTH_ALIVE));
 }
 

@@ -99,7 +99,7 @@ fn key_rotation_causes_no_failures() {
     assert_eq!(code, 0, "{table}");
     let CliOutput { code, stdout: table, .. } = keys(&["remove", &second]);
     assert!(
-        code == 1 && table.contains("is the primary key, used for sending: use another one first"),
+        code == 1 && table.contains("is the primary key, used for sending: make another key primary first"),
         "{table}"
     );
     // A member that is down is reported, and takes part in the rotation again once it is back.

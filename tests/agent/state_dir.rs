@@ -170,7 +170,7 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let conflict = |agent: &AgentProcess, other: &str| {
         let quorum = agent.get("/v1/quorum").json();
         let reason = format!(
-            "the agent at {other} has this node's id: one state directory was copied; stop one of the two and delete its copy"
+            "the agent at {other} has this node's id: a state directory was copied; stop one of the two agents and delete its state directory"
         );
         let so = quorum["status"] == "conflict" && quorum["reasons"][0] == reason;
         so.then_some(()).ok_or_else(|| quorum.to_string())
@@ -179,11 +179,7 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     poll_until(timeout, || conflict(&twin, &original));
     poll_until(timeout, || conflict(&b, &format!("{bind}:7946")));
     for agent in [&b, &twin] {
-        assert!(
-            agent.log().contains("has this node's id: one state directory was copied"),
-            "{}",
-            agent.log()
-        );
+        assert!(agent.log().contains("has this node's id: a state directory was copied"), "{}", agent.log());
     }
     // The members that the cluster knew stay, at their addresses.
     let all = [("a", "alive"), ("b", "alive"), ("c", "alive")];

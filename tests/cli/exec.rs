@@ -157,8 +157,10 @@ fn exec_renders_files_only_until_server_has_data() {
     assert_eq!(exec(&[], &newer).code, 0);
     let kept = exec(&[], &shown);
     assert!(kept.stdout.ends_with("\n1newer"), "{kept:?}");
-    let expected =
-        format!("{} is kept, since the server holds data: --rewrite overwrites it\n", path("server.cfg"));
+    let expected = format!(
+        "{} was not overwritten because the server holds data: pass --rewrite to overwrite it\n",
+        path("server.cfg")
+    );
     assert_eq!(kept.stderr, expected);
     assert!(exec(&["--rewrite"], &shown).stdout.ends_with("\n1box "));
 }

@@ -208,7 +208,7 @@ fn no_automatic_admission_without_gossip_key() {
     assert!(message.starts_with("the server is not among the members yet"), "{message}");
     let (message, _) = poll_until(TIMEOUT, || {
         let message = wait_for_reason(&fourth, "not_admitted");
-        if message.contains("admit this one with `chronik-agent voters add NODE`") {
+        if message.contains("admit this server with `chronik-agent voters add NODE`") {
             Ok(message)
         } else {
             Err(message)

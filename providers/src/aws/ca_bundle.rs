@@ -40,7 +40,7 @@ impl AwsCaBundle {
         let bad = certificates.iter().position(|der| webpki::anchor_from_trusted_cert(der).is_err());
         match bad {
             Some(position) => {
-                Err(fault(format!("has a certificate that cannot be read, number {}", position + 1)))
+                Err(fault(format!("has an unreadable certificate at position {}", position + 1)))
             }
             None if certificates.is_empty() => Err(fault("has no certificate in it".to_owned())),
             None => Ok(Self { client: Some(client(pem)?), location: format!("{name}={path}") }),

@@ -39,7 +39,9 @@ async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, 
         if status.success() {
             parse(&output)
         } else {
-            Err(format!("failed ({status}); run it by hand to see why: what it prints may be secret"))
+            Err(format!(
+                "failed ({status}); run it by hand to see why (its output is not logged because it may contain secrets)"
+            ))
         }
     });
     outcome.await.unwrap_or_else(|_| Err(format!("printed no credentials within {time:?} and was killed")))

@@ -68,8 +68,9 @@ impl EcsTaskPoll<'_> {
     fn count_call(&mut self) -> Result<(), AwsPollError> {
         self.calls += 1;
         if self.calls > MAX_CALLS {
-            let message =
-                format!("ECS returned too many pages: stopped after {MAX_CALLS}; is the endpoint ECS?");
+            let message = format!(
+                "ECS returned too many pages: stopped after {MAX_CALLS}; check that the endpoint is an ECS API"
+            );
             return Err(AwsPollError::new(FailureKind::Unavailable, &message));
         }
         Ok(())

@@ -230,10 +230,10 @@ fn classify_error_code(code: &str, status: u16, message: &str, service: Service)
             (Rejected, Keep, "this account may not use the region: enable it, or check region")
         }
         "RequestLimitExceeded" | "Throttling" | "ThrottlingException" | "EC2ThrottledException" => {
-            (Throttled, Keep, "the account makes too many requests")
+            (Throttled, Keep, "the account has exceeded its API rate limit")
         }
         "RequestThrottled" | "TooManyRequestsException" | "SlowDown" => {
-            (Throttled, Keep, "the account makes too many requests")
+            (Throttled, Keep, "the account has exceeded its API rate limit")
         }
         _ => {
             let (kind, fault) = if status >= 500 {

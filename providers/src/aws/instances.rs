@@ -75,7 +75,9 @@ pub(crate) async fn list(
             _ => return Ok(listing.into_seeds(spec.addr_type, port)),
         }
     }
-    let message = format!("EC2 returned too many pages: stopped after {MAX_PAGES}; is the endpoint EC2?");
+    let message = format!(
+        "EC2 returned too many pages: stopped after {MAX_PAGES}; check that the endpoint is an EC2 API"
+    );
     Err(AwsPollError::new(FailureKind::Unavailable, &message))
 }
 

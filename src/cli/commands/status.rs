@@ -43,7 +43,7 @@ pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Co
     match args.view.run(PATH, args.format, output, show).await {
         Err(CliError::Client(ClientError::Refused { status: 404, at, path, .. })) => {
             let detail =
-                "it is too old for this command: upgrade it, or use `chronik-agent quorum`".to_owned();
+                "the agent is too old for this command: upgrade it, or use `chronik-agent quorum`".to_owned();
             Err(ClientError::Refused { status: 404, at, path, detail }.into())
         }
         result => Ok(Completion { outcome: result?, degraded: degraded.get() }),

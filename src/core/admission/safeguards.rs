@@ -93,7 +93,7 @@ impl Hold {
                 )
             }
             Self::ReplicationPending(_) => {
-                "a running voter can be removed once it is; check the server's log if this persists"
+                "a running voter can be removed once replication has caught up; check the server's log if this persists"
                     .to_owned()
             }
         }

@@ -21,8 +21,8 @@ impl VoterCount {
     pub fn warning(self) -> Option<String> {
         (self.0 > MAX_RECOMMENDED).then(|| {
             format!(
-                "--voters {self}: each voter slows down every write, and {MAX_RECOMMENDED} already tolerate the \
-                 loss of three; --voters {MAX_RECOMMENDED} lets the others run without a vote"
+                "--voters {self}: each voter slows down every write, and {MAX_RECOMMENDED} voters already tolerate \
+                 three failures; with --voters {MAX_RECOMMENDED}, the other servers run as non-voters"
             )
         })
     }

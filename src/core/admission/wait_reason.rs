@@ -169,11 +169,11 @@ impl MembershipWaitReason {
     pub fn remedy(&self) -> String {
         match self {
             Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(
-                "it is replaced as soon as a majority of the others is up and a new server is ready; start {voter} if \
-                 it is to stay"
+                "the voter is replaced as soon as a majority of the others is up and a new server is ready; \
+                 start {voter} to keep it"
             ),
             Self::VoterToReplace { voter, left: Some(left) } => {
-                format!("start {voter} if it is to stay; otherwise it is replaced in {} s", left.as_secs())
+                format!("start {voter} to keep it; otherwise it is replaced in {} s", left.as_secs())
             }
             Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
                 format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
@@ -186,7 +186,7 @@ impl MembershipWaitReason {
                     .to_owned()
             }
             Self::NoGroupKey => {
-                "set one on every agent, or admit this one with `chronik-agent voters add NODE`".to_owned()
+                "set a gossip key on every agent, or admit this server with `chronik-agent voters add NODE`".to_owned()
             }
             Self::NotProven => "give it the cluster's gossip key with --encrypt-key-file".to_owned(),
             Self::QuorumLost { .. } => {
@@ -213,7 +213,7 @@ impl MembershipWaitReason {
             Self::InLine => "nothing to do".to_owned(),
             Self::NumberUnknown { .. } => "start the agents of the other voters".to_owned(),
             Self::NumberNotKept { .. } => {
-                "nothing to do, they are being notified; start those that are not alive".to_owned()
+                "nothing to do, the voters' agents are being notified; start those that are not alive".to_owned()
             }
             Self::NumbersSpent => "bootstrap a new cluster: no server can be added to this one".to_owned(),
         }

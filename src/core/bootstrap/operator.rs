@@ -47,7 +47,7 @@ pub enum OverrideRefused {
     Unknown(NodeId),
     /// The limit on stored initial configurations has been reached.
     #[error(
-        "too many overrides are known: retry after resetting the agents with `chronik-agent bootstrap reset`"
+        "the limit on stored overrides has been reached: retry after resetting the agents with `chronik-agent bootstrap reset`"
     )]
     TooMany,
     /// This node's record was copied or rolled back.
@@ -63,7 +63,7 @@ pub enum OverrideRefused {
     )]
     Nobody,
     /// This agent's persistent state cannot be read, trusted or written.
-    #[error("this agent cannot write its state to disk: run the override on another agent")]
+    #[error("this agent's saved state cannot be read, trusted or written: run the override on another agent")]
     Fault,
 }
 
@@ -72,7 +72,7 @@ pub enum OverrideRefused {
 pub enum ResolveRefused {
     /// The cluster is not active.
     #[error(
-        "cluster {0} is not an active cluster here, so keeping it would leave none: `chronik-agent bootstrap` lists \
+        "cluster {0} is not an active cluster on this agent: `chronik-agent bootstrap` lists \
          the active clusters"
     )]
     Unknown(ClusterId),

@@ -177,7 +177,7 @@ impl GossipComponents {
             FocaOutput::Renewed(me) => {
                 tracing::info!(
                     bump = me.bump(),
-                    "peers declared this node failed; it has renewed its identity"
+                    "peers declared this node failed; it has started a new incarnation"
                 );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.actions.defer_first(Action::Renew { me, there: vec![] });

@@ -400,9 +400,9 @@ impl Gossip {
                 self.parts.joining.mark_own(to);
                 Err("this is the agent's own address".to_owned())
             }
-            StateSender::Duplicate => {
-                Err(format!("the agent at {addr} has this node's id: challenging it to prove that"))
-            }
+            StateSender::Duplicate => Err(format!(
+                "the agent at {addr} has this node's id: challenging it to prove that it holds this node's key"
+            )),
         }
     }
 

@@ -49,8 +49,8 @@ pub enum DialError {
     Unreached(Duration),
     /// The peer closed the connection without responding.
     #[error(
-        "it closed the connection without an answer: is a chronik-agent there, and does it want a key \
-         (--encrypt-key-file)?"
+        "it closed the connection without an answer: check that the peer is a chronik-agent, and whether \
+         it requires a gossip key (--encrypt-key-file)"
     )]
     Closed,
     /// Any other failure, with a human-readable description.

@@ -74,7 +74,7 @@ pub enum KeyError {
     #[error("key {0} is not in the keyring: install it first")]
     Unknown(KeyId),
     /// The key cannot be removed because it is the primary key.
-    #[error("key {0} is the primary key, used for sending: use another one first")]
+    #[error("key {0} is the primary key, used for sending: make another key primary first")]
     Sends(KeyId),
 }
 

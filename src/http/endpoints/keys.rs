@@ -120,7 +120,7 @@ fn to_member_keyring(snapshot: &Snapshot, member: MemberKeys, change: Option<&Ke
         let late = change.is_some_and(|change| !change.is_done(keys));
         late.then(|| {
             format!(
-                "not done within {} s: check with `chronik-agent keys list`",
+                "the key change did not finish within {} s: check with `chronik-agent keys list`",
                 KEY_CHANGE_TIMEOUT.as_secs()
             )
         })

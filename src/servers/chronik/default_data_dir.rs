@@ -20,7 +20,7 @@ pub(super) fn choose(named: Option<PathBuf>, file: &Path, outputs: &[PathBuf]) -
     }
     let (file, named) = (file.display(), named.display());
     let note = format!(
-        "using the data in {DEFAULT_DATA_DIR}, which {file} names: pass --attest {DEFAULT_DATA_DIR}, or delete that file to use {named}"
+        "using the data in {DEFAULT_DATA_DIR}, the directory set in {file}: pass --attest {DEFAULT_DATA_DIR}, or delete that file to use {named}"
     );
     (DEFAULT_DATA_DIR.into(), Some(note))
 }

@@ -131,8 +131,14 @@ fn merge(
     mut document: EtcdYamlDocument,
     flags: &[String],
 ) -> Result<(), ExecError> {
-    let no_data_dir =
-        || config_error(format!("{named}, and its merged copy needs a data directory"), "add --attest DIR");
+    let no_data_dir = || {
+        config_error(
+            format!(
+                "{named}, but no data directory is known in which to write a copy with the cluster settings"
+            ),
+            "add --attest DIR",
+        )
+    };
     let path = resolve(&context.reported_dir.ok_or_else(no_data_dir)?.dir).join(MERGED_FILE_NAME);
     DISCOVERY_KEYS.iter().for_each(|key| document.remove(key));
     flags.iter().map(|flag| split_flag(flag)).for_each(|(key, value)| document.set(key, value));
@@ -254,7 +260,7 @@ fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) 
     };
     let fix = format!(
         "start it with its previous settings, run `etcdctl member update {id:x} --peer-urls={}`, then change the scheme \
-         (if that was done while it was stopped, add --set peer_url_updated=true)",
+         (if the peer URL was already updated while this member was stopped, add --set peer_url_updated=true)",
         changed.join(",")
     );
     Err(config_error(format!("{listen}, but the other members connect to {registered}"), &fix))

@@ -117,7 +117,9 @@ impl ServerCommandLine {
                 return Ok(());
             }
         }
-        let cause = format!("a shell script names {old}, so the server would not get the cluster settings");
+        let cause = format!(
+            "the path {old} is inside a shell script, so the server would not get the cluster settings"
+        );
         Err(config_error(cause, "name the file on the command line and pass it on with \"$@\""))
     }
 
@@ -137,7 +139,7 @@ impl ServerCommandLine {
             return Ok(());
         }
         Err(config_error(
-            "the shell script that runs it would drop the arguments with the cluster settings",
+            "the shell script that runs the server would drop the arguments with the cluster settings",
             "end the server's command in the script with \"$@\"",
         ))
     }

@@ -88,8 +88,9 @@ impl ConfigMergeContext<'_> {
     /// configuration file.
     pub(crate) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
         let path = self.path.display();
-        self.notes
-            .push(format!("{file} is merged into {path} only until the server has data; then edit {path}"));
+        self.notes.push(format!(
+            "{file} is merged into {path} only until the server has data; after that, edit {path} instead"
+        ));
         self.launch.replace_path(file, self.path)
     }
 }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value as Json};
 pub enum TemplateError {
     /// The template uses an undefined variable.
     #[error(
-        "{place}, line {line}: `{name}` is not defined: the decision is `{decision}`, and has {known}; --set adds more"
+        "{place}, line {line}: `{name}` is not defined: the decision is `{decision}`, which defines {known}; define other variables with --set"
     )]
     Undefined {
         /// The argument, environment variable or file that contains the template.
@@ -198,7 +198,7 @@ fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
             return minijinja::escape_formatter(out, state, value);
         }
         Err(invalid_operation(format!(
-            "{value:?} has characters that could add something to a configuration: append `| tojson` if the output is \
+            "{value:?} contains characters that could inject settings into the generated configuration: append `| tojson` if the output is \
              JSON, TOML or YAML, or give that server's agent another --node-name"
         )))
     });
@@ -431,7 +431,7 @@ mod tests {
         for (text, expected) in [
             (
                 "{{ founder }}",
-                "argument 1, line 1: `founder` is not defined: the decision is `join`, and has ",
+                "argument 1, line 1: `founder` is not defined: the decision is `join`, which defines ",
             ),
             ("a\n{{ me.ordinal }}", "argument 1, line 2: `me.ordinal` is not defined"),
             ("{{ founders[7].name }}", "argument 1, line 1: `founders[7].name` is not defined"),

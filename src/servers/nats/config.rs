@@ -96,7 +96,7 @@ fn check(
     let is_wider = |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
     match file.get(&["host", "net"]).filter(is_wider) {
         Some(host) if context.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
-            format!("{host}, but the server is to accept clients at {listen}"),
+            format!("{host}, but the server must accept clients at {listen}"),
             "remove the setting; `--set bind=ADDRESS` restricts the listeners",
         )),
         _ => Ok(()),

@@ -38,7 +38,10 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let Some(file) = named else {
         let path = context.path.display();
         let cause = format!("Redis would not read {path}, which holds its replication role");
-        return Err(config_error(cause, "make that file its first argument, and put your settings there"));
+        return Err(config_error(
+            cause,
+            "pass that file as the first argument to Redis, and put your settings there",
+        ));
     };
     if !context.is_kept {
         merge(context, Path::new(file), &generated)?;

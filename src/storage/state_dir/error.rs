@@ -34,7 +34,7 @@ pub enum StateError {
     /// Other users can access the directory, and the agent cannot restrict its mode because it contains unrelated
     /// files.
     #[error(
-        "--state-dir {} is open to others (mode {mode:04o}) and holds {other:?}, which is not the agent's: give the agent a directory of its own, or chmod 700 this one",
+        "--state-dir {} is open to others (mode {mode:04o}) and contains the unrelated entry {other:?}: give the agent a directory of its own, or chmod 700 this one",
         .path.display()
     )]
     Open {

@@ -27,7 +27,7 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
         if mode & 0o022 != 0 {
             tracing::warn!(
                 path = %dir.display(), owner = found.uid(), mode = format_args!("{mode:04o}"),
-                "the state directory belongs to another user, and others may change what is in it"
+                "the state directory belongs to another user, and other users can modify its contents"
             );
         }
         return Ok(());

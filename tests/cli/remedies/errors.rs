@@ -59,7 +59,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "if that peer is gone or unrelated",
             Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
         ),
-        ("so keeping it would leave none", words()),
+        ("is not an active cluster on this agent", words()),
         ("{0} is not a server or seed that counts", words()),
         ("so it is still counted until you declare", Test("suggested_commands_forget_member")),
         ("{0} is alive: stop its agent first", Test("suggested_commands_forget_member")),
@@ -74,7 +74,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("the file has no `certificate`", Test("certificate_verifies_offline_and_detects_tampering")),
         ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
         ("the key of this agent was copied", Test("key_was_copied_ends_by_a_reset")),
-        ("too many overrides are known", Test("overrides_beyond_limit_are_refused_until_reset")),
+        (
+            "the limit on stored overrides has been reached",
+            Test("overrides_beyond_limit_are_refused_until_reset"),
+        ),
         ("no cluster is established here: see", recovered()),
         ("is the leader, so quorum is not lost", recovered()),
         ("keep the most up-to-date server", recovered()),
@@ -84,7 +87,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("replace that member with `chronik-agent voters replace {member}`", replaced()),
         ("several agents are called {node:?}", added()),
         ("no agent or member is called {node:?}", added()),
-        ("admit this one with `chronik-agent voters add NODE`", added()),
+        ("admit this server with `chronik-agent voters add NODE`", added()),
         ("then run `chronik-agent voters add NODE`", added()),
         ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
         ("no gossip key is set, so run `chronik-agent voters add {name}`", added()),
@@ -105,8 +108,8 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("the local server has not reported any members yet", Informational),
         ("is in this agent's cluster: see", Informational),
         ("number {number} of `chronik-agent discovery`", Informational),
-        ("both claim this name: `chronik-agent bootstrap` says more", Informational),
-        ("compare `chronik-agent info` on both", Informational),
+        ("have the same cluster name: run `chronik-agent bootstrap` for details", Informational),
+        ("compare the key ids in `chronik-agent info` on both", Informational),
         ("and give every agent --encrypt-key-file", Informational),
         ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Informational),
         ("`chronik-agent bootstrap` shows what to do", Informational),
@@ -127,7 +130,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("manually_started_nats_is_fixed_by_starting_with_exec"),
         ),
         ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
-        ("not done within {} s: check with", Informational),
+        ("the key change did not finish within {} s: check with", Informational),
         (
             "run `chronik-agent voters replace {name}` on {host}",
             Test("every_agent_shows_a_lost_disk_and_the_same_fix"),
@@ -142,7 +145,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
         ("`chronik-agent join {seed}` shows why", Informational),
         ("so run `chronik-agent status` and follow its advice", Informational),
-        ("it is too old for this command", Informational),
+        ("the agent is too old for this command", Informational),
     ]
 }
 

@@ -20,7 +20,7 @@ pub(crate) async fn describe_directive_scope(client: &Client) -> Result<String, 
     let others: Vec<String> =
         others.map(|member| format!("{} at {}", member.name, member.addr.ip())).collect();
     Ok(if others.is_empty() {
-        " on this node, and no other one is alive".to_owned()
+        " on this node; no other node is alive".to_owned()
     } else {
         format!(
             " on this node; without --encrypt-key-file run the same command on every other node too: {}",

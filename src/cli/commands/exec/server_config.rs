@@ -256,7 +256,9 @@ impl ServerConfigArgs {
             let kept = config_file::read_previous(path);
             if rendered.is_ok_and(|text| text != kept) {
                 let path = path.display();
-                notes.push(format!("{path} is kept, since the server holds data: --rewrite overwrites it"));
+                notes.push(format!(
+                    "{path} was not overwritten because the server holds data: pass --rewrite to overwrite it"
+                ));
             }
             kept
         } else {

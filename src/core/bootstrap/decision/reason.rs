@@ -64,7 +64,7 @@ reasons! {
         /// Number of servers required.
         need: usize,
     } = "too_few_servers",
-        "{have} of {need} servers are alive and heard from",
+        "{have} of {need} servers are alive and have responded",
         "start the others, or check the network";
 
     /// Servers disagree on the number of founders.
@@ -94,7 +94,7 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
     } = "expect_mismatch",
-        "cluster {cluster_id} names this server as a founder, but this server has not accepted that and expects \
+        "cluster {cluster_id} names this server as a founder, but this server has not accepted its configuration and expects \
          different founders",
         "set --bootstrap-expect or --founders here to match its other founders; if that cluster is not in use, run \
          `chronik-agent bootstrap reset --cluster {cluster_id}`";
@@ -133,8 +133,8 @@ reasons! {
         addrs: DisplayList<SilentAddr>,
     } = "unheard_seeds",
         "no answer from {addrs}",
-        "a cluster may exist there; wait, start them, remove those that are gone from the provider, or for each of \
-         them run `chronik-agent bootstrap vouch --gone ADDR`";
+        "a cluster may already exist at these addresses; wait for their agents or start them; if an address is permanently \
+         gone, remove it from the provider or run `chronik-agent bootstrap vouch --gone ADDR`";
 
     /// The set of eligible servers changed recently, and must be stable for the settle time before a ballot starts.
     Settling = "settling",
@@ -170,7 +170,7 @@ reasons! {
         cluster_id: ClusterId,
     } = "learning",
         "another node knows cluster {cluster_id}",
-        "nothing to do, its details are being fetched";
+        "nothing to do; this agent is fetching the cluster's details";
 
     /// No other server is known, though there are seeds.
     Alone = "alone",
@@ -267,7 +267,7 @@ reasons! {
         /// The nodes that reported the cluster.
         by: DisplayList<String>,
     } = "claim_unconfirmed",
-        "{by} reported that cluster {cluster_id} exists, and none of them is alive",
+        "{by} reported that cluster {cluster_id} exists, but none of these nodes is alive",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
          id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
@@ -322,7 +322,7 @@ reasons! {
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
-        "start {voter} if it is to stay; it is replaced automatically after the --replace-failed timeout, or \
+        "start {voter} to keep it; it is replaced automatically after the --replace-failed timeout, or \
          immediately with `chronik-agent voters replace {voter}`";
 
     /// A joining server must wait because a voter is down.
@@ -456,7 +456,7 @@ reasons! {
         addr: SocketAddr,
     } = "duplicate_id",
         "the agent at {addr} has this node's id",
-        "one state directory was copied; stop one of the two and delete its copy";
+        "a state directory was copied; stop one of the two agents and delete its state directory";
 
     /// Split brain: two clusters have the same name.
     TwoClusters {
@@ -506,7 +506,7 @@ mod tests {
         assert_eq!(reason.remedy(), "start the others, or check the network");
         assert_eq!(
             reason.to_string(),
-            "2 of 3 servers are alive and heard from: start the others, or check the network"
+            "2 of 3 servers are alive and have responded: start the others, or check the network"
         );
     }
 }

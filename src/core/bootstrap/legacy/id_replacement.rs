@@ -45,7 +45,7 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
             .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
         preconditions.reasons.push(Reason::NotAdmitted {
             why: format!(
-                "--founders lists former ids for which no single upgraded agent is known ({})",
+                "--founders lists pre-upgrade node ids that do not each match exactly one upgraded agent ({})",
                 DisplayList(missing)
             ),
             remedy: "upgrade and start those agents, each with its own state directory".into(),

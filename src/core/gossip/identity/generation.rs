@@ -121,7 +121,7 @@ impl GossipComponents {
             return;
         }
         let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
-        tracing::warn!(%epoch, "the cluster remembers a later start of this node; advancing this node's epoch past it");
+        tracing::warn!(%epoch, "the cluster has recorded a higher epoch (start counter) for this node; advancing this node's epoch past it");
         self.events.push_back(Event::SaveEpoch(epoch));
         self.swim.change_identity(self.swim.me().with_generation(epoch, 0));
         // This cannot fail: the epoch does not affect the size of the metadata.

@@ -187,7 +187,7 @@ pub(crate) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     };
     let port = bytes.try_get_u16()?;
     if ip.is_unspecified() || ip.is_multicast() || port == 0 {
-        return Err(PeerError::Invalid("address that cannot be sent to"));
+        return Err(PeerError::Invalid("address that is not a valid destination"));
     }
     Ok(PeerSlot { ip, port: port.to_be_bytes(), ..slot }.with_id(id))
 }

@@ -33,8 +33,8 @@ use crate::{
 /// Minimum interval between log warnings about packets that cannot be decrypted.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Error message used when encryption is on and the peer closes the connection without responding.
-const WRONG_KEY: &str = "wrong key, or no chronik-agent there: it closed the connection without an answer, as an agent \
-                         does that has no key in common with this one; compare `chronik-agent info` on both";
+const WRONG_KEY: &str = "wrong key, or no chronik-agent there: the peer closed the connection without an answer, which \
+                         happens when two agents share no gossip key; compare the key ids in `chronik-agent info` on both";
 
 /// The packet and connection state of the gossip layer.
 #[derive(Debug)]
