@@ -1,6 +1,7 @@
 //! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
 
 mod address_watch;
+mod core_settings;
 mod cpu_limiter;
 mod error;
 pub(crate) mod event_hooks;
@@ -10,10 +11,9 @@ mod membership_rpc;
 mod peer_cache;
 mod pending_replies;
 mod persist;
-mod provider_tasks;
-mod publish;
+mod publish_snapshots;
 mod reload;
-mod settings;
+mod seed_polling;
 mod snapshot_diff;
 mod timerfd;
 mod wait_reason_log;
@@ -139,7 +139,7 @@ async fn run_until_restart(
 /// # Errors
 /// Fails if they are too large.
 pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), AgentError> {
-    Ok(gossip::encode(&settings::metadata(config, advertised)).map(drop)?)
+    Ok(gossip::encode(&core_settings::metadata(config, advertised)).map(drop)?)
 }
 
 /// An agent with its sockets and its state, ready to run.
@@ -182,12 +182,12 @@ impl Agent {
         let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
         let started = clock();
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
-        let metadata = settings::metadata(&config, advertised.addr);
+        let metadata = core_settings::metadata(&config, advertised.addr);
         state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
         let StartupState { node, previous_epoch, fault } = load_startup_state(&state, started)?;
         let settings = Settings {
             cluster: config.cluster.clone(),
-            timing: settings::timing(&config),
+            timing: core_settings::timing(&config),
             key: node.founding.key.clone(),
             addr: advertised.addr,
             epoch: node.epoch,
@@ -198,9 +198,9 @@ impl Agent {
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
-        let driver = settings::driver(&config, &settings);
+        let driver = core_settings::driver(&config, &settings);
         let bootstrap =
-            settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
+            core_settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
         let gossip = Gossip::new(settings, started.instant)?;
         let me = *gossip.me();
         let bootstrap_rng = StdRng::from_rng(&mut rng);
@@ -213,7 +213,7 @@ impl Agent {
             log_unusable_state(&error);
             machine.handle_fault(error.reason(), started.instant);
         }
-        let sources = provider_tasks::create_pollers(&config, &mut rng)?;
+        let sources = seed_polling::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
@@ -265,7 +265,7 @@ impl Agent {
         });
         let (configuration, handle, requests) =
             (self.configuration.clone(), self.handle.clone(), self.change_requests);
-        let policy = settings::policy(&config);
+        let policy = core_settings::policy(&config);
         let reconciler = self
             .driver
             .map(|driver| Reconciler::new(driver, config.cluster.clone(), policy, handle.clone(), requests));
@@ -284,7 +284,7 @@ impl Agent {
         });
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
-            provider_tasks::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
+            seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
             FinishedTask::Other("retry-join")
         });
         let hooks = event_hooks::run_hooks(config.reactions.clone(), self.handle.clone());

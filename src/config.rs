@@ -2,7 +2,9 @@
 //! so code that receives a `Config` can assume that it is valid.
 
 mod address;
+mod apply_reload;
 mod builder;
+mod changed_flag;
 mod enums;
 mod error;
 mod event_hook;
@@ -12,8 +14,6 @@ pub mod flags;
 mod host_defaults;
 pub(crate) mod parse_value;
 mod raw_values;
-mod reloadable;
-mod runtime_change;
 pub mod sources;
 mod timeouts;
 mod unknown_variables;
@@ -26,6 +26,7 @@ use chronik_providers::Spec;
 pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     builder::ConfigBuilder,
+    changed_flag::Change,
     enums::{LogFormat, Profile},
     error::ConfigError,
     event_hook::EventHook,
@@ -33,7 +34,6 @@ pub use self::{
     flags::{FLAGS, words},
     host_defaults::Host,
     raw_values::Options,
-    runtime_change::Change,
     timeouts::{ReapAfter, ReplaceFailed},
 };
 use crate::{

@@ -3,8 +3,8 @@
 mod config_command;
 mod error;
 pub mod live_config;
-mod members;
 mod membership_command;
+mod request_methods;
 
 use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc};
 

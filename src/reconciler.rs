@@ -2,16 +2,16 @@
 //! result to the agent, as the server could itself do through the API. It also applies membership changes.
 
 mod apply;
-mod change_requests;
 pub(crate) mod data_loss;
 mod decide;
 mod error_log;
 mod observe;
+mod operator_requests;
 mod pending_joins;
 mod refused_changes;
 mod replication;
 mod verify_server;
-mod voter_map;
+mod voter_agents;
 
 use std::{
     sync::Arc,
@@ -24,11 +24,11 @@ use self::{
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
     verify_server::Verifier,
-    voter_map::VoterMap,
+    voter_agents::VoterMap,
 };
 pub(crate) use self::{
-    change_requests::{ChangeRequester, QueuedChangeRequest},
     observe::MembershipPolicy,
+    operator_requests::{ChangeRequester, QueuedChangeRequest},
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
@@ -140,7 +140,7 @@ impl Reconciler {
             tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
         self.driver.recognise(&mut response, &mut snapshot.founding.holders.keys());
-        Ok(voter_map::with_addresses(self.driver.kind(), response, &snapshot))
+        Ok(voter_agents::with_addresses(self.driver.kind(), response, &snapshot))
     }
 
     async fn poll_server(&mut self) -> Result<(), Stopped> {

@@ -6,12 +6,11 @@
 mod admin_credential;
 mod chronik;
 mod client;
-mod cluster_match;
+mod data_ownership;
 pub(crate) mod descriptor;
 mod driver;
 mod error;
 mod etcd;
-mod flag;
 mod health;
 mod hooks;
 mod kind;
@@ -21,6 +20,7 @@ mod preflight;
 mod rabbitmq;
 mod redis;
 mod registry;
+mod server_flag;
 mod status;
 mod subprocess;
 mod zookeeper;
@@ -30,15 +30,15 @@ pub use self::{
         tls::TlsFiles,
         url::{Schemes, Url},
     },
-    cluster_match::{ClusterMatch, adopted},
+    data_ownership::{ClusterMatch, adopted},
     driver::{
         DataError, Driver, Identity, MemberChange, ServerChangeFuture, ServerDataDirs, ServerMember,
         ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
     error::{Fault, ServerRequestError},
-    flag::ServerFlag,
     health::{LocalServerState, MemberHealth, Replication},
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
+    server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };
 pub(crate) use self::{health::ServerHealth, preflight::check_files, subprocess::run as run_program};

@@ -35,7 +35,7 @@ use self::{
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    registration::{Registration, Source},
+    provider_interface::{Registration, Source},
     spec::error::SpecError,
 };
 

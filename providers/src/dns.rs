@@ -1,17 +1,17 @@
 //! Implements `provider=dns`, which discovers seeds from SRV records, or from A and AAAA records.
 //!
-//! hickory-resolver sends each query to one name server ([`exchange`]). This module adds failover between name servers
-//! ([`failover`]), stricter reading of responses ([`response`]) and the lookup of seeds ([`lookup`], [`search`]). Each
+//! hickory-resolver sends each query to one name server ([`single_query`]). This module adds failover between name servers
+//! ([`failover`]), stricter reading of responses ([`response`]) and the lookup of seeds ([`lookup`], [`search_list`]). Each
 //! of these explains why hickory's `Resolver` is not enough. Nothing is cached between polls.
 
-mod exchange;
 mod failover;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod lookup;
 mod resolv_conf;
 mod response;
-mod search;
+mod search_list;
+mod single_query;
 mod socket;
 pub(crate) mod spec;
 
@@ -21,15 +21,15 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use self::{
-    exchange::{SocketDnsNetwork, Transport},
     failover::{DEFAULT_TIMEOUTS, NameServerPool},
     lookup::{DnsLookupError, DnsLookupResult},
     resolv_conf::{DNS_PORT, ResolvConf},
+    single_query::{SocketDnsNetwork, Transport},
     spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA},
 };
 use crate::{
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    registration::{Registration, Source},
+    provider_interface::{Registration, Source},
     sanitize::one_line,
     spec::error::SpecError,
 };
@@ -93,7 +93,7 @@ impl Provider {
         let DnsSourceSpec { query, search_mode, .. } = &self.records;
         let names = conf.map_or_else(
             || vec![query.name().clone()],
-            |conf| search::candidate_names(query.name(), *search_mode, conf),
+            |conf| search_list::candidate_names(query.name(), *search_mode, conf),
         );
         let mut errors = Vec::new();
         for name in names {
@@ -102,9 +102,9 @@ impl Provider {
                 Err(error) => errors.push(error),
             }
         }
-        search::combine_errors(errors).map_err(|error| match (error, conf) {
+        search_list::combine_errors(errors).map_err(|error| match (error, conf) {
             (DnsLookupError::NotFound(message), Some(conf)) => {
-                search::add_search_hint(message, query.name(), *search_mode, conf)
+                search_list::add_search_hint(message, query.name(), *search_mode, conf)
             }
             (error, _) => error.message().to_owned(),
         })

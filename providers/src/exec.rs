@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use crate::{
     address_list, command,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    provider_interface::{Registration, Source},
     redact::mask,
-    registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

@@ -15,7 +15,7 @@ use crate::{
     address_list,
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     expand_path::expand_path,
-    registration::{Registration, Source},
+    provider_interface::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

@@ -23,9 +23,9 @@ mod file;
 pub mod fuzzing;
 #[cfg(any(feature = "aws", feature = "exec"))]
 mod process_group;
+mod provider_interface;
 #[cfg(any(feature = "aws", feature = "exec", test))]
 mod redact;
-mod registration;
 mod registry;
 mod resolve_hosts;
 mod sanitize;

@@ -12,7 +12,7 @@ use crate::exec;
 use crate::file;
 use crate::{
     discovery::Discover,
-    registration::{Registration, Source},
+    provider_interface::{Registration, Source},
     spec::{
         self,
         error::SpecError,

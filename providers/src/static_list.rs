@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use crate::{
     address::{self, Address, AddressFault, Host},
     discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
-    registration::{Registration, Source},
+    provider_interface::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

@@ -20,7 +20,7 @@ use super::{
     peer_cache::PeerAddressCache,
     pending_replies::PendingReplies,
     persist::{CompletedWrite, StatePersister},
-    publish::Publisher,
+    publish_snapshots::Publisher,
     timerfd::DeadlineTimer,
 };
 use crate::{

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chronik_providers::Reach;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{error::AgentError, settings};
+use super::{core_settings, error::AgentError};
 use crate::{
     config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
     handle::{
@@ -73,7 +73,7 @@ impl ConfigReloader {
         let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, update));
         let checked = checked.await.map_err(|error| error.to_string())??;
         let ValidatedConfigChange { sources, config, token, mut changes } = checked;
-        let announced = settings::metadata(&config, handle.snapshot().about.advertised);
+        let announced = core_settings::metadata(&config, handle.snapshot().about.advertised);
         let announced = handle.announce(announced.endpoints, announced.tags).await;
         announced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         if token.as_ref().zip(before.token.as_ref()).is_some_and(|(new, old)| !new.is_same_as(old)) {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    api::diagnosis::{observations::Observations, problems::data_loss_fix},
+    api::diagnosis::{problems::data_loss_fix, voter_states::Observations},
     bootstrap::{ClusterId, Decision, Reason},
     membership::{Member, MemberStatus, Membership},
     node::NodeId,

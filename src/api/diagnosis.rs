@@ -1,11 +1,11 @@
 //! Computes the response to `GET /v1/status`: the overall health, its one-line summary and the list of problems.
 
-pub(crate) mod observations;
 pub(crate) mod problems;
+pub(crate) mod voter_states;
 
 use self::{
-    observations::{Observations, available, own_name},
     problems::{Phase, plural},
+    voter_states::{Observations, available, own_name},
 };
 use super::status::{ClusterStatus, Health, ProviderStatus, VoterStatus};
 use crate::{

@@ -85,11 +85,11 @@ mod majority;
 mod member_list;
 mod membership_change;
 mod mutants;
-mod observation;
 mod operator_request;
 mod ordinals;
 mod outcome;
 mod policy;
+mod policy_input;
 mod request_planner;
 mod safeguards;
 mod voter_count;
@@ -111,12 +111,12 @@ use std::{
 
 pub use member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
 pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
-pub use observation::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
 pub use operator_request::{
     HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
 };
 pub use ordinals::PersistedOrdinals;
 pub use outcome::PolicyOutcome;
+pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
 pub use safeguards::{Hold, Safeguards};
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;

@@ -4,7 +4,7 @@
 //! The agents agree on the initial configuration (the set of founders) before any server is told to initialise. The
 //! Paxos rules are in `paxos::{acceptor, round, instance}`, and do not depend on time. Other modules hold the timers
 //! (`timers`), run a ballot (`paxos::proposer`), check its preconditions (`paxos::preconditions`), handle the local
-//! server's reports and operator commands (`input`, `operator`), and compute the decision from the persisted state
+//! server's reports and operator commands (`input_handlers`, `operator`), and compute the decision from the persisted state
 //! (`decision`).
 
 use std::{
@@ -20,7 +20,7 @@ mod cluster;
 mod config;
 mod decision;
 pub(crate) mod incompatible_peers;
-mod input;
+mod input_handlers;
 pub mod legacy;
 mod message;
 #[cfg(test)]
@@ -60,7 +60,7 @@ pub use cluster::{Cluster, Voter, VoterName};
 pub use config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod};
 pub use decision::admission_status::{AdmissionDelay, AdmissionStatus};
 pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
-pub use decision::reason::arguments::{
+pub use decision::reason::list_format::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
 pub use decision::reason::{Reason, ReasonEntry};
@@ -70,15 +70,15 @@ pub use message::{
 };
 pub use operator::author::{Author, AuthorName};
 pub use operator::directive::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget};
+pub use operator::forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone};
 pub use operator::override_proposal::OverrideProposal;
 pub use operator::override_reply::OverrideReply;
-pub use operator::tombstone::{ForgetRefused, LastNodeGeneration, NodeTombstone};
 pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
 pub use paxos::ballot::Ballot;
 pub use paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
 pub use paxos::electorate::Electorate;
 pub use peer_view::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
-pub use replicated::node_report::{
+pub use replicated::signed_server_report::{
     GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
 };
 pub use replicated::state::{DirectiveScope, ReplicatedState, Retirement};
@@ -308,7 +308,7 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the node is alive, or if the node or address is not counted.
     pub fn vouch(&mut self, gone: GoneTarget, by: Author, now: Instant) -> Result<(), VouchRefused> {
-        let action = operator::node_removal::build_gone_directive(gone, &self.inputs)?;
+        let action = operator::departed_node_checks::build_gone_directive(gone, &self.inputs)?;
         self.issue_directive(action, by, now);
         Ok(())
     }
@@ -325,7 +325,8 @@ impl Bootstrap {
         by: Author,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
-        let forgotten = operator::node_removal::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
+        let forgotten =
+            operator::departed_node_checks::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
     }

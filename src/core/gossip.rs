@@ -11,7 +11,7 @@ mod fixture;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod identity;
-mod input;
+mod input_handlers;
 mod join;
 mod keyring_rpc;
 mod leave;
@@ -21,8 +21,8 @@ mod output;
 mod settings;
 mod swim;
 mod sync;
-mod timers;
-mod timing;
+mod timer_queue;
+mod timing_profiles;
 
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
@@ -42,7 +42,7 @@ pub use self::{
     output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Transmit},
     settings::Settings,
     swim::foca_adapter::Backlog,
-    timing::{REAPED_AFTER, Timing},
+    timing_profiles::{REAPED_AFTER, Timing},
 };
 use crate::{
     bootstrap::incompatible_peers::ProtocolCheckResults,
@@ -68,7 +68,7 @@ pub use crate::compat::gossip::*;
 /// 5. Publish `membership()`, or only the entries that `poll_change` reports.
 ///
 /// Internally, each component owns its state, reads a shared context and emits actions. Input handling starts in
-/// `input`, and the dispatch loop in `dispatch` executes the resulting actions.
+/// `input_handlers`, and the dispatch loop in `dispatch` executes the resulting actions.
 pub struct Gossip {
     /// The components, boxed because they are large and this struct is moved several times.
     parts: Box<GossipComponents>,
@@ -393,7 +393,7 @@ mod tests {
         action::SwimMessage,
         encoding::tcp_messages::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         fixture::cluster,
-        identity::{duplicate_challenge::Challenge, epoch_limit::EpochLimit, local_key::LocalKey},
+        identity::{duplicate_challenge::Challenge, future_epoch_check::EpochLimit, local_key::LocalKey},
         swim::{
             codec::{self, get_header, put_header, put_member},
             member::{MemberState, SwimStatus},

@@ -1,14 +1,14 @@
 //! The agent's sans-IO state machine: combines gossip and bootstrap, and passes information between them. The real
 //! agent and the simulator drive the same machine.
 
-mod local_server;
 #[cfg(test)]
 mod model_check;
 mod peer_view;
 mod persist;
-mod refresh;
 mod refresh_schedule;
 mod rpc_dispatch;
+mod server_liveness;
+mod view_refresh;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,10 +22,10 @@ use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
-    local_server::LocalServerTracker,
     peer_view::{PeerViewBuilder, SeedWaitPolicy, Seeds},
     persist::EpochSaveState,
     refresh_schedule::{RefreshReason, RefreshTracker},
+    server_liveness::LocalServerTracker,
 };
 pub use self::{
     peer_view::{Seed, zone_of},

@@ -3,7 +3,7 @@
 pub(crate) mod cache;
 pub(crate) mod json;
 pub(crate) mod problem;
-pub(crate) mod unread_quota;
+pub(crate) mod slow_reader_limit;
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

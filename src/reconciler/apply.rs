@@ -4,13 +4,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
-    change_requests::QueuedChangeRequest,
     decide::{self, ChangeDecider, member_change, member_name},
     observe::{MembershipPolicy, ObservationInputs},
+    operator_requests::QueuedChangeRequest,
     pending_joins::PendingJoins,
     refused_changes::RefusalTracker,
     replication::ReplicationMonitor,
-    voter_map,
+    voter_agents,
 };
 use crate::{
     admission::{
@@ -337,7 +337,7 @@ fn consult_agents(
         // Hooks may leave liveness to the agents entirely.
         let is_delegated = kind.properties().is_status_optional && member.is_up.is_none();
         let agent =
-            voter_map::agent(kind, response, member, snapshot).filter(|agent| agent.status.is_active());
+            voter_agents::agent(kind, response, member, snapshot).filter(|agent| agent.status.is_active());
         let Some(agent) = agent.filter(|_| is_delegated || health.unknown.contains_key(&member.member))
         else {
             continue;

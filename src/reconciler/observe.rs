@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::voter_map;
+use super::voter_agents;
 use crate::{
     admission::{
         AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry, ClusterMemberList,
@@ -72,10 +72,10 @@ impl ObservationBuilder {
         self.agents_by_member
             .retain(|member, _| response.members.iter().any(|listed| listed.member == *member));
         for member in &response.members {
-            let agent = voter_map::agent(kind, response, member, snapshot).map(|agent| agent.id);
+            let agent = voter_agents::agent(kind, response, member, snapshot).map(|agent| agent.id);
             let former = || {
-                voter_map::agent_by_ordinal(member, snapshot)
-                    .or_else(|| voter_map::agent_by_recorded_address(member, snapshot))
+                voter_agents::agent_by_ordinal(member, snapshot)
+                    .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot))
             };
             if let Some(id) = agent.or_else(former) {
                 self.agents_by_member.insert(member.member.clone(), id);

@@ -1,6 +1,6 @@
 //! Verifies that the server which responded is the local one, and that it is in the expected cluster.
 
-use super::voter_map;
+use super::voter_agents;
 use crate::{
     membership::Member,
     node::Endpoints,
@@ -60,7 +60,7 @@ impl Verifier<'_> {
         }
         let is_listed = |agent: &Member| {
             let is_its = |member: &ServerMember| {
-                voter_map::agent(driver.kind(), response, member, snapshot)
+                voter_agents::agent(driver.kind(), response, member, snapshot)
                     .is_some_and(|it| it.id == agent.id)
             };
             agent.id == snapshot.about.id || response.members.iter().any(is_its)

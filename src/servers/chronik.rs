@@ -3,7 +3,7 @@
 mod config;
 mod default_data_dir;
 pub(super) mod descriptor;
-mod member_views;
+mod raft_config_comparison;
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
-use self::member_views::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe};
+use self::raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe};
 use super::{
     client::http::Client,
     driver::{
@@ -289,7 +289,7 @@ impl Chronik {
             Ok(result) => return result,
             Err(_) if is_accepted => {
                 self.member_views.send_modify(ChronikMemberViews::handle_uncommitted_change);
-                Fault::Refused(member_views::uncommitted_change(before.node_id))
+                Fault::Refused(raft_config_comparison::uncommitted_change(before.node_id))
             }
             Err(_) => Fault::Silent(COMMIT_TIMEOUT),
         };

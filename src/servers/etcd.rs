@@ -1,14 +1,14 @@
 //! The driver for etcd 3.4 and later.
 
+mod authenticated_client;
 mod cluster_id;
 mod config;
 pub(super) mod descriptor;
 mod grpc;
 mod local_member;
 mod messages;
-mod metrics;
 mod peer_client;
-mod session;
+mod status_from_metrics;
 mod wal;
 mod yaml;
 
@@ -19,13 +19,13 @@ use prost::Message;
 use serde::Serialize;
 
 use self::{
+    authenticated_client::{Session, is_refusal},
     local_member::LocalEtcdMember,
     messages::{
         ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE, REMOVE,
         UPDATE, hex,
     },
     peer_client::EtcdPeerClient,
-    session::{Session, is_refusal},
 };
 use super::{
     client::http::Client,

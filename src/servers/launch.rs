@@ -2,10 +2,10 @@
 //! and editing its command line and configuration files. The `exec` command uses them.
 
 pub(crate) mod built_in_template;
-pub(crate) mod command_line;
 pub(crate) mod config_file;
 pub(crate) mod config_merge;
 pub(crate) mod data_dir;
 pub(crate) mod error;
-pub(crate) mod setting;
+pub(crate) mod setting_origin;
 pub(crate) mod template;
+pub(crate) mod wrapped_command;

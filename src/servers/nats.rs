@@ -8,8 +8,8 @@ mod connection;
 pub(super) mod descriptor;
 mod handshake;
 mod members;
+mod nkey_auth;
 mod replication;
-mod user;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,8 +21,8 @@ use self::{
     connection::{Connection, Reply},
     handshake::{Dialer, ServerInfo},
     members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
+    nkey_auth::User,
     replication::Inventory,
-    user::User,
 };
 use super::{
     client::{

@@ -4,7 +4,7 @@ use std::path::Path;
 
 #[cfg(feature = "tls")]
 use super::client::tls::connector;
-use super::{admin_credential, client::tls::TlsFiles, error::Fault, flag::ServerFlag};
+use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::ServerFlag};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {

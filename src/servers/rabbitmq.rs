@@ -1,20 +1,22 @@
 //! The RabbitMQ driver. It connects to the Erlang distribution port, like `rabbitmqctl`. A node without data joins the
 //! cluster automatically, so the driver only removes members and restores replicas.
 
+mod cluster_membership;
 mod config;
 pub(super) mod descriptor;
+mod erlang_eval;
 mod handshake;
-mod inventory;
-mod node;
-mod plan;
-mod status;
+mod replica_placement;
+mod replica_planner;
 
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
-use self::{inventory::Inventory, node::Node, plan::Plan, status::Status};
+use self::{
+    cluster_membership::Status, erlang_eval::Node, replica_placement::Inventory, replica_planner::Plan,
+};
 use super::{
     admin_credential,
     client::{
@@ -153,8 +155,8 @@ impl RabbitMq {
                 return Err(Fault::Refused("the cluster needs at least two nodes; add one first".to_owned()));
             }
             let inventory = Inventory::read(&mut node, members, &running, Some(leaving)).await?;
-            let plan =
-                plan::remove(&inventory, leaving, running.contains(leaving)).map_err(Fault::Refused)?;
+            let plan = replica_planner::remove(&inventory, leaving, running.contains(leaving))
+                .map_err(Fault::Refused)?;
             let result = execute(&mut node, &plan).await;
             if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
                 return Err(Fault::Refused(
@@ -260,7 +262,7 @@ impl Driver for RabbitMq {
         Box::pin(self.await_change(async {
             // An outdated member list would make the replicas of a new node look like leftovers.
             let (mut node, inventory) = self.inventory(&self.read_state().await?).await?;
-            execute(&mut node, &plan::restore(&inventory)).await
+            execute(&mut node, &replica_planner::restore(&inventory)).await
         }))
     }
 

@@ -2,7 +2,7 @@
 
 mod client;
 mod config;
-mod data;
+mod data_dir;
 pub(super) mod descriptor;
 mod members;
 mod reconfig;
@@ -241,11 +241,11 @@ impl Driver for ZooKeeper {
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
-        data::identity(&place.dir)
+        data_dir::identity(&place.dir)
     }
 
     fn first_filled(&self, place: &ServerDataDirs) -> PathBuf {
-        data::snapshots(&place.dir)
+        data_dir::snapshots(&place.dir)
     }
 
     /// Returns the member files whose addresses need updating. ZooKeeper keeps the member list in a file of its own,
@@ -257,7 +257,7 @@ impl Driver for ZooKeeper {
     ) -> Result<Vec<(PathBuf, String)>, DataError> {
         let addresses = voters.iter().filter_map(|(id, endpoints)| Some((*id, PEER.of(endpoints)?.1)));
         let addresses = addresses.collect();
-        let files = configuration.iter().map(|file| data::updated_member_file(file, &addresses));
+        let files = configuration.iter().map(|file| data_dir::updated_member_file(file, &addresses));
         files.filter_map(Result::transpose).collect()
     }
 

@@ -30,9 +30,9 @@ use hickory_resolver::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    exchange::{EdnsMode, Network, Transport, request},
     resolv_conf::DNS_PORT,
     response::{ConclusiveDnsAnswer, DnsResponseClass, NegativeAnswerKind, classify},
+    single_query::{EdnsMode, Network, Transport, request},
 };
 
 /// The default query timeouts. A name server on the same network responds in milliseconds, or in tens to hundreds if it

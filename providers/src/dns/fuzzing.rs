@@ -21,10 +21,10 @@ use hickory_resolver::{
 };
 
 use super::{
-    exchange::{Network, Transport},
     failover::{DEFAULT_TIMEOUTS, NameServerPool},
     into_discover_result, look_up,
     response::reject_lame,
+    single_query::{Network, Transport},
     socket::normalize,
     spec::Query,
 };

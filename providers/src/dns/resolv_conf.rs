@@ -12,7 +12,7 @@ use std::{
 use hickory_resolver::proto::rr::Name;
 use resolv_conf::{Config, ScopedIp};
 
-use super::exchange::Transport;
+use super::single_query::Transport;
 use crate::text;
 
 /// Path of the resolver configuration file.

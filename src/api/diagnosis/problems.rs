@@ -1,6 +1,6 @@
 //! Lists the cluster's current problems, each with a fix that names real nodes.
 
-use super::observations::{Observations, available, own_name};
+use super::voter_states::{Observations, available, own_name};
 use crate::{
     api::status::{ServerStatus, StatusProblem, VoterStatus},
     bootstrap::Reason,

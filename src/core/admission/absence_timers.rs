@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{member_list::ClusterMemberEntry, observation::ClusterObservation};
+use super::{member_list::ClusterMemberEntry, policy_input::ClusterObservation};
 use crate::bootstrap::ServerId;
 
 /// Maximum gap between two observations before the timers are reset. Observations come every few seconds, so a few may

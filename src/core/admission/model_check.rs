@@ -19,9 +19,9 @@
 mod cases;
 mod ordinals;
 mod parameters;
+mod policy_adapter;
 mod safeguards;
 mod state;
-mod to_observation;
 mod transitions;
 
 use std::collections::{BTreeMap, VecDeque};

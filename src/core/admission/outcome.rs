@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::{
     member_list::{ClusterMemberEntry, ObservedHealth},
     membership_change::{Change, Step},
-    observation::Agent,
     policy::{PolicyEvaluator, named_member},
+    policy_input::Agent,
     wait_reason::MembershipWaitReason,
 };
 use crate::{bootstrap::ServerId, node::NodeId};

@@ -8,7 +8,7 @@ use super::{
     member_list::{ClusterMemberEntry, ObservedHealth},
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
     mutants::{Rule, Rules},
-    observation::{Agent, AgentServerState, ClusterObservation},
+    policy_input::{Agent, AgentServerState, ClusterObservation},
     wait_reason::MembershipWaitReason,
 };
 use crate::{

@@ -9,11 +9,11 @@ use super::{
     majority::VoterTally,
     member_list::ClusterMemberEntry,
     membership_change::{Change, Removal},
-    observation::{Agent, AgentServerState},
     operator_request::{
         HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
     },
     policy::{PolicyEvaluator, named_member},
+    policy_input::{Agent, AgentServerState},
     wait_reason::MembershipWaitReason,
 };
 use crate::{

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt};
 use super::{
     member_list::ObservedHealth,
     membership_change::{Change, NamedMember},
-    observation::ClusterObservation,
+    policy_input::ClusterObservation,
 };
 use crate::bootstrap::ServerId;
 

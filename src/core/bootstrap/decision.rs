@@ -2,10 +2,10 @@
 //! server's own report.
 
 pub(crate) mod admission_status;
+pub(crate) mod cluster_selection;
 pub(crate) mod empty_data_check;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
-pub(crate) mod own_cluster;
 pub(crate) mod reason;
 pub(crate) mod rollback_guard;
 
@@ -19,7 +19,7 @@ use super::{
     },
     config::ServerJoinMethod,
     operator::{override_proposal, override_reply::OverrideReply},
-    replicated::{active_clusters::ActiveClusters, node_report::Report},
+    replicated::{active_clusters::ActiveClusters, signed_server_report::Report},
     storage::{record::BootstrapRecord, start_history::EmptyServerClass, untrusted_record::UntrustedRecord},
 };
 use crate::{
@@ -31,7 +31,7 @@ use inputs::{DecisionInputs, EmptyDataCheckStatus};
 use instruction::{Conflict, Decision, Group, LocalServerRole};
 use reason::{
     Reason,
-    arguments::{DisplayList, Founders, UnmatchedVoters},
+    list_format::{DisplayList, Founders, UnmatchedVoters},
 };
 
 /// The decision for the local server, with other results computed from the same inputs.

@@ -15,7 +15,7 @@ use super::{
     },
     replicated::{
         active_clusters::ActiveClusters,
-        report_authority::ReportAuthority,
+        authoritative_reports::ReportAuthority,
         state::{DirectiveScope, ReplicatedState},
     },
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    decision::reason::{Reason, arguments::DisplayList},
+    decision::reason::{Reason, list_format::DisplayList},
     paxos::electorate::Electorate,
 };
 

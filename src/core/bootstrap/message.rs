@@ -3,7 +3,7 @@
 //! Every struct is encoded as a map with numbered fields, so that different versions can interoperate. Unknown fields
 //! are skipped. An unknown message type is a decoding error, and the caller drops the message.
 
-pub(crate) mod verify;
+pub(crate) mod signature_budget;
 
 use minicbor::{Decode, Encode};
 

@@ -2,11 +2,11 @@
 //! commands.
 
 pub(crate) mod author;
+pub(crate) mod departed_node_checks;
 pub(crate) mod directive;
-pub(crate) mod node_removal;
+pub(crate) mod forget_directive;
 pub(crate) mod override_proposal;
 pub(crate) mod override_reply;
-pub(crate) mod tombstone;
 
 use std::collections::BTreeSet;
 

@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     cluster::initial_config::{ClusterId, Founder},
-    operator::{directive::DirectiveEffects, tombstone::NodeTombstone},
+    operator::{directive::DirectiveEffects, forget_directive::NodeTombstone},
     paxos::electorate::Electorate,
 };
 use crate::node::{NodeId, Role};

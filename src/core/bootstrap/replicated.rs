@@ -2,6 +2,6 @@
 
 pub(crate) mod active_clusters;
 pub(crate) mod anti_entropy;
-pub(crate) mod node_report;
-pub(crate) mod report_authority;
+pub(crate) mod authoritative_reports;
+pub(crate) mod signed_server_report;
 pub(crate) mod state;

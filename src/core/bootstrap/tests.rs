@@ -6,9 +6,9 @@ mod clusters;
 mod directives;
 mod forgery;
 mod overrides;
-mod record;
+mod persistence;
 mod rollback;
-mod servers;
+mod server_reports;
 mod voters;
 
 use std::{

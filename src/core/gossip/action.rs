@@ -16,7 +16,7 @@ use super::{
     output::{Event, JoinId, KeysId},
     swim::{member::MemberState, message::MessageType, timer::SwimTimer},
     sync::rumours::{Evidence, Rumour},
-    timers::{TimerDelay, TimerEvent},
+    timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::node::NodeId;
 

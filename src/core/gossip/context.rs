@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    identity::{epoch_limit::EpochLimit, peer::Peer},
+    identity::{future_epoch_check::EpochLimit, peer::Peer},
     members::MemberTable,
     swim::foca_adapter::FocaAdapter,
-    timing::Timing,
+    timing_profiles::Timing,
 };
 
 /// A read-only view of the cluster at one instant, shared with the gossip components.

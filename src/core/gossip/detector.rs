@@ -7,11 +7,11 @@ mod confirm_probe;
 mod confirmations;
 mod flapping;
 mod local_health;
-mod notify;
 mod one_way_link;
 mod probe;
 pub(super) mod probe_schedule;
 mod suspicion;
+mod suspicion_messages;
 #[cfg(test)]
 mod tests;
 
@@ -27,10 +27,10 @@ use self::{
     confirmations::Confirmations,
     flapping::FlapDetector,
     local_health::LocalHealthScore,
-    notify::{accusing_ping, notify_members, notify_suspect, request_confirmations},
     one_way_link::OneWayDetector,
     probe::{Probes, SwimProbeOutcome},
     suspicion::{Suspicion, SuspicionTimeouts},
+    suspicion_messages::{accusing_ping, notify_members, notify_suspect, request_confirmations},
 };
 pub(super) use self::{
     probe::{PathStats, Transport},
@@ -52,8 +52,8 @@ use super::{
         timer::SwimTimer,
     },
     sync::rumours::{Accusation, Evidence, Rumour},
-    timers::{TimerDelay, TimerEvent},
-    timing::Timing,
+    timer_queue::{TimerDelay, TimerEvent},
+    timing_profiles::Timing,
 };
 use crate::node::NodeId;
 

@@ -1,5 +1,5 @@
 //! The gossip components and the dispatch loop, which executes actions and processes the SWIM engine's output.
-//! Components do not call each other; only this file, `input` and `identity::generation` coordinate them.
+//! Components do not call each other; only this file, `input_handlers` and `identity::generation` coordinate them.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -22,7 +22,7 @@ use super::{
         tcp_messages::{EncodedState, MAX_MEMBERS, Request, SharedState},
     },
     identity::{
-        epoch_limit::EpochLimit,
+        future_epoch_check::EpochLimit,
         local_key::LocalKey,
         peer::Peer,
         signed_record::{LeaveMessage, Record, Stamp, UnverifiedProof},
@@ -43,8 +43,8 @@ use super::{
         partition_recovery::PartitionHealer,
         rumours::{Evidence, Rumour},
     },
-    timers::{GossipTimers, TimerDelay, TimerEvent},
-    timing::Timing,
+    timer_queue::{GossipTimers, TimerDelay, TimerEvent},
+    timing_profiles::Timing,
 };
 use crate::{
     membership::Metadata,

@@ -10,7 +10,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use super::{
     context::GossipContext,
     identity::{
-        epoch_limit::EpochLimit,
+        future_epoch_check::EpochLimit,
         peer::Peer,
         signed_record::{LeaveMessage, Record, RecordVerifier, Stamp},
     },
@@ -19,7 +19,7 @@ use super::{
         foca_adapter::FocaAdapter,
         member::{MemberState, SwimStatus},
     },
-    timing::Timing,
+    timing_profiles::Timing,
 };
 use crate::{
     membership::{MemberStatus, Metadata},

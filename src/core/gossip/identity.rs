@@ -2,7 +2,7 @@
 
 pub(crate) mod duplicate_challenge;
 pub(crate) mod duplicates;
-pub(crate) mod epoch_limit;
+pub(crate) mod future_epoch_check;
 pub(crate) mod generation;
 pub(crate) mod local_key;
 pub(crate) mod peer;

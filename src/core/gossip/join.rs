@@ -3,7 +3,7 @@
 
 #[cfg(test)]
 mod model_check;
-mod protocol_checks;
+mod peer_compatibility;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,13 +17,13 @@ use rand::{
     seq::{IteratorRandom as _, SliceRandom as _},
 };
 
-use self::protocol_checks::ProtocolChecks;
+use self::peer_compatibility::ProtocolChecks;
 use super::{
     action::{Action, DialPurpose, OutboundRequest},
     context::GossipContext,
     output::{Event, JoinId},
-    timers::{TimerDelay, TimerEvent},
-    timing::Timing,
+    timer_queue::{TimerDelay, TimerEvent},
+    timing_profiles::Timing,
 };
 use crate::bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults};
 

@@ -12,7 +12,7 @@ use super::{
         signed_record::LeaveMessage,
     },
     output::Event,
-    timers::{TimerDelay, TimerEvent},
+    timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::signing::SignatureWithKey;
 

@@ -1,7 +1,7 @@
 //! The boundary between gossip and the network: packets, connections and their limits.
 
-pub(crate) mod address_validation;
+pub(crate) mod anti_amplification;
 pub(crate) mod dial_queue;
 pub(crate) mod packet_io;
-pub(crate) mod retry;
-pub(crate) mod tcp_exchange;
+pub(crate) mod request_fallbacks;
+pub(crate) mod tcp_results;

@@ -10,7 +10,7 @@ use super::{
     detector::Detector,
     dispatch::{GossipComponents, GossipPhase},
     identity::{
-        epoch_limit::EpochLimit,
+        future_epoch_check::EpochLimit,
         local_key::LocalKey,
         peer::Peer,
         signed_record::{ReadRecord, RecordVerifier},
@@ -21,8 +21,8 @@ use super::{
     net::packet_io::Link,
     swim::foca_adapter::FocaAdapter,
     sync::{anti_entropy::AntiEntropy, partition_recovery::PartitionHealer},
-    timers::GossipTimers,
-    timing::Timing,
+    timer_queue::GossipTimers,
+    timing_profiles::Timing,
 };
 use crate::{
     membership::Metadata,

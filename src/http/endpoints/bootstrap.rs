@@ -16,7 +16,7 @@ use crate::{
     },
     handle::{ClusterResolution, HandleError},
     http::{
-        request::{body::read_json, from_header::OperatorFromHeader},
+        request::{body::read_json, operator_name::OperatorFromHeader},
         response::{
             cache::ApiResponseCache,
             json::{json, ok_response},

@@ -16,7 +16,7 @@ use crate::{
     handle::{HandleError, JoinOutcome},
     http::{
         limits::MAX_JOIN_ADDRS,
-        request::{body::read_json, from_header::OperatorFromHeader},
+        request::{body::read_json, operator_name::OperatorFromHeader},
         response::{
             json::{json, ok_response},
             problem::Problem,

@@ -8,7 +8,7 @@ use axum::{
 
 use crate::{
     api::{
-        diagnosis::{observations::Observations, summarize},
+        diagnosis::{summarize, voter_states::Observations},
         status::ClusterStatus,
     },
     http::{

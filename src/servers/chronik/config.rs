@@ -8,7 +8,7 @@ use toml::{Table, Value};
 use crate::servers::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error},
+    setting_origin::{Setting, config_error},
 };
 
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.

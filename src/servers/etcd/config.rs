@@ -11,12 +11,12 @@ use crate::servers::{
     driver::ServerDataDirs,
     launch::{
         built_in_template::Directories,
-        command_line::ServerCommandLine,
         config_file::{RenderedConfigFile, read},
         config_merge::ConfigMergeContext,
         error::ExecError,
-        setting::{Setting, config_error, is_loopback, resolve, split_address},
+        setting_origin::{Setting, config_error, is_loopback, resolve, split_address},
         template::TemplateRenderer,
+        wrapped_command::ServerCommandLine,
     },
 };
 

@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::net::{UdpSocket, lookup_host};
 
 use super::{
+    authenticated_client::{Session, is_refusal},
     messages::{Empty, EtcdMemberListResponse, Header, LIST, LOGIN, Method, STATUS, Status, hex},
-    metrics::Metrics,
     peer_client::EtcdPeerClient,
-    session::{Session, is_refusal},
+    status_from_metrics::Metrics,
 };
 use crate::{
     bootstrap::ServerId,

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    command_line::ServerCommandLine, config_file::RenderedConfigFile, config_merge::ConfigMergeContext,
-    error::ExecError, setting::Setting, template::TemplateRenderer,
+    config_file::RenderedConfigFile, config_merge::ConfigMergeContext, error::ExecError,
+    setting_origin::Setting, template::TemplateRenderer, wrapped_command::ServerCommandLine,
 };
 
 /// A template that is compiled into the agent and selected with `--template NAME` or by the agent's `--server`.

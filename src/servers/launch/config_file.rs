@@ -12,7 +12,7 @@ use chronik_providers::text;
 use super::{
     data_dir,
     error::ExecError,
-    setting::{config_error, resolve},
+    setting_origin::{config_error, resolve},
 };
 
 /// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    command_line::ServerCommandLine,
     config_file::{self, RenderedConfigFile},
     error::ExecError,
-    setting::{Setting, config_error, resolve},
+    setting_origin::{Setting, config_error, resolve},
     template::TemplateRenderer,
+    wrapped_command::ServerCommandLine,
 };
 
 /// The data directory whose state is reported to the agent.

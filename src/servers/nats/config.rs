@@ -8,7 +8,7 @@ use crate::servers::launch::{
     config_file::RenderedConfigFile,
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error, is_loopback, resolve, split_address},
+    setting_origin::{Setting, config_error, is_loopback, resolve, split_address},
 };
 
 const STORE_DIR_KEYS: &[&str] =

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 use crate::servers::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error},
+    setting_origin::{Setting, config_error},
 };
 
 /// The maximum nesting depth of blocks and includes, which also stops include cycles.

@@ -9,7 +9,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{handshake::ServerInfo, user::User};
+use super::{handshake::ServerInfo, nkey_auth::User};
 use crate::servers::{client::line_protocol::LineConnection, driver::Fault};
 
 /// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS

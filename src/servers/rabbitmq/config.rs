@@ -8,11 +8,11 @@ use std::{
 };
 
 use crate::servers::launch::{
-    command_line::ServerCommandLine,
     config_file::glob_files,
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error},
+    setting_origin::{Setting, config_error},
+    wrapped_command::ServerCommandLine,
 };
 
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";

@@ -7,7 +7,7 @@ use crate::servers::launch::{
     config_file::glob_files,
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error, is_loopback},
+    setting_origin::{Setting, config_error, is_loopback},
 };
 
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.

@@ -9,7 +9,7 @@ use std::{
 use crate::servers::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
-    setting::{Setting, config_error},
+    setting_origin::{Setting, config_error},
 };
 
 const COMMAND_WHITELIST_KEY: &str = "4lw.commands.whitelist";

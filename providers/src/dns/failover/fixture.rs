@@ -18,7 +18,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::dns::exchange::Transport;
+use crate::dns::single_query::Transport;
 
 /// The TTL of all address records: one week.
 pub(super) const LONG_TTL: u32 = 604_800;

@@ -14,7 +14,7 @@ use super::{
     fixture::{LONG_TTL, NameServer, Play},
     *,
 };
-use crate::dns::exchange::SocketDnsNetwork;
+use crate::dns::single_query::SocketDnsNetwork;
 
 fn name() -> Name {
     Name::from_ascii("m.test.").unwrap()

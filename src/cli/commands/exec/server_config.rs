@@ -1,6 +1,6 @@
 //! Builds a server's arguments, environment and configuration files from the bootstrap decision, for `exec`.
 
-mod catalog;
+mod template_lookup;
 #[cfg(test)]
 mod tests;
 
@@ -13,19 +13,19 @@ use std::{
 
 use clap::Args;
 
-use self::catalog::Template;
+use self::template_lookup::Template;
 use crate::{
     cli::{error::CliError, output::Output},
     servers::{
         Kind, LogDirSettings,
         launch::{
             built_in_template::Directories,
-            command_line::ServerCommandLine,
             config_file,
             config_merge::{ConfigMergeContext, ReportedDataDir},
             data_dir,
             error::ExecError,
             template::{TemplateError, TemplateRenderer},
+            wrapped_command::ServerCommandLine,
         },
     },
 };
@@ -33,7 +33,7 @@ use crate::{
 /// The flags of `exec` that control the server's generated configuration.
 #[derive(Debug, Args)]
 pub(crate) struct ServerConfigArgs {
-    #[arg(long = "template", value_name = catalog::value_name(), help = catalog::HELP, long_help = catalog::long_help())]
+    #[arg(long = "template", value_name = template_lookup::value_name(), help = template_lookup::HELP, long_help = template_lookup::long_help())]
     templates: Vec<Template>,
     /// File to write the rendered template to
     ///
@@ -84,7 +84,7 @@ impl ServerConfigArgs {
                 // The public variant holds a static string, and the process exits after printing it.
                 format!(
                     "--output needs --template {} or a template file, one for each output",
-                    catalog::file_template_names()
+                    template_lookup::file_template_names()
                 )
                 .leak(),
             )),

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Instant};
 
 use super::{
     parameters::{CallerGuarantee, ExploredChanges, Instance, VoterFault},
+    policy_adapter,
     state::{ModelServerCondition, Server, State},
-    to_observation,
 };
 use crate::admission::{
     Change, ReconfigCapabilities, Step,
@@ -236,8 +236,8 @@ impl<'a> AdmissionModel<'a> {
             let admits_beside_the_dead = !self.instance.is_strict;
             let kind =
                 ReconfigCapabilities { learner_room: capacity, can_swap: *can_swap, admits_beside_the_dead };
-            let observation = to_observation::build_observation(view, self.instance, kind, version);
-            let (timers, now) = to_observation::build_timers(view, self.instance, kind, self.start, is_fresh);
+            let observation = policy_adapter::build_observation(view, self.instance, kind, version);
+            let (timers, now) = policy_adapter::build_timers(view, self.instance, kind, self.start, is_fresh);
             let policy = PolicyEvaluator::new(&observation, &timers, now, self.instance.rules());
             match self.instance.steps {
                 ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),

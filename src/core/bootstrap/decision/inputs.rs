@@ -23,7 +23,7 @@ use crate::{
         operator::{
             LocalServerDataState,
             directive::{DirectiveEffects, GoneTarget},
-            tombstone::NodeTombstone,
+            forget_directive::NodeTombstone,
         },
         paxos::{acceptor::Participation, electorate::Electorate},
         peer_view::{Attestation, PeerView, PeerViewEntry},

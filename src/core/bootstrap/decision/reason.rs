@@ -1,13 +1,13 @@
 //! Lists the reasons why a server must wait or needs an operator, each with a code, a description and a remedy.
 
-pub(crate) mod arguments;
+pub(crate) mod list_format;
 mod table_macro;
 
 use std::{fmt, net::SocketAddr};
 
 pub use self::table_macro::ReasonEntry;
 use self::{
-    arguments::{DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters},
+    list_format::{DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters},
     table_macro::reasons,
 };
 use crate::{

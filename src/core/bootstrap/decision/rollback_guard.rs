@@ -11,7 +11,7 @@ use super::{
     DecisionOutcome,
     inputs::DecisionInputs,
     instruction::Decision,
-    reason::{Reason, arguments::DisplayList},
+    reason::{Reason, list_format::DisplayList},
 };
 use crate::{
     bootstrap::{

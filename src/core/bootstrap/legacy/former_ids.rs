@@ -11,7 +11,7 @@ use crate::{
             initial_config::{ClusterId, InitialConfig},
         },
         replicated::{
-            node_report::GroupReport,
+            signed_server_report::GroupReport,
             state::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
         },
     },

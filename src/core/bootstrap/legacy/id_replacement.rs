@@ -8,10 +8,10 @@ use crate::{
         cluster::founder_expectation::FounderExpectation,
         decision::{
             inputs::DecisionInputs,
-            reason::{Reason, arguments::DisplayList},
+            reason::{Reason, list_format::DisplayList},
         },
         paxos::{instance::PaxosInstance, preconditions::BallotPreconditions},
-        replicated::node_report::{GroupReport, Report},
+        replicated::signed_server_report::{GroupReport, Report},
         server_report::{EstablishedReport, VoterRef},
         storage::record::BootstrapRecord,
     },

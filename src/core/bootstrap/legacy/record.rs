@@ -14,7 +14,7 @@ use crate::{
             server_id::ServerId,
         },
         paxos::ballot::Ballot,
-        replicated::node_report::{GroupReport, ListIndex, Report, VoterListGeneration},
+        replicated::signed_server_report::{GroupReport, ListIndex, Report, VoterListGeneration},
         storage::{
             record::{AcceptedProposal, BootstrapRecord, NodeRecord},
             start_history::{BootstrapRecipient, StartHistory},

@@ -9,7 +9,7 @@ use crate::{
     bootstrap::{
         cbor,
         cluster::initial_config::{ClusterId, InitialConfig},
-        replicated::node_report::Report,
+        replicated::signed_server_report::Report,
     },
     node::{ClusterName, NodeId},
     signing::{NodeKey, Signed},

@@ -6,7 +6,7 @@
 //! each step, [`adapter`] expands that state into a complete [`Bootstrap`](crate::bootstrap::Bootstrap), applies the
 //! input through the same calls that the agent uses, and translates the result back. No other module translates. The
 //! search therefore covers all of the machine's behaviour except its timers: a wait or a hold may end at any moment.
-//! [`conformance`] checks the translation against a long-lived machine.
+//! [`state_completeness`] checks the translation against a long-lived machine.
 //!
 //! Kinds of servers:
 //!
@@ -26,8 +26,8 @@
 
 mod adapter;
 mod cases;
-mod conformance;
 mod final_outcomes;
 mod search;
 mod state;
+mod state_completeness;
 mod transitions;

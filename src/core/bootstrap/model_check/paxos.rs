@@ -17,7 +17,6 @@
 mod cases;
 mod counterexamples;
 mod directives;
-mod electorate;
 mod harness;
 mod invariants;
 mod migration;
@@ -25,6 +24,7 @@ mod model;
 mod non_founders;
 mod overrides;
 mod rollback;
+mod server_limit;
 mod voter_list_order;
 
 use std::{

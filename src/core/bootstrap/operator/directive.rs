@@ -11,7 +11,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{author::Author, tombstone::NodeTombstone};
+use super::{author::Author, forget_directive::NodeTombstone};
 use crate::{
     bootstrap::{
         cbor,

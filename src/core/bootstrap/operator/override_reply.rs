@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{cluster::initial_config::ClusterId, decision::reason::arguments::DisplayList};
+use crate::bootstrap::{cluster::initial_config::ClusterId, decision::reason::list_format::DisplayList};
 
 /// A founder's reply to an operator override: acceptance, or the reason for refusing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]

@@ -30,7 +30,7 @@ use crate::{
             override_reply::OverrideReply,
         },
         replicated::{
-            node_report::Report,
+            signed_server_report::Report,
             state::{DirectiveScope, ReplicatedState},
         },
         storage::{record::BootstrapRecord, start_history::StartHistory, untrusted_record::UntrustedRecord},

@@ -11,7 +11,7 @@ use crate::{
             inputs::DecisionInputs,
             reason::{
                 Reason,
-                arguments::{DisplayList, ElectorateSummary, OtherExpect, SilentAddr},
+                list_format::{DisplayList, ElectorateSummary, OtherExpect, SilentAddr},
             },
         },
         peer_view::{Attestation, Contact, PeerViewEntry, SeedListing},

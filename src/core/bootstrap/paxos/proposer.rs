@@ -16,7 +16,7 @@ use crate::{
         cluster::{founder_expectation::FounderExpectation, initial_config::Founder},
         decision::{
             inputs::DecisionInputs,
-            reason::{Reason, arguments::DisplayList},
+            reason::{Reason, list_format::DisplayList},
         },
         message::Body,
         peer_view::{Contact, PeerViewEntry},

@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    node_report::{ReportRef, VoterListGeneration},
-    report_authority::{IsAlive, ReportAuthority},
+    authoritative_reports::{IsAlive, ReportAuthority},
+    signed_server_report::{ReportRef, VoterListGeneration},
     state::{DirectiveScope, ReplicatedState},
 };
 use crate::{
@@ -21,8 +21,8 @@ use crate::{
         legacy::report_fields::MigrationOrigin,
         operator::{
             directive::{DirectiveAction, DirectiveEffects},
+            forget_directive::NodeTombstone,
             override_proposal,
-            tombstone::NodeTombstone,
         },
         paxos::certificate::Certificate,
     },

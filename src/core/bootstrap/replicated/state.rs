@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::node_report::Report;
+use super::signed_server_report::Report;
 use crate::{
     bootstrap::{
         cbor,

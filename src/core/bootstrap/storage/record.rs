@@ -18,8 +18,8 @@ use crate::{
         paxos::{ballot::Ballot, certificate::Certificate},
         replicated::{
             active_clusters::ActiveClusters,
-            node_report::{Report, ServerDataClaim},
-            report_authority::ReportAuthority,
+            authoritative_reports::ReportAuthority,
+            signed_server_report::{Report, ServerDataClaim},
             state::{DirectiveScope, ReplicatedState, Retirement},
         },
     },

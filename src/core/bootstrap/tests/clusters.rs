@@ -1,7 +1,7 @@
 //! Tests of which reports about a cluster are trusted, and of conflicts between two clusters.
 
 use super::*;
-use crate::bootstrap::replicated::report_authority::ReportAuthority;
+use crate::bootstrap::replicated::authoritative_reports::ReportAuthority;
 
 /// Unsolicited state is not trusted. The agent requests it from the apparent sender, with a nonce that only that member
 /// receives.

@@ -9,7 +9,7 @@ use std::{
 
 use super::probe::Probes;
 use crate::{
-    gossip::{context::GossipContext, identity::peer::Peer, timing::Timing},
+    gossip::{context::GossipContext, identity::peer::Peer, timing_profiles::Timing},
     node::NodeId,
 };
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::gossip::{
     context::GossipContext,
     identity::peer::Peer,
-    timers::{GossipTimers, TimerEvent},
+    timer_queue::{GossipTimers, TimerEvent},
 };
 
 /// Returns the member that this node should probe in the current period, or `None` if it is alone.

@@ -39,7 +39,7 @@ use crate::{
             partition_recovery,
             rumours::{self, Rumour},
         },
-        timers::{TimerDelay, TimerEvent},
+        timer_queue::{TimerDelay, TimerEvent},
     },
     membership::MemberStatus,
     node::{Epoch, NodeId},

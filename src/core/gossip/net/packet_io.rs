@@ -10,10 +10,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    address_validation::AddressValidator,
+    anti_amplification::AddressValidator,
     dial_queue::{CONNECT_TIMEOUT, DialQueue, DialStats, QueuedDial},
-    retry::{AttemptOutcome, RequestRetries},
-    tcp_exchange::{FinishedDial, InboundRequest},
+    request_fallbacks::{AttemptOutcome, RequestRetries},
+    tcp_results::{FinishedDial, InboundRequest},
 };
 use crate::{
     bootstrap::incompatible_peers::PeerProtocolMismatch,

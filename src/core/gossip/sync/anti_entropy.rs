@@ -13,8 +13,8 @@ use crate::{
         identity::peer::Peer,
         members::MemberTable,
         swim::foca_adapter::Backlog,
-        timers::{SyncScheduleId, TimerDelay, TimerEvent},
-        timing::Timing,
+        timer_queue::{SyncScheduleId, TimerDelay, TimerEvent},
+        timing_profiles::Timing,
     },
     node::NodeId,
 };

@@ -5,7 +5,7 @@ use crate::gossip::{
     action::{Action, Dissemination},
     context::GossipContext,
     swim::member::{MemberState, SwimStatus},
-    timers::{TimerDelay, TimerEvent},
+    timer_queue::{TimerDelay, TimerEvent},
 };
 
 /// Maximum number of members dialled per merge because the peer lists them as alive while this node considers them

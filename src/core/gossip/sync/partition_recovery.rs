@@ -19,7 +19,7 @@ use crate::{
         identity::peer::Peer,
         members::{LastContact, MemberLiveness, MemberTable},
         swim::member::{MemberState, SwimStatus},
-        timers::{TimerDelay, TimerEvent},
+        timer_queue::{TimerDelay, TimerEvent},
     },
     membership::MemberStatus,
     node::NodeId,

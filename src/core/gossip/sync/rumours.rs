@@ -17,7 +17,7 @@ use crate::{
                 DIGEST_LEN, GenerationProof, LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof,
             },
         },
-        net::address_validation::is_echo_or_cookie,
+        net::anti_amplification::is_echo_or_cookie,
     },
     membership::{Coordinate, ImpossibleCoordinate},
     node::{Epoch, NodeId},

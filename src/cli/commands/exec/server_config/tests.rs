@@ -6,7 +6,7 @@ use clap::FromArgMatches as _;
 use serde_json::json;
 
 use super::*;
-use crate::servers::launch::setting;
+use crate::servers::launch::setting_origin;
 
 const CLUSTER: &str = "--name=a --initial-advertise-peer-urls=http://10.0.0.1:2380 \
     --initial-cluster=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 --initial-cluster-token=c1 --initial-cluster-state=new";
@@ -241,7 +241,7 @@ struct ServerConfigFixture {
 impl ServerConfigFixture {
     fn new(kind: Kind) -> Self {
         let name = format!("chronik-exec-{}-{:?}", std::process::id(), std::thread::current().id());
-        let dir = setting::resolve(std::env::temp_dir()).join(name.replace(['(', ')'], ""));
+        let dir = setting_origin::resolve(std::env::temp_dir()).join(name.replace(['(', ')'], ""));
         fs::create_dir_all(dir.join("data")).unwrap();
         Self { kind, dir, has_data: false }
     }

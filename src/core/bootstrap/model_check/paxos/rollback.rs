@@ -10,7 +10,7 @@ use super::harness::{Node, bootstrapped_state, find_violation, live_peer};
 use crate::bootstrap::{
     BootstrapRecord, DirectiveScope, PeerView, ReplicatedState, ServerReport,
     fixture::{config, id, key, name},
-    storage::server_data,
+    storage::data_progress,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +185,7 @@ impl Model {
             }
             (Mutant::OpensBeforeSaving, _) => machine.rollback_guard.mark_durable(),
             (Mutant::PublishesWhileWaiting, _) => {
-                server_data::record_server_data(
+                data_progress::record_server_data(
                     &mut machine.paxos,
                     &mut machine.inputs,
                     Some(&cluster),

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::node::Node;
+use super::erlang_eval::Node;
 use crate::servers::{driver::Fault, health::Replication};
 
 /// The result of inventory.erl.

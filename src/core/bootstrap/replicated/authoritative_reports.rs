@@ -4,7 +4,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{
-    node_report::{GroupReport, Report, ReportRef, ServerDataClaim, VoterListGeneration},
+    signed_server_report::{GroupReport, Report, ReportRef, ServerDataClaim, VoterListGeneration},
     state::{DirectiveScope, ReplicatedState},
 };
 use crate::{

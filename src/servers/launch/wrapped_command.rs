@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     error::ExecError,
-    setting::{Setting, config_error},
+    setting_origin::{Setting, config_error},
 };
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];

@@ -5,7 +5,7 @@ use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
     decision::{inputs::DecisionInputs, instruction::Decision},
     paxos::instance::PaxosInstance,
-    replicated::node_report::ServerDataClaim,
+    replicated::signed_server_report::ServerDataClaim,
     server_report::ServerReport,
 };
 

@@ -56,7 +56,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
-    use crate::dns::exchange::Transport;
+    use crate::dns::single_query::Transport;
 
     fn conf(search: &[&str], ndots: u8) -> ResolvConf {
         let name = |text: &&str| Name::from_ascii(text).unwrap();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::{
     VouchRefused,
     directive::{DirectiveAction, GoneTarget},
-    tombstone::{ForgetRefused, LastNodeGeneration, NodeTombstone},
+    forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone},
 };
 use crate::{
     bootstrap::{

@@ -14,7 +14,7 @@ use crate::{
         operator::directive::Directive,
         paxos::certificate::Certificate,
         replicated::{
-            node_report::Report,
+            signed_server_report::Report,
             state::{DirectiveScope, ReplicatedState, Retirement},
         },
         storage::record::BootstrapRecord,

@@ -1,8 +1,8 @@
 //! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
-    Config, admission, builder::ConfigBuilder, error::ConfigError, flags::FLAGS, replace_failed, retry_join,
-    runtime_change::Change, validate,
+    Config, admission, builder::ConfigBuilder, changed_flag::Change, error::ConfigError, flags::FLAGS,
+    replace_failed, retry_join, validate,
 };
 
 impl Config {

@@ -7,25 +7,25 @@ use super::{
     cluster::{Cluster, initial_config::ClusterId},
     config::Config,
     decision::{
-        DecisionOutcome, admission_status::AdmissionStatus, empty_data_check::EmptyDataRequests,
-        inputs::EmptyDataCheckStatus, own_cluster, reason::Reason,
+        DecisionOutcome, admission_status::AdmissionStatus, cluster_selection,
+        empty_data_check::EmptyDataRequests, inputs::EmptyDataCheckStatus, reason::Reason,
     },
     incompatible_peers::ProtocolCheckResults,
     legacy::id_replacement,
     message::{Body, EmptyDataProbe, ReplicatedStateResponse},
     operator::{
-        self, DataLoss, OverrideRefused, author::Author, directive::DirectiveAction, node_removal,
+        self, DataLoss, OverrideRefused, author::Author, departed_node_checks, directive::DirectiveAction,
         override_reply::OverrideReply,
     },
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
     replicated::{
         anti_entropy::StateSyncAction,
-        node_report::{GroupReport, ListIndex},
+        signed_server_report::{GroupReport, ListIndex},
         state::ReplicatedState,
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef},
     storage::{
-        server_data,
+        data_progress,
         start_history::{EmptyServerClass, StartHistory},
     },
     timers::MAX_PEERS_PER_BATCH,
@@ -57,7 +57,7 @@ impl Bootstrap {
         if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
-        if own_cluster::bypasses_founders(founders, &self.inputs, self.outcome.cluster.as_ref()) {
+        if cluster_selection::bypasses_founders(founders, &self.inputs, self.outcome.cluster.as_ref()) {
             return Err(OverrideRefused::Nobody);
         }
         let certificate = operator::build_override(
@@ -88,7 +88,7 @@ impl Bootstrap {
         if report.has_state {
             self.inputs.end_wait();
         }
-        let report = server_data::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
+        let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
         self.inputs.set_server(report);
         self.finish_input(now);
     }
@@ -158,8 +158,8 @@ impl Bootstrap {
         let record = self.paxos.record();
         let active = record.active_clusters();
         let is_alive = |id| self.inputs.is_alive(id);
-        let known =
-            own_cluster::select_own_cluster(record, &self.inputs, &active).or(self.inputs.pinned_cluster());
+        let known = cluster_selection::select_own_cluster(record, &self.inputs, &active)
+            .or(self.inputs.pinned_cluster());
         if let Some(known) = known.filter(|known| *known != reported) {
             return Err(ReportRefused::OtherCluster { reported, known });
         }
@@ -245,7 +245,7 @@ impl Bootstrap {
     /// Runs after every input: synchronises with peers, advances the ballot and recomputes the decision.
     pub(super) fn finish_input(&mut self, now: Instant) {
         self.timers.clear_deadline();
-        node_removal::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
+        departed_node_checks::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         let active = self.paxos.record().active_clusters();
         let state = self.paxos.replicated_state();
@@ -289,7 +289,7 @@ impl Bootstrap {
     fn record_server_state(&mut self, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
-        let selected = own_cluster::select_own_cluster(record, &self.inputs, &active);
+        let selected = cluster_selection::select_own_cluster(record, &self.inputs, &active);
         let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
         let to_ask = self.rollback_guard.advance(cluster.as_ref(), record, &self.inputs, now);
         let is_guarded =
@@ -297,7 +297,7 @@ impl Bootstrap {
         self.timers.wake_at(self.rollback_guard.retry_at());
         to_ask.into_iter().for_each(|id| self.request_state(id));
         let is_renamed = !is_guarded && id_replacement::update_report(&mut self.paxos, &self.inputs);
-        if server_data::record_server_data(&mut self.paxos, &mut self.inputs, cluster.as_ref(), is_guarded)
+        if data_progress::record_server_data(&mut self.paxos, &mut self.inputs, cluster.as_ref(), is_guarded)
             || is_renamed
         {
             self.broadcast_state();

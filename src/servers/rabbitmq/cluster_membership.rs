@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::node::Node;
+use super::erlang_eval::Node;
 use crate::servers::driver::Fault;
 
 /// The result of status.erl. Both sets are empty while the node is starting, stopping or paused.

@@ -23,7 +23,7 @@ use super::{
     members::MemberLiveness,
     net::{
         packet_io::Datagram,
-        tcp_exchange::{DIAL_DROPPED_ERROR, InboundRequest},
+        tcp_results::{DIAL_DROPPED_ERROR, InboundRequest},
     },
     output::{DialError, Event, ExchangeId},
     swim::{
@@ -37,7 +37,7 @@ use super::{
         anti_entropy::{self, ScheduledSync, SyncStep, spare_rumour_capacity},
         rumours::{Evidence, Rumour},
     },
-    timers::{Lateness, TimerDelay, TimerEvent},
+    timer_queue::{Lateness, TimerDelay, TimerEvent},
 };
 use crate::{
     node::NodeId,

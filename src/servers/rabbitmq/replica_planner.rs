@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::inventory::{Group, GroupKind, Inventory};
+use super::replica_placement::{Group, GroupKind, Inventory};
 
 /// The input of execute.erl: phases of concurrent steps. A phase starts only if all earlier steps succeeded.
 pub(super) type Plan<'a> = Vec<Vec<Step<'a>>>;

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::{snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
 use crate::{
-    api::diagnosis::observations::Observations,
+    api::diagnosis::voter_states::Observations,
     gossip::DialStats,
     machine::{Machine, Seed},
     membership::Membership,
