@@ -134,7 +134,8 @@ async fn run_until_restart(
     }
 }
 
-/// Checks that the node name, endpoints and tags fit into a gossip record, as is done at startup.
+/// Checks that the node name, endpoints and tags fit into the member entry that is gossiped to other nodes, as is done
+/// at startup.
 ///
 /// # Errors
 /// Fails if they are too large.
@@ -324,7 +325,8 @@ impl Agent {
     }
 }
 
-/// Runs the reconciler or, on an agent without a driver, only its check for data loss.
+/// Runs the task that polls the local server and manages its cluster's membership. Without `--server`, only checks
+/// whether voters have lost their data.
 async fn monitor_servers(reconciler: Option<Reconciler>, handle: Handle) -> FinishedTask {
     match reconciler {
         Some(reconciler) => reconciler.run().await,
@@ -342,13 +344,13 @@ enum FinishedTask {
 /// The persistent state with which the node starts.
 struct StartupState {
     node: NodeRecord,
-    /// The epoch of the previous start, if one was recorded.
+    /// The node's start counter (epoch) at the previous start, if one was recorded.
     previous_epoch: Option<Epoch>,
     /// The reason why the stored state is unusable, if it is. The node then does not vote in bootstrap.
     fault: Option<StateError>,
 }
 
-/// Creates the handle of `event_loop`, which also reads the state that is not part of the snapshots.
+/// Creates the handle of `event_loop`, which also reads the agent state that is published outside `Snapshot`.
 fn connect_handle(
     event_loop: &EventLoop,
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -361,8 +363,8 @@ fn connect_handle(
     handle
 }
 
-/// Persists a new epoch for this start, before any other node can learn of it. If the stored state is unreadable, it is
-/// left untouched and the node runs under a temporary id.
+/// Persists this start's epoch (the node's start counter), before any other node can learn of it. If the stored state
+/// is unreadable, it is left untouched and the node runs under a temporary id.
 fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
     let known = match state.node() {

@@ -375,7 +375,7 @@ pub struct ForgetResponse {
     /// The id of the member that was removed from the member list.
     pub forgotten: NodeId,
     /// True if bootstrap still counts the member as a server, because it may have voted. `POST /v1/bootstrap/vouch`
-    /// ends that.
+    /// stops it from being counted.
     pub counts: bool,
 }
 

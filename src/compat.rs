@@ -157,7 +157,7 @@ pub(crate) mod snapshot {
         wire::{KeyState, MemberKeys},
     };
 
-    /// A cache of response bodies. Snapshots no longer carry one.
+    /// A cache of response bodies. It is no longer part of the agent's published state (`Snapshot`).
     #[derive(Debug, Default)]
     pub struct Rendered {
         /// `GET /v1/members` without filters.

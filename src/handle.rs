@@ -70,7 +70,7 @@ pub enum Command {
     },
     /// Record the driver's latest observation of the local server.
     See {
-        /// The server's state, as published in snapshots.
+        /// The server's state, to be published as part of the agent's state.
         seen: Box<PolledServerStatus>,
         /// True if the server failed several polls in a row, or is in the wrong cluster.
         is_silent: bool,
@@ -81,7 +81,7 @@ pub enum Command {
     Council(MembershipRpcCommand),
     /// A request caused by a configuration change.
     Configure(ConfigureCommand),
-    /// An operator directive to keep or retire one of the clusters that have this cluster name.
+    /// An operator's command to keep or retire (give up) one of the clusters that share this agent's cluster name.
     Resolve {
         /// The id of the cluster to keep or retire.
         cluster_id: ClusterId,
@@ -89,25 +89,26 @@ pub enum Command {
         verdict: ClusterResolution,
         /// The operator's name, if given.
         by: Option<PersonName>,
-        /// The reply, sent once the directive is persisted or rejected.
+        /// The reply, sent once the operator's command is persisted or rejected.
         reply: Reply<(), ResolveRefused>,
     },
-    /// An operator directive that declares a node or address permanently gone.
+    /// An operator's command that declares a node or address permanently gone.
     Vouch {
         /// The node or address that is gone.
         gone: GoneTarget,
         /// The operator's name, if given.
         by: Option<PersonName>,
-        /// The reply, sent once the directive is persisted or rejected.
+        /// The reply, sent once the operator's command is persisted or rejected.
         reply: Reply<(), VouchRefused>,
     },
-    /// An operator directive to remove a failed or departed member from every node's member list.
+    /// An operator's command to remove a failed or departed member from every node's member list.
     Forget {
         /// The member to remove.
         id: NodeId,
         /// The operator's name, if given.
         by: Option<PersonName>,
-        /// The reply, sent once persisted or rejected: true if the member still counts as a server in bootstrap.
+        /// The reply, sent once the removal is persisted or rejected: true if the member still counts as a server in
+        /// bootstrap.
         reply: Reply<bool, ForgetRefused>,
     },
     /// Record the local server's report that its cluster exists, and who its voters are.
@@ -117,7 +118,7 @@ pub enum Command {
         /// The reply, sent once the report is persisted or rejected.
         reply: Reply<(), ReportRefused>,
     },
-    /// An operator directive that forces a bootstrap with the given founders.
+    /// An operator's command that forces a bootstrap with the given founders.
     Override {
         /// The nodes that will bootstrap the new cluster.
         founders: BTreeSet<NodeId>,
@@ -160,12 +161,12 @@ pub enum Command {
     },
 }
 
-/// An operator's choice to keep or retire a cluster.
+/// An operator's choice to keep or retire (give up) a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterResolution {
     /// Keep this cluster, and retire all others with the same name.
     Keep,
-    /// Retire this cluster.
+    /// Give up this cluster.
     Over,
 }
 
@@ -185,13 +186,13 @@ pub struct Handle {
     commands: mpsc::Sender<Command>,
     /// The local server's health, updated before each [`Command::See`].
     pub(crate) server_health: watch::Sender<ServerHealth>,
-    /// The members' agent versions, updated before each snapshot in which the membership changed.
+    /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
 }
 
 impl Handle {
-    /// Creates a handle from an agent's snapshot and command channels.
+    /// Creates a handle from the channels that carry an agent's published state and its commands.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
         Self {
             snapshots,
@@ -202,12 +203,12 @@ impl Handle {
         }
     }
 
-    /// Returns the latest snapshot.
+    /// Returns the agent's latest published state.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshots.borrow().clone()
     }
 
-    /// Waits for the first snapshot that satisfies `ready`, starting with the current one.
+    /// Waits for the agent's published state to satisfy `ready`, which it may do already.
     ///
     /// # Errors
     /// `Stopped` if the agent stops first.

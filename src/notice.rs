@@ -14,7 +14,7 @@ use crate::{membership::MemberStatus, node::NodeId, string_enum::StringEnum};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;
-/// Number of notices kept in the history, enough for a night of incidents.
+/// Number of operator events (notices) kept in the history, enough for a night of incidents.
 const HISTORY_CAPACITY: usize = 256;
 
 /// The event type of a notice, as named in logs and in `--on`.
@@ -87,7 +87,7 @@ impl StringEnum for EventName {
     }
 }
 
-/// The template of a notice. In its texts, a name in braces is a placeholder.
+/// The template of a notice, which is an event reported to operators. In its texts, a name in braces is a placeholder.
 #[derive(Debug, Clone, Copy)]
 pub struct NoticeRow {
     /// The event type.

@@ -83,7 +83,7 @@ pub(crate) struct Reconciler {
 struct ReportedVoterList {
     cluster_id: ClusterId,
     list: VoterMap,
-    /// The configuration index of the accepted voter list at the time of the report.
+    /// The version of the voter list that the agent had accepted when it made this report.
     config_index: u64,
 }
 

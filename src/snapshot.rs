@@ -27,8 +27,8 @@ pub use crate::{counters::Counters, wire::EncryptionStatus};
 /// cannot gain fields.
 pub(crate) type MemberVersions = BTreeMap<NodeId, Arc<str>>;
 
-/// The voters whose agents have confirmed that their server lost its data. Published separately, like
-/// [`MemberVersions`].
+/// The voters whose agents have confirmed that their server lost its data. Published separately from the rest of the
+/// agent's state, like [`MemberVersions`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LostVoters {
     pub(crate) confirmed: BTreeSet<NodeId>,
@@ -47,7 +47,7 @@ impl LostVoters {
         snapshot.membership.members.values().filter(is_candidate).map(|member| member.id).collect()
     }
 
-    /// Returns the confirmed voters that are still without data in `snapshot`.
+    /// Returns the voters whose data loss was confirmed, and that still have no data according to `snapshot`.
     pub(crate) fn voters(&self, snapshot: &Snapshot) -> BTreeSet<NodeId> {
         if self.confirmed.is_empty() {
             BTreeSet::new()
@@ -86,7 +86,7 @@ pub struct Snapshot {
     pub joined: bool,
     /// True while the agent is leaving the cluster.
     pub leaving: bool,
-    /// Time at which this snapshot was taken.
+    /// Time at which this view of the agent's state was captured.
     pub taken: Instant,
 }
 
@@ -155,18 +155,18 @@ pub(crate) fn printable_time(time: SystemTime) -> SystemTime {
 /// Statistics on writes of the node's persistent state since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StateWriteStats {
-    /// Number of finished writes, including failed ones.
+    /// Number of finished writes of the node's state file, including failed ones.
     pub ended: u64,
-    /// Number of failed writes.
+    /// Number of failed writes of the node's state file.
     pub failed: u64,
-    /// Total time spent writing.
+    /// Total time spent writing the node's state file.
     pub took: Duration,
 }
 
 /// The latest results from the seed providers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
-    /// A version number that increases with every change.
+    /// A version number that increases with every change to a seed provider's status.
     pub index: u64,
     /// One report per `--retry-join`, in the order given.
     pub providers: Vec<ProviderReport>,

@@ -13,7 +13,7 @@ use crate::{
     validate::MAX_ADDRS,
 };
 
-/// Size limit of a document: [`MAX_ADDRS`] names of the maximum length, which is 253.
+/// Size limit of an address list from a file or command: [`MAX_ADDRS`] names of the maximum length, which is 253.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 
 /// Limit on the values in a JSON document, which take many times their size in memory. Allows one Prometheus group with
@@ -23,13 +23,14 @@ const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 /// Number of invalid entries that are reported individually.
 const MAX_REPORTED: usize = 8;
 
-/// Parses a document without resolving names, and returns its problems.
+/// Parses an address list without resolving names, and returns its problems.
 #[cfg(feature = "file")]
 pub(crate) fn problems(document: &[u8]) -> Vec<String> {
     ParsedAddressList::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
 }
 
-/// Parses a document and resolves the names in it. If `port` is set, it overrides the port of every address.
+/// Parses an address list from a file or command and resolves the names in it. If `port` is set, it overrides the port
+/// of every address.
 ///
 /// # Errors
 /// Returns a message that completes "the document ".
@@ -51,7 +52,7 @@ pub(crate) async fn seeds(
     Ok(Seeds { warnings, ..seeds })
 }
 
-/// The addresses parsed from a document.
+/// The addresses parsed from a seed file or a command's output.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ParsedAddressList {
     /// The valid addresses, in document order.
@@ -62,7 +63,7 @@ struct ParsedAddressList {
     seen: BTreeSet<String>,
     /// Number of entries that are not valid addresses.
     invalid: usize,
-    /// True if there are more than [`MAX_ADDRS`] addresses.
+    /// True if the list has more than [`MAX_ADDRS`] addresses.
     is_truncated: bool,
 }
 

@@ -71,7 +71,8 @@ impl Source for FileSourceSpec {
 struct Provider {
     spec: FileSourceSpec,
     resolver: HostNameResolver,
-    /// Held while the file is being read, so that a hung disk blocks one thread rather than one more on every poll.
+    /// A permit held while the seed file is being read, so that a hung disk blocks one thread rather than one more on
+    /// every poll.
     read_permit: Arc<Semaphore>,
 }
 

@@ -19,7 +19,7 @@ use crate::{
 
 const NAME: &str = "static";
 
-/// The provider's only key. A spec without any keys is treated as the value of this one.
+/// The `static` provider's only key. A plain address list, without `KEY=`, is treated as its value.
 pub(crate) const ADDRS: &str = "addrs";
 
 /// This provider's entry in the registry.

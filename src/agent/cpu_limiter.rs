@@ -12,15 +12,16 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::os::quota::{QuotaUsage, source_key};
 
-/// Burst allowance of CPU time per source. A join by a node that knows 10,000 members uses half of it.
+/// Burst allowance of CPU time per source IP address. A join by a node that knows 10,000 members uses half of it.
 const BURST_ALLOWANCE: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
-/// Divisor for a source's sustained share of event-loop time: a quarter.
+/// Divisor that limits one source IP address to a quarter of the event loop's time in the long run.
 const SHARE_DIVISOR: u32 = 4;
 /// Target maximum duration of one event loop iteration, so that probes and clients wait no longer than a network round
 /// trip.
 const TARGET_ITERATION_TIME: Duration = Duration::from_millis(20);
-/// Maximum number of tracked sources. When the table is full, the one with the least recent usage is evicted.
+/// Maximum number of source IP addresses whose CPU use is tracked. When the table is full, the one with the least
+/// recent usage is evicted.
 const MAX_SOURCES: usize = 1_024;
 /// Minimum interval between log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,7 +52,7 @@ impl SourceCpuUsage {
 }
 
 impl CpuLimiter {
-    /// Returns true if the source is within its allowance, so that its request should be handled.
+    /// Returns true if the address `from` is within its CPU time allowance, so that its request should be handled.
     pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
         let usage = self.sources.get(&source_key(from)).map(|usage| usage.remaining(now));
         if usage.is_none_or(|usage| usage < BURST_ALLOWANCE) {
@@ -69,7 +70,7 @@ impl CpuLimiter {
         false
     }
 
-    /// Charges a source for the CPU time used since `began`.
+    /// Charges the address `from` for the CPU time used since `began`.
     pub(super) fn charge(&mut self, from: IpAddr, began: CpuStopwatch, now: Instant) {
         let took = began.elapsed();
         let from = source_key(from);

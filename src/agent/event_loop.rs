@@ -155,7 +155,8 @@ enum WakeReason {
 }
 
 impl EventLoop {
-    /// Creates the event loop around the state machine, and returns it with the receiver of its snapshots.
+    /// Creates the event loop around the state machine, and returns it with the receiver of the agent state that it
+    /// publishes.
     pub(super) fn new(
         machine: Machine,
         state: StateDir,
@@ -383,8 +384,9 @@ impl EventLoop {
         }
     }
 
-    /// Starts persisting changed state. Waits only for a new epoch, which must be on disk before anything is sent.
-    /// Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does not block gossip.
+    /// Starts persisting changed state. Waits only for a new epoch (the node's start counter), which must be on disk
+    /// before anything is sent. Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does
+    /// not block gossip.
     async fn persist(&mut self, now: Instant) {
         while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
             if let Some(written) = self.persister.wait_for_write().await {
@@ -481,7 +483,8 @@ impl EventLoop {
         }
     }
 
-    /// Restarts as a new node if the state is a copy or outdated, provided that nothing depends on the current id.
+    /// Restarts the agent with a new key and node id if its stored state is a copy or outdated, provided that nothing
+    /// depends on the current id.
     fn renew_key(&mut self) {
         if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
             tracing::warn!(

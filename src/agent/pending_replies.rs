@@ -48,8 +48,8 @@ impl PendingReplies {
         self.leaves.push(reply);
     }
 
-    /// Sends `answer` at the end of this loop iteration. By then the snapshot shows the change, so the client's next
-    /// read sees it, and any state that the reply depends on is on disk.
+    /// Sends `answer` at the end of this loop iteration. By then the agent's published state shows the change, so the
+    /// client's next read sees it, and any state that the reply depends on is on disk.
     pub(super) fn reply_after_iteration<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, answer: T) {
         self.deferred.push(Box::new(move || send(reply, answer)));
     }

@@ -20,7 +20,7 @@ use crate::{
 /// Delay before a failed write is retried: short for an operator who has just freed space, but no load on the disk.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A finished write and its result.
+/// A finished write of the node's persistent state, and its result.
 pub(super) struct CompletedWrite {
     write: StateWrite,
     result: Result<(), String>,
@@ -41,13 +41,13 @@ struct PendingReset {
     reply: Option<Reply<NodeId, ResetRefused>>,
 }
 
-/// A failed write that is waiting to be retried.
+/// A failed write of the node's persistent state that is waiting to be retried.
 struct FailedWrite {
     save: Box<Save>,
     retry_at: Instant,
 }
 
-/// The writes that are in progress or queued.
+/// The writes of the node's persistent state that are in progress or queued.
 pub(super) struct StatePersister {
     state: Arc<StateDir>,
     /// The write in progress; at most one.
@@ -56,7 +56,7 @@ pub(super) struct StatePersister {
     resets: Vec<PendingReset>,
     /// True once a reset has put the new node's state on disk. This node's state must not overwrite it.
     is_reset: bool,
-    /// Write statistics since the agent started.
+    /// Statistics on state file writes since the agent started.
     pub(super) writes: StateWriteStats,
 }
 
@@ -72,13 +72,13 @@ impl StatePersister {
         }
     }
 
-    /// Returns the time at which a failed write should be retried.
+    /// Returns the time at which a failed write of the state file should be retried.
     pub(super) fn retry_deadline(&self) -> Option<Instant> {
         let refused = self.failed.as_ref().filter(|_| self.is_idle() && !self.is_reset);
         refused.map(|refused| refused.retry_at)
     }
 
-    /// Returns true if no write is in progress.
+    /// Returns true if no write of the state file is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -88,7 +88,7 @@ impl StatePersister {
         self.is_reset
     }
 
-    /// Queues a reset. It takes effect once `record`, the new node's state, is on disk.
+    /// Queues a reset of the agent to a new node. It takes effect once `record`, the new node's state, is on disk.
     pub(super) fn queue_reset(&mut self, record: NodeRecord, reply: Option<Reply<NodeId, ResetRefused>>) {
         self.resets.push(PendingReset { record, reply });
     }
@@ -107,7 +107,7 @@ impl StatePersister {
         self.in_flight.join_next().await?.ok()
     }
 
-    /// Handles the result of a finished write.
+    /// Handles the result of a finished write of the state file.
     pub(super) fn handle_result(
         &mut self,
         written: CompletedWrite,
@@ -137,7 +137,8 @@ impl StatePersister {
         Some(unwritten.map_or(Ok(()), |why| Err(Unwritten(why))))
     }
 
-    /// Returns the next write. A reset has priority, and nothing more is written once it has succeeded.
+    /// Returns the next write of the state file. A reset to a new node has priority, and nothing more is written once
+    /// it has succeeded.
     fn next_write(&mut self, machine: &mut Machine, now: Instant) -> Option<StateWrite> {
         if self.is_reset {
             return None;

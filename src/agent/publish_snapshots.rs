@@ -22,20 +22,23 @@ use crate::{
     },
 };
 
-/// Interval at which a snapshot is published even if nothing has changed, to keep `last_heard` current.
+/// Interval at which the agent's state is published even if nothing has changed, to keep `last_heard` current.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Time by which a refresh may be delayed, so that it can share a wake-up with other work such as a probe.
+/// Time by which the periodic publication of the agent's state may be delayed, so that it can share a wake-up with
+/// other work such as a probe.
 const REFRESH_SLACK: Duration = Duration::from_millis(400);
 /// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
-/// The snapshot publisher. The latest snapshot is stored only in the watch channel.
+/// The publisher of the agent's state for the API and other tasks. The latest `Snapshot` is stored only in the watch
+/// channel.
 pub(super) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
-    /// Published on its own channel because [`Snapshot`] is a public struct that cannot gain fields.
+    /// The local server's health. It is published on its own channel because [`Snapshot`] is a public struct that
+    /// cannot gain fields.
     pub(super) server_health: watch::Sender<ServerHealth>,
     pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
@@ -46,7 +49,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Creates a publisher, and returns it with the receiver of its snapshots.
+    /// Creates a publisher, and returns it with the receiver of the agent state that it publishes.
     pub(super) fn new(
         machine: &Machine,
         about: Arc<AgentStartupInfo>,
@@ -77,12 +80,12 @@ impl Publisher {
         )
     }
 
-    /// Returns the time at which the event loop must wake up to refresh the snapshot.
+    /// Returns the time at which the event loop must wake up to publish the agent's state again.
     pub(super) fn next_deadline(&self) -> Instant {
         self.refresh_at + REFRESH_SLACK
     }
 
-    /// Forces a snapshot to be published in this loop iteration.
+    /// Forces the agent's state to be published in this loop iteration.
     pub(super) fn refresh(&mut self, now: Instant) {
         self.refresh_at = now;
     }
@@ -131,7 +134,7 @@ impl Publisher {
         self.discovery.providers.iter().any(|report| report.answered.is_none())
     }
 
-    /// Returns true if the state has changed since the last snapshot, or a periodic refresh is due.
+    /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
     pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
         let last = self.snapshots.borrow();
         last.membership.index != machine.membership().index
@@ -140,8 +143,8 @@ impl Publisher {
             || now >= self.refresh_at
     }
 
-    /// Publishes a snapshot and logs the changes since the previous one. `leave_by` is the leave deadline, if the agent
-    /// is leaving.
+    /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if
+    /// the agent is leaving.
     pub(super) fn publish(
         &mut self,
         machine: &Machine,
@@ -199,7 +202,7 @@ fn server_index(snapshot: &Snapshot) -> Option<u64> {
     snapshot.server.as_ref().map(|server| server.index)
 }
 
-/// Builds a snapshot of the current state.
+/// Builds a read-only view of the agent's current state.
 fn snapshot(
     machine: &Machine,
     about: &Arc<AgentStartupInfo>,
@@ -232,7 +235,8 @@ fn dial_usage(DialStats { in_flight, waiting, given_up }: DialStats) -> Vec<Quot
     vec![under_way, QuotaUsage { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
 }
 
-/// Logs at debug level each member that is new or whose status or epoch changed. Notices summarise the same changes.
+/// Logs at debug level each member that is new or has restarted or has a new status. The events reported to operators
+/// summarise the same changes.
 fn log_changes(before: &Membership, after: &Membership) {
     for (id, member) in &after.members {
         let before = before.members.get(id);

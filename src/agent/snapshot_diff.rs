@@ -26,7 +26,8 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// Number of consecutive failures after which a provider is reported as down.
 const PROVIDER_FAILURE_THRESHOLD: u32 = 3;
 
-/// The last reported state, and the timing of changes that have not been reported yet.
+/// A tracker that turns changes in the agent's state into events for operators. It holds the last reported state, and
+/// the timing of unreported changes.
 #[derive(Debug)]
 pub(super) struct SnapshotDiffer {
     /// Time at which the agent started or the cluster was established, whichever is later.
@@ -50,7 +51,7 @@ struct MemberStatusChanges {
     joined: Vec<Subject>,
     left: Vec<Subject>,
     failed: Vec<Subject>,
-    /// Time of the earliest change.
+    /// Time of the earliest of these status changes.
     since: Option<Instant>,
 }
 
@@ -80,7 +81,7 @@ impl SnapshotDiffer {
         .collect()
     }
 
-    /// Compares the snapshot `next` with its predecessor `last`, and returns the notices that are now due.
+    /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
     pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let mut notices = Vec::new();

@@ -30,8 +30,8 @@ pub struct Bootstrap {
     /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub me: Option<LocalClusterRole>,
-    /// The founders (initial members), sorted by ordinal. Absent if the decision is `wait` or `conflict`, so that no
-    /// server uses them by mistake.
+    /// The founders (initial members), sorted by member number (`ordinal`). Absent if the decision is `wait` or
+    /// `conflict`, so that no server uses them by mistake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<Founder>>,
     /// The current voters; absent if the decision is `wait` or `conflict`.
@@ -57,7 +57,7 @@ pub struct Bootstrap {
     /// `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clusters: Option<Vec<ClusterId>>,
-    /// The operator directives known to this agent.
+    /// The operators' manual interventions in bootstrap that are known to this agent.
     #[serde(flatten)]
     pub words: OperatorDirectives,
     /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
@@ -127,15 +127,16 @@ pub struct LocalClusterRole {
     pub founder: bool,
     /// True if the server is a voter.
     pub voter: bool,
-    /// The server's number, which is the same on every node and never reused. Founders are numbered from 1. Other
-    /// servers get a number on admission if the server software uses numbers; otherwise this is null.
+    /// The server's small integer id, such as ZooKeeper's `myid`, which is the same on every node and never reused.
+    /// Founders are numbered from 1. Other servers get a number on admission if the server software uses numbers;
+    /// otherwise this is null.
     pub ordinal: Option<u16>,
 }
 
 /// A founder: one of the cluster's initial members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Founder {
-    /// The founder's number, starting at 1. It is the same on every node.
+    /// The founder's small integer id, such as ZooKeeper's `myid`, starting at 1. It is the same on every node.
     pub ordinal: u16,
     /// The node id of the founder's agent.
     pub id: NodeId,
@@ -150,7 +151,7 @@ pub struct Founder {
 /// A voter, with the details that this agent knows about it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Voter {
-    /// The voter's number, as described for `me.ordinal`.
+    /// The voter's small integer id, such as ZooKeeper's `myid`; see `me.ordinal`.
     pub ordinal: Option<u16>,
     /// The node id of the voter's agent; null if the voter was reported by an endpoint that no known agent advertises.
     pub id: Option<NodeId>,
@@ -243,7 +244,8 @@ pub struct ServerRequest {
     /// True if this is a one-off report, so that missing heartbeats do not mark the server as down.
     #[serde(default)]
     pub once: bool,
-    /// True if the server is about to start with the returned decision. The agent records the start before it responds.
+    /// True if the server is about to start according to the bootstrap decision in the response. The agent records the
+    /// start before it responds.
     #[serde(default)]
     pub begun: bool,
     /// The start counter stored with the server's data, which increases with every start. A lower value than the agent
@@ -275,7 +277,7 @@ pub struct EstablishedRequest {
 }
 
 /// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. If `ordinal` accompanies `id` or
-/// `endpoint`, it sets that voter's number.
+/// `endpoint`, it sets that voter's small integer id, such as ZooKeeper's `myid`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VoterRequest {
@@ -320,7 +322,8 @@ pub struct ResetRequest {
     /// True to reset the agent even if its cluster is established.
     #[serde(default)]
     pub i_will_lose_data: bool,
-    /// The cluster to retire. If omitted, this agent discards its bootstrap state and becomes a new node.
+    /// The id of the cluster to retire (give up). If omitted, this agent discards its bootstrap state and becomes a new
+    /// node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 }
@@ -337,7 +340,7 @@ pub struct ResetAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ResetAnswer", description = "The response to `POST /v1/bootstrap/reset`.")]
 pub(crate) struct ResetResponse {
-    /// The extent of the reset. Some earlier agents omit it.
+    /// Whether the reset gave up one cluster or all bootstrap state. Some earlier agents omit it.
     #[serde(default)]
     pub(crate) forgotten: Option<ResetScope>,
     /// The agent's new identity.
@@ -345,12 +348,12 @@ pub(crate) struct ResetResponse {
     pub(crate) answer: ResetAnswer,
 }
 
-/// The scope of a reset.
+/// How much of an agent's bootstrap state a reset discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "Forgotten")]
 pub enum ResetScope {
-    /// One cluster was retired. The agent keeps its id and any other cluster.
+    /// One cluster was retired (given up). The agent keeps its id and any other cluster.
     Rival,
     /// All bootstrap state was discarded. The agent continues as a new node.
     Everything,

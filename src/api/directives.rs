@@ -22,7 +22,7 @@ pub struct OperatorDirectives {
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouched: Vec<GoneAgentDirective>,
-    /// The directives that keep or retire clusters with this name; absent if there are none.
+    /// Operators' choices to keep or give up clusters that share this agent's cluster name; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resolved: Vec<ResolveDirective>,
 }
@@ -33,12 +33,12 @@ pub struct OperatorDirectives {
 pub struct OverrideDirective {
     /// The id of the cluster that the override creates.
     pub cluster_id: ClusterId,
-    /// The operator, node and time of the directive.
+    /// Who issued the override, on which node and when.
     #[serde(flatten)]
     pub said: DirectiveOrigin,
     /// The node ids of the new cluster's founders.
     pub founders: Vec<NodeId>,
-    /// The clusters that the override retires.
+    /// The clusters that the override replaces, which are given up.
     pub ends: Vec<ClusterId>,
     /// True if every founder has accepted the override, so that it is in effect.
     pub complete: bool,
@@ -55,10 +55,10 @@ pub struct MissingFounder {
     pub name: NodeName,
     /// The founder's reason for not accepting, phrased to follow its name; null if it has not responded.
     pub why: Option<String>,
-    /// True if an operator must repeat the override on this founder's own agent. Without a gossip encryption key, a
-    /// directive from another node cannot be trusted.
+    /// True if an operator must repeat the override on this founder's own agent. Without a gossip encryption key, an
+    /// override issued on another node cannot be trusted.
     pub unsaid: bool,
-    /// The clusters known to this founder that the override does not retire.
+    /// The clusters known to this founder that the override does not replace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub knows: Vec<ClusterId>,
 }
@@ -69,32 +69,32 @@ pub struct MissingFounder {
 pub struct GoneAgentDirective {
     /// The agent's id or address.
     pub gone: String,
-    /// The operator, node and time of the directive.
+    /// Who declared the agent gone, on which node and when.
     #[serde(flatten)]
     pub said: DirectiveOrigin,
 }
 
-/// An operator directive that keeps or retires clusters with this name.
+/// An operator's choice to keep or retire (give up) clusters that share this agent's cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Resolved")]
 pub struct ResolveDirective {
-    /// The cluster to keep; null if the directive only retires a cluster.
+    /// The cluster to keep; null if the operator only gave up a cluster.
     pub keep: Option<ClusterId>,
-    /// The retired clusters.
+    /// The clusters that the operator gave up.
     pub given_up: Vec<ClusterId>,
-    /// The operator, node and time of the directive.
+    /// Who chose to keep or give up the clusters, on which node and when.
     #[serde(flatten)]
     pub said: DirectiveOrigin,
 }
 
-/// The origin of an operator directive: who issued it, on which node and when.
+/// The origin of an operator's manual intervention in bootstrap: who issued it, on which node and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Said")]
 pub struct DirectiveOrigin {
-    /// The node on which the directive was issued.
+    /// The node on which the operator issued the command.
     pub said_at: NodeId,
     /// The operator's name, from the request's `From` header; null if there was none.
     pub by: Option<PersonName>,
-    /// The time at which the directive was issued, by the issuing node's clock.
+    /// The time at which the operator issued the command, by the issuing node's clock.
     pub at: Time,
 }

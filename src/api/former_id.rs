@@ -12,12 +12,14 @@ use crate::{membership::former_id, node::NodeId};
 pub(crate) struct SelfResponse {
     #[serde(flatten)]
     pub(crate) myself: LocalAgentInfo,
-    /// The id that this agent had before its state was migrated; absent if it never had another.
+    /// The id that this agent had before its state file was migrated from an earlier format; absent if it never had
+    /// another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) former_id: Option<NodeId>,
 }
 
-/// Returns the current id of the member that had `id` before its migration, or else `id` itself.
+/// Returns the current id of the member that had `id` before its state file was migrated from an earlier format, or
+/// else `id` itself.
 pub(crate) fn resolve(members: &Members, id: NodeId) -> NodeId {
     former_id::resolve_among(members.members.iter().map(|it| (it.id, &it.tags, it.status.is_active())), id)
 }

@@ -92,8 +92,8 @@ pub struct WaitingServerEntry {
 pub struct VoterChangeRequest {
     /// The agent or member to add, remove or replace, by id or name.
     pub node: String,
-    /// The ticket from a previously returned plan, to execute that plan's first step. If omitted, the request only
-    /// returns a plan and changes nothing.
+    /// The one-time number returned with an earlier plan for this change. Sending it executes that plan's first step.
+    /// If omitted, the request only returns a plan and changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
 }
@@ -117,7 +117,7 @@ pub struct VoterChangeResponse {
     pub verdict: VoterChangeStatus,
     /// A description of the plan, the step that was executed, or the reason for waiting.
     pub text: String,
-    /// The ticket with which to execute the plan. It is valid for one use within two minutes.
+    /// A number to send with the next request in order to execute the plan. It is valid for one use within two minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
     /// The agent whose server should be added next, if a voter is removed to make room for it.
@@ -134,8 +134,8 @@ pub enum VoterChangeStatus {
     Done,
     /// The response describes the planned change; nothing was executed.
     Plan,
-    /// The first step of the plan was executed.
+    /// The first step of the planned membership change was executed.
     Made,
-    /// An earlier step has not taken effect yet.
+    /// An earlier step of the membership change has not taken effect yet.
     Waits,
 }

@@ -292,7 +292,8 @@ pub(crate) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a st
     }
 }
 
-/// Returns the login name of the user running the command, which the agent records with operator directives.
+/// Returns the login name of the user running the command, which the agent records with manual interventions such as a
+/// bootstrap override.
 fn operator_name() -> Option<PersonName> {
     let names = ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(std::env::var_os);
     names.filter_map(|name| name.to_str()?.parse().ok()).next()

@@ -65,7 +65,7 @@ enum ConditionStatus {
 /// The party on whose behalf the bootstrap decision is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DecisionRequester {
-    /// The server itself. The agent records it when it returns a `bootstrap` decision.
+    /// The server itself. The agent records on disk that it gave this server a `bootstrap` decision.
     Server,
     /// A launcher such as `exec`, which reports the server's start separately. Holds the server's id, if known.
     Launcher(Option<String>),

@@ -17,9 +17,9 @@ use super::{
     flags::{FLAGS, find_flag},
 };
 
-/// Size limit of the config file. The longest accepted seed list takes a quarter of it.
+/// Size limit of the config file: four times the size of the longest accepted seed list.
 const MAX_FILE_BYTES: usize = 256 << 10;
-/// Length limit of a key in a message.
+/// Length limit of a config file key that is quoted in an error or warning.
 const MAX_DISPLAYED_KEY_LEN: usize = 80;
 /// Maximum number of warnings kept.
 const MAX_WARNINGS: usize = 16;

@@ -46,9 +46,11 @@ impl fmt::Display for ReplaceFailed {
 pub struct ReapAfter(pub Duration);
 
 impl ReapAfter {
-    /// The minimum, which leaves time for other nodes and operators to notice that the member is gone.
+    /// The shortest time that a failed or departed member stays listed, which leaves time for other nodes and operators
+    /// to notice that the member is gone.
     const MIN: Duration = Duration::from_secs(10);
-    /// The maximum. Longer durations could overflow time arithmetic on some hosts.
+    /// The longest time that a failed or departed member stays listed. Longer durations could overflow time arithmetic
+    /// on some hosts.
     const MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 }
 

@@ -15,7 +15,7 @@ pub use crate::compat::handle_live_config::*;
 /// Capacity of the queue of change requests. Each is handled within milliseconds.
 const MAX_QUEUED_REQUESTS: usize = 16;
 
-/// A snapshot of the live configuration.
+/// The running agent's configuration at one moment.
 #[derive(Debug)]
 pub struct ActiveConfig {
     /// The settings in effect.

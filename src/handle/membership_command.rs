@@ -33,16 +33,16 @@ pub enum MembershipRpcCommand {
         verb: ChangeOperation,
         /// The agent or member to change, by id or name.
         node: String,
-        /// The ticket of a previously returned plan to execute. `None` requests a plan only.
+        /// The one-time number returned with an earlier plan, to execute that plan. `None` requests a plan only.
         ticket: Option<u64>,
         /// The channel for the request's outcome.
         reply: oneshot::Sender<ChangeResponse>,
     },
-    /// Record an operator directive that makes the local server the only voter from now on.
+    /// Record an operator's command that makes the local server the only voter from now on.
     Recover {
         /// The cluster to recover.
         cluster_id: ClusterId,
-        /// The reply, sent once the directive is persisted or rejected.
+        /// The reply, sent once the operator's command is persisted or rejected.
         reply: oneshot::Sender<Result<(), HandleError<ReportRefused>>>,
     },
     /// Respond to a membership change request that another node forwarded.

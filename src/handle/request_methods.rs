@@ -68,8 +68,8 @@ impl Handle {
         self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
     }
 
-    /// Forwards an operator's membership change request to the leader's agent. Without a `ticket`, only a plan is
-    /// requested.
+    /// Forwards an operator's membership change request to the leader's agent. `ticket` is the one-time number of an
+    /// earlier plan to execute; without it, only a plan is requested.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::snapshot::printable_time;
 
-/// Returns true if hyper cannot format the current time, so this fallback must serve the connection.
+/// Returns true if hyper cannot format the current time, so the connection must be served without hyper.
 #[expect(clippy::disallowed_methods, reason = "checks the clock that hyper reads")]
 pub(super) fn is_needed() -> bool {
     let now = SystemTime::now();

@@ -31,7 +31,7 @@ pub(super) fn to_timestamp(about: &AgentStartupInfo, at: Instant) -> Time {
     Time(about.started.wall_at(at).try_into().unwrap_or_default())
 }
 
-/// Returns the time between `at` and the moment the snapshot was taken.
+/// Returns the time between `at` and the moment the agent captured the state in `snapshot`.
 pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
     snapshot.taken.saturating_duration_since(at)
 }

@@ -69,8 +69,8 @@ impl SharedApiState {
 }
 
 impl Api {
-    /// Returns the latest snapshot or, for a long poll, waits for one whose `index` differs from the client's. An index
-    /// larger than the current one comes from a previous run of the agent and counts as changed.
+    /// Returns the agent's latest state or, for a long poll, waits for a state whose `index` differs from the client's.
+    /// An index larger than the current one comes from a previous run of the agent and counts as changed.
     pub(super) async fn snapshot(
         &self,
         query: &Query,

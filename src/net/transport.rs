@@ -111,7 +111,8 @@ pub struct CompletedDial {
     pub(crate) reservation: Option<QuotaReservation>,
 }
 
-/// The quotas on peers' TCP connections and memory use, and the key check that large frames must pass.
+/// The quotas on peers' TCP connections and memory use, and the check that a large frame is encrypted with a known
+/// gossip key.
 #[derive(Debug, Clone)]
 pub struct TransportQuotas {
     gate: Arc<watch::Sender<Gate>>,
@@ -134,7 +135,7 @@ impl TransportQuotas {
         }
     }
 
-    /// Replaces the key check for large frames, after the keyring has changed.
+    /// Replaces the check that a large frame is encrypted with a known gossip key, after the keyring has changed.
     pub(crate) fn set_gate(&self, gate: Gate) {
         self.gate.send_replace(gate);
     }

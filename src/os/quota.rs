@@ -14,7 +14,8 @@ use std::{
 
 pub use crate::compat::os_quota::*;
 
-/// Number of per-source buckets. The hash is keyed, so an attacker cannot force two sources to share one.
+/// Number of hash buckets in which a quota tracks usage by source IP address. The hash is keyed, so an attacker cannot
+/// force two sources to share one.
 const BUCKETS: usize = 512;
 /// Minimum interval between log messages about one quota. Rejections in between are only counted.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -29,7 +29,7 @@ use crate::{
     string_enum::StringEnum as _,
 };
 
-/// The cluster's members and waiting servers, for publication in snapshots.
+/// The cluster's members and waiting servers, to be published as part of the agent's state.
 #[derive(Debug, Default)]
 pub(super) struct ReconcileStatus {
     pub(super) listed: Vec<PolledMemberStatus>,
@@ -136,7 +136,7 @@ impl ChangeApplier {
         Ok(members)
     }
 
-    /// Checks replication, then probes the members in `reported` and surveys their agents.
+    /// Checks replication, then probes the members in `reported` and asks their agents for status reports.
     async fn observe<'a>(
         &mut self,
         capabilities: Ability,
@@ -176,7 +176,7 @@ impl ChangeApplier {
         Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs), safeguards })
     }
 
-    /// Makes a change. A failed change is not retried: the next observation decides again.
+    /// Makes a membership change. A failed one is not retried: the next poll of the cluster decides again.
     async fn apply_and_record(
         &mut self,
         change: &Change,
@@ -228,8 +228,8 @@ impl ChangeApplier {
         if is_here { Ok(()) } else { self.driver.change(&member_change, observation.list.version).await }
     }
 
-    /// Reports a newly added voter and its member number immediately, if the server's configuration has no index. Such
-    /// a configuration may list only numbers, and no other agent would know which node has the new one.
+    /// Reports a newly added voter and its numeric id immediately, if the server's cluster configuration has no log
+    /// index. Such a configuration may list only numbers, and no other agent would know which node has the new one.
     async fn report_new_voter(
         &self,
         change: &Change,

@@ -11,12 +11,13 @@ use crate::{
     snapshot::LostVoters,
 };
 
-/// Interval between checks on an agent without a driver.
+/// Interval between checks for voters that have lost their data, on an agent without `--server`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Asks the agents of all voters without data whether they have lost it, and publishes the result.
+/// Asks the agents of all voters whose servers have no data whether that data was lost, and publishes the result.
 ///
-/// A new survey ends the one in progress, so this must not run concurrently with the reconciler's own surveys.
+/// A new query of other agents ends the one in progress, so this must not run concurrently with the reconciler's own
+/// queries.
 pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     let mut candidates = LostVoters::candidates(&handle.snapshot());
     if !candidates.is_empty() {
@@ -33,7 +34,8 @@ pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     Ok(())
 }
 
-/// Repeats the check until the agent stops. This replaces the reconciler on an agent without a driver.
+/// Repeats the check for voters that have lost their data, until the agent stops. It runs instead of the reconciler on
+/// an agent without `--server`.
 pub(crate) async fn watch(handle: Handle) -> Result<(), Stopped> {
     loop {
         if handle.data_loss.borrow().confirmed.is_empty() {

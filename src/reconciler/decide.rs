@@ -21,7 +21,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The admission policy, with the state that it keeps between observations.
+/// The policy that decides which servers to add, promote or remove, with the state that it keeps between polls.
 #[derive(Debug)]
 pub(super) struct ChangeDecider {
     admission: Admission,
@@ -29,7 +29,7 @@ pub(super) struct ChangeDecider {
     pub(super) policy: MembershipPolicy,
 }
 
-/// A resolved membership change request, or the response to send if it cannot be resolved.
+/// A membership change request whose target has been identified, or the response to send if that failed.
 type ResolvedChangeRequest = Result<OperatorRequest, ChangeResult>;
 
 impl ChangeDecider {
@@ -270,7 +270,7 @@ fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
     }
 }
 
-/// Returns the waiting servers and their reasons, for publication in snapshots.
+/// Returns the waiting servers and their reasons, to be published as part of the agent's state.
 pub(super) fn waiting_servers(
     observation: &ClusterObservation,
     waits: &BTreeMap<NodeId, MembershipWaitReason>,

@@ -37,7 +37,8 @@ pub(crate) struct MembershipPolicy {
     pub(crate) has_gossip_key: bool,
 }
 
-/// The builder of observations. It remembers each member's agent, even after gossip has forgotten that agent.
+/// The builder of the view of the cluster on which membership changes are decided. It remembers each member's agent,
+/// even after gossip has forgotten that agent.
 #[derive(Debug, Default)]
 pub(super) struct ObservationBuilder {
     /// The last known agent of each member, keyed by the server's member id. An agent that gossip has forgotten counts
@@ -45,7 +46,7 @@ pub(super) struct ObservationBuilder {
     agents_by_member: BTreeMap<String, NodeId>,
 }
 
-/// The inputs from which one observation of the cluster is built.
+/// The inputs from which the view of the cluster for one membership decision is built.
 pub(super) struct ObservationInputs<'a> {
     pub(super) kind: Kind,
     pub(super) capabilities: Ability,
@@ -84,7 +85,7 @@ impl ObservationBuilder {
         self.agents_by_member.values().copied().collect()
     }
 
-    /// Builds the observation that the admission policy evaluates.
+    /// Builds the view of the cluster from which the next membership change is decided.
     pub(super) fn build(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
         let members: BTreeMap<ServerId, ClusterMemberEntry> =
             inputs.response.members.iter().filter_map(|member| self.member_entry(inputs, member)).collect();
@@ -147,8 +148,8 @@ impl ObservationInputs<'_> {
         })
     }
 
-    /// Returns the highest member number that each agent has persisted, or `None` if this cluster does not number its
-    /// members.
+    /// Returns the highest member number (such as ZooKeeper's `myid`) that each agent has persisted, or `None` if this
+    /// cluster does not number its members.
     fn ordinals(&self) -> Option<PersistedOrdinals> {
         let has_numbers = self.response.members.iter().any(|member| member.number.is_some());
         let on_disk = self.reports.iter().filter_map(|(node, report)| Some((*node, report.number?)));
@@ -194,8 +195,8 @@ impl ObservationInputs<'_> {
         if is_me || member.votes || has_caught_up { ObservedHealth::CaughtUp } else { ObservedHealth::Up }
     }
 
-    /// Describes an agent for the admission policy. If the agent is down, includes whether all live voters' agents
-    /// agree.
+    /// Describes an agent for the policy that decides membership changes. If the agent is down, includes whether all
+    /// live voters' agents agree.
     fn agent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Agent {
         let gossiped = self.gossip_member(node);
         let is_me = node == self.snapshot.about.id;

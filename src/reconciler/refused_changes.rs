@@ -15,12 +15,12 @@ const FORGET_AFTER: Duration = Duration::from_secs(20);
 /// Minimum time between two leadership transfers by this agent.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
 
-/// The current run of refusals.
+/// A tracker of the server's consecutive refusals of a membership change.
 #[derive(Debug, Default)]
 pub(super) struct RefusalTracker {
     last: Option<(Change, ServerRequestError, Instant)>,
     count: u32,
-    /// Consecutive refusals during which every voter was up.
+    /// Number of consecutive refusals of a membership change during which every voter was up.
     count_while_healthy: u32,
     transferred: Option<Instant>,
 }
@@ -45,14 +45,15 @@ impl RefusalTracker {
         *self = Self { transferred: self.transferred, ..Self::default() };
     }
 
-    /// Describes the refusal if it persists or needs an operator.
+    /// Describes the server's refusal of a membership change, if it persists or needs an operator.
     pub(super) fn problem(&self, now: Instant) -> Option<String> {
         let (change, error, _) = self.current(now)?;
         let persists = matches!(error.fault, Fault::Secret(_)) || self.count >= STUCK_AFTER;
         persists.then(|| format!("the leader cannot {change}: {error}"))
     }
 
-    /// Returns true, at most once per [`TRANSFER_INTERVAL`], if the leader is stuck although every voter is up.
+    /// Returns true, at most once per [`TRANSFER_INTERVAL`], if the leader keeps refusing a change although every voter
+    /// is up, so that its leadership should be transferred.
     pub(super) fn take_transfer(&mut self, now: Instant) -> bool {
         let is_due = self.count_while_healthy >= STUCK_AFTER
             && self.transferred.is_none_or(|at| now >= at + TRANSFER_INTERVAL);

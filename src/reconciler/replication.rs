@@ -11,19 +11,20 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The result of the latest replication check.
 #[derive(Debug, Default)]
 pub(super) struct ReplicationMonitor {
-    /// The time of the check, and the members at that time.
+    /// The time of the latest replication check, and the members at that time.
     checked: Option<(Instant, Vec<ServerMember>)>,
     pending: Option<String>,
     restore_error: Option<String>,
 }
 
 impl ReplicationMonitor {
-    /// Forces a new check on the next call to [`Self::check`].
+    /// Forces a new replication check on the next call to [`Self::check`].
     pub(super) fn invalidate(&mut self) {
         self.checked = None;
     }
 
-    /// Returns what is not replicated yet. A failed check counts as pending.
+    /// Describes a replica that is missing or behind, or the error if the check failed. Returns `None` if replication
+    /// is complete.
     pub(super) async fn check(
         &mut self,
         driver: &dyn Driver,

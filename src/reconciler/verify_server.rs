@@ -22,7 +22,8 @@ pub(super) struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Returns the state and the problem if the poll result must not be used at all.
+    /// Returns the server state and the problem to report if the poll result must be discarded, because it comes from
+    /// another host's server or a separate cluster.
     pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
         self.not_local().or_else(|| Some((LocalServerState::WrongCluster, self.separate_cluster()?)))
     }

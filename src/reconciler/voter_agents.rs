@@ -13,7 +13,7 @@ use crate::{
 pub(super) struct VoterMap {
     kind: Kind,
     voters: Vec<VoterReport>,
-    /// The highest member number, including non-voting members.
+    /// The highest numeric member id (such as ZooKeeper's `myid`), including non-voting members.
     highest_ordinal: Option<u16>,
 }
 
@@ -170,7 +170,8 @@ pub(super) fn agent_by_recorded_address(member: &ServerMember, snapshot: &Snapsh
     voters.filter(is_it).find_map(|voter| voter.id)
 }
 
-/// Returns the agent whose server was assigned this member's number. Numbers are never reused.
+/// Returns the agent whose server was assigned this member's numeric id, such as ZooKeeper's `myid`. These ids are
+/// never reused.
 pub(super) fn agent_by_ordinal(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     voter(member.number?, snapshot)?.id
 }

@@ -35,7 +35,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const _: () =
     assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < SERVER_POLL_TIMEOUT.as_millis());
-/// With the request that precedes it, a change stays within the six seconds that [`Driver::change`] allows.
+/// Timeout for Chronik to commit a membership change. With the request that precedes it, a change stays within the six
+/// seconds that [`Driver::change`] allows.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
 const HEALTH: &str = "/admin/health";
 const VERSION: &str = "/health";
@@ -44,7 +45,8 @@ const ADD: &str = "/admin/add-node";
 const REMOVE: &str = "/admin/remove-node";
 /// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// With fewer members, Chronik removes one only with `force`. The agent has made its own quorum check by then.
+/// The smallest cluster from which Chronik removes a member without `force`. The agent has made its own quorum check
+/// before it forces a removal.
 const MIN_MEMBERS_WITHOUT_FORCE: usize = 4;
 /// Versions that discard their Raft log at startup. With other versions, a restart alone does not hold back changes.
 const VERSIONS_THAT_DISCARD_LOG: &[&str] = &["2.10.0", "2.10.1", "2.10.2", "2.10.3", "2.10.4"];
@@ -68,7 +70,7 @@ struct Version {
 
 #[derive(Debug, Deserialize)]
 struct Status {
-    /// Null without a leader. A reply that lacks the field is not recognised.
+    /// The leader's node id; null without a leader. A reply that lacks the field is not recognised.
     #[serde(deserialize_with = "Option::deserialize")]
     leader_id: Option<u16>,
 }

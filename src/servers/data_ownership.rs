@@ -50,8 +50,8 @@ impl ClusterMatch {
     }
 }
 
-/// Returns the id under which agents adopt a cluster that predates them, derived from the servers' own name for that
-/// cluster.
+/// Returns the id that agents give to a cluster that existed before them. It is derived from the servers' own name for
+/// that cluster.
 pub fn adopted(driver: &dyn Driver, name: &ClusterName, identity: &Identity) -> ClusterId {
     ClusterId::adopted_group(name, driver.kind().word(), &identity.group)
 }

@@ -215,7 +215,8 @@ pub enum MemberChange {
     Remove {
         /// The server's id for the member to remove.
         member: String,
-        /// Other failed members, which may be removed as well if the server can only forget all down members at once.
+        /// Other failed members, which may be removed as well if the server cannot forget one down member without
+        /// forgetting all of them.
         gone: BTreeSet<String>,
     },
     /// Atomically removes a voter and promotes a learner. Only some servers support this.

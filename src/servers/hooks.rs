@@ -196,7 +196,8 @@ impl Driver for Hooks {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Returns the id of the initial configuration, and the empty name for servers that do not name their cluster.
+    /// Returns the cluster names that the `members` hook may report: the id of the initial configuration, or an empty
+    /// name if the server does not name its cluster.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
         vec![initial_config.id().to_string(), String::new()]
     }

@@ -68,7 +68,7 @@ const NOT_LISTED: &str = "the leader has not added this server yet; if this pers
 #[derive(Debug)]
 struct Nats {
     dialer: Dialer,
-    /// `None` if the driver is only used offline, as in `exec`.
+    /// The NATS user that the agent logs in as; `None` if the driver is only used offline, as in `exec`.
     user: Option<User>,
 }
 

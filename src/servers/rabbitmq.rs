@@ -33,7 +33,8 @@ use super::{
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
-/// A joining node counts towards the majority immediately, and can join while other members are down.
+/// The membership rules of RabbitMQ: a joining node counts towards the majority immediately, and can join while other
+/// members are down.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 

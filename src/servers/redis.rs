@@ -33,7 +33,7 @@ use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 };
 const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
 
-/// There are no learners: the Sentinel of a joining server votes as soon as it starts.
+/// The membership rules of Redis. There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; restart it with sentinel/sentinel.conf from the data directory";

@@ -151,7 +151,7 @@ impl ZooKeeper {
         status
     }
 
-    /// Repeats the inconclusive check of a member to get its error, which a [`ServerPollResult`] cannot carry.
+    /// Checks a member again after an inconclusive result, to get the error, which a [`ServerPollResult`] cannot carry.
     async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
         let membership = configuration(&self.client).await.ok()?;
         self.peer_status(&membership, membership.server(member.number?)?, PROBE_TIMEOUT).await.err()

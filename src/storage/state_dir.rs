@@ -80,7 +80,7 @@ impl StateDir {
     /// lock.
     ///
     /// # Errors
-    /// Fails if the directory could not be created or written, or if the node's record in it is unusable.
+    /// Fails if the directory could not be created or written, or if the node's state file in it is unusable.
     pub fn look(path: &Path) -> Result<bool, StateError> {
         let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
         let writable =
@@ -103,12 +103,12 @@ impl StateDir {
         if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
     }
 
-    /// Reads this node's persistent state. Returns `None` on the first start, or if the record is in a legacy format
-    /// without node keys and holds nothing that must be kept. An agent migrates a file in the `record 1` format before
-    /// it calls this.
+    /// Reads this node's persistent state. Returns `None` on the first start, or if the state file is in a legacy
+    /// format without node keys and holds nothing that must be kept. An agent migrates a file in the `record 1` format
+    /// before it calls this.
     ///
     /// # Errors
-    /// Fails if the record is unreadable, or is a legacy record that holds a vote or a cluster. Neither case is ever
+    /// Fails if the file is unreadable, or is in a legacy format and holds a vote or a cluster. Neither case is ever
     /// treated as a first start.
     pub fn node(&self) -> Result<Option<NodeRecord>, StateError> {
         match self.load("node")? {
@@ -122,7 +122,7 @@ impl StateDir {
     /// Writes this node's persistent state atomically and durably.
     ///
     /// # Errors
-    /// Fails on an I/O error. Either the old or the new record then exists, intact.
+    /// Fails on an I/O error. Either the old or the new state file then exists, intact.
     pub fn keep_node(&self, record: &NodeRecord) -> Result<(), StateError> {
         self.store("node", record)
     }

@@ -34,7 +34,7 @@ struct EcsTaskPoll<'a> {
 #[derive(Default)]
 struct EcsTaskListing {
     instances: BTreeMap<SocketAddr, Facts>,
-    /// Number of tasks.
+    /// Number of ECS tasks read so far.
     tasks: usize,
 }
 

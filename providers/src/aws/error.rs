@@ -37,14 +37,14 @@ pub(crate) struct AwsEndpointInfo {
     pub(crate) service: Service,
 }
 
-/// A failed poll. The message begins with the failing component or with the problem.
+/// A failed poll of AWS for seed addresses. The message begins with the failing component or with the problem.
 #[derive(Debug)]
 pub(crate) struct AwsPollError {
     /// The category of the failure, which tells the caller how to react.
     pub(crate) kind: FailureKind,
     /// A one-line description.
     pub(crate) message: String,
-    /// Whether the client can be reused.
+    /// Whether the AWS client can be reused after this failure.
     pub(crate) session: AwsSessionAction,
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum AwsSessionAction {
 }
 
 impl AwsPollError {
-    /// Creates a failure after which the client is reused.
+    /// Creates a poll error after which the AWS client is reused.
     pub(crate) fn new(kind: FailureKind, message: &str) -> Self {
         // Mask before truncating, because a truncated credential would not be recognised.
         let mut message = mask(&one_line(message));

@@ -30,7 +30,7 @@ const MAX_WARNINGS: usize = 16;
 #[derive(Default)]
 struct Ec2InstanceListing {
     ips: BTreeMap<IpAddr, Facts>,
-    /// Number of instances.
+    /// Number of EC2 instances read so far.
     instances: usize,
     /// Number of instances without an address of the requested type.
     without_address: usize,

@@ -58,7 +58,7 @@ pub(crate) struct Query {
     pub(crate) endpoint: Option<String>,
     /// The source of the credentials for API calls.
     pub(crate) credentials: Credentials,
-    /// The port of every seed; `None` for the gossip port.
+    /// The port to use with every discovered address; `None` for the gossip port.
     pub(crate) port: Option<NonZeroU16>,
 }
 

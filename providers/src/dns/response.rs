@@ -18,7 +18,7 @@ pub(crate) const MAX_ALIASES: usize = 8;
 /// Maximum TTL (RFC 2181, 8). Larger values have the highest bit set and are treated as 0.
 const MAX_TTL: u32 = i32::MAX.cast_unsigned();
 
-/// The error message for a lame response.
+/// The error message for a lame response: one that has no answer and does not prove that there is none.
 const LAME: &str = "lame response";
 
 /// The data of a DNS record, with its TTL in seconds.

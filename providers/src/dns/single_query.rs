@@ -32,7 +32,8 @@ use hickory_resolver::{
 
 use super::{response::reject_lame, socket::Sockets};
 
-/// hickory's timeout for a query. It is longer than the failover's deadline, which drops the query first.
+/// hickory's timeout for a query. It is longer than the overall deadline across all name servers, which therefore
+/// expires first.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The transport protocol that a DNS query uses first.
@@ -98,7 +99,8 @@ impl Network for SocketDnsNetwork {
     }
 }
 
-/// Opens hickory's standard connections, and turns what the pool would discard into errors that it passes on.
+/// Opens hickory's standard connections, and turns what its connection pool would discard into errors that reach the
+/// caller.
 #[derive(Clone)]
 struct Connector {
     sockets: Sockets,
@@ -127,7 +129,8 @@ impl ConnectionProvider for Connector {
     }
 }
 
-/// A hickory connection whose lame responses and I/O errors reach the caller.
+/// A hickory connection that passes I/O errors and lame responses (no answer, and no proof that there is none) to the
+/// caller.
 #[derive(Clone)]
 struct Connection {
     exchange: DnsExchange<Sockets>,
@@ -148,8 +151,8 @@ impl DnsHandle for Connection {
     }
 }
 
-/// Turns an I/O error, which the pool would replace with "no connections available", into a phrase that follows the
-/// server's address in an error message.
+/// Turns an I/O error, which hickory's connection pool would replace with "no connections available", into a phrase
+/// that follows the server's address in an error message.
 fn keep_cause(error: NetError, follows_truncation: bool) -> NetError {
     let NetError::Io(cause) = error else { return error };
     NetError::Msg(if follows_truncation {

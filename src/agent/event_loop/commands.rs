@@ -15,7 +15,8 @@ use crate::{
     snapshot::{Clock, LostVoters, MemberVersions},
 };
 
-/// Maximum number of concurrent join requests. At 64 addresses each, they fill the list of remembered join addresses.
+/// Maximum number of concurrent join requests. At 64 addresses each, that many fill the agent's list of addresses to
+/// keep as seeds.
 const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
 const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
@@ -31,7 +32,7 @@ impl EventLoop {
         self.publisher.versions.clone()
     }
 
-    /// Returns the channel on which confirmed data loss is published.
+    /// Returns the channel on which the voters whose servers are confirmed to have lost their data are published.
     pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
         self.publisher.data_loss.clone()
     }
@@ -133,12 +134,14 @@ impl EventLoop {
         }
     }
 
-    /// Maps a migrated member's former id to its current id. Other ids are returned unchanged.
+    /// Maps the id that a member had before its state file was migrated to its current id. Other ids are returned
+    /// unchanged.
     fn current_id(&self, id: NodeId) -> NodeId {
         former_id::resolve(self.machine.membership(), id)
     }
 
-    /// Returns the author and timestamp for an operator directive issued now.
+    /// Returns the author and timestamp for an operator's manual intervention, such as a bootstrap override, that is
+    /// issued now.
     fn author(&self, by: Option<PersonName>, now: Instant) -> Author {
         let moment = Clock { instant: now, wall: self.about.started.wall_at(now) };
         Author { by: by.map(AuthorName), at_ms: moment.unix_ms() }

@@ -9,7 +9,8 @@ use crate::{
     snapshot::{ProviderReport, Snapshot},
 };
 
-/// Reason codes that describe a normal wait, such as that of a spare server, or a voter that is listed separately.
+/// Reason codes that do not degrade the health: they describe a normal wait, such as that of a spare server, or a
+/// failed voter that is reported separately.
 const INFORMATIONAL: &[&str] = &[
     "enough_voters",
     "learning",
@@ -20,7 +21,7 @@ const INFORMATIONAL: &[&str] = &[
     "voter_down",
     "voter_to_replace",
 ];
-/// Number of consecutive failures at which a provider that has worked before degrades the health.
+/// Number of consecutive failed polls after which a seed provider that once worked makes the cluster `degraded`.
 const PROVIDER_FAILURES: u32 = 3;
 /// Maximum number of names in one message.
 const MAX_NAMES: usize = 5;
@@ -181,7 +182,8 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
     Some(StatusProblem::new(code, Some(name), message, Some(fix)))
 }
 
-/// Returns the problems that only this agent knows: its decision's reasons and its driver's findings.
+/// Returns the problems that only this agent knows: those behind its bootstrap decision, and those found by polling its
+/// server.
 fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusProblem> {
     let Snapshot { founding: bootstrap, server, about, .. } = observations.snapshot;
     let me = own_name(observations.snapshot);
@@ -228,7 +230,7 @@ fn reason_problem(reason: &Reason, me: &str) -> StatusProblem {
     }
 }
 
-/// Returns the problem of a gossip cluster without servers, if it has one.
+/// Returns the problem, such as a failed agent, of a cluster that is used only for discovery; `None` if it has none.
 fn gossip_problem(snapshot: &Snapshot) -> Option<StatusProblem> {
     let failed = snapshot.membership.members.values().filter(|member| member.status == MemberStatus::Failed);
     let mut failed: Vec<_> = failed.map(|member| member.name.as_str()).collect();

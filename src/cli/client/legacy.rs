@@ -33,7 +33,7 @@ pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Optio
     (is_unset || is_optional).then(|| (path.to_owned(), Value::Object(fields).to_string().into()))
 }
 
-/// Reads a response after adding the required fields that the first release did not have.
+/// Reads a response after adding the required fields that the agent's first release did not have.
 pub(super) fn parse_with_defaults<T: DeserializeOwned>(path: &str, body: &[u8]) -> Option<T> {
     let defaults = match path {
         "/v1/info" => json!({

@@ -296,8 +296,8 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 
-/// Sends an operator directive, then prints the `done` message, the nodes on which it applies, and the resulting
-/// decision.
+/// Sends an operator's manual intervention in bootstrap to the agent, then prints the `done` message, the nodes on
+/// which it applies, and the resulting decision.
 async fn send_directive(
     client: &Client,
     path: &str,

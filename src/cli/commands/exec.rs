@@ -130,7 +130,7 @@ async fn start_without_decision(
     Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
 }
 
-/// Waits for the decision on behalf of a command without a known data directory, exactly as `wait` does.
+/// Waits for the bootstrap decision on behalf of a command without a known data directory, exactly as `wait` does.
 async fn start_without_data_dir(
     client: &Client,
     args: &ExecArgs,
@@ -236,7 +236,7 @@ async fn must_wait_for_sync(
     Ok(server_data.rejoins_on_start() || !has_moved()?.is_empty())
 }
 
-/// Returns the endpoints of all voters and of the local server, keyed by ordinal.
+/// Returns the endpoints of all voters and of the local server, keyed by member number, such as ZooKeeper's `myid`.
 fn endpoints_by_ordinal(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoints> {
     let voters = decision["voters"].as_array().into_iter().flatten();
     let voters = voters.map(|voter| (&voter["ordinal"], &voter["endpoints"]));
@@ -246,13 +246,13 @@ fn endpoints_by_ordinal(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoin
     all.filter_map(read).collect()
 }
 
-/// Returns true if the decision allows the server to start.
+/// Returns true if the bootstrap decision allows the server to start.
 fn allows_start(decision: &Value) -> bool {
     matches!(decision["decision"].as_str(), Some("bootstrap" | "resume" | "join"))
 }
 
-/// Returns the endpoints of the servers that precede this one: founders with a lower ordinal during bootstrap, and
-/// otherwise the existing members.
+/// Returns the endpoints of the servers that precede this one: founders with a lower member number during bootstrap,
+/// and otherwise the existing members.
 fn predecessor_endpoints(decision: &Value) -> Vec<Endpoints> {
     let cluster_exists = decision["decision"] != "bootstrap";
     let group = ["members", "voters"].iter().find_map(|field| decision[*field].as_array());

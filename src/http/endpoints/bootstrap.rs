@@ -36,7 +36,8 @@ const RESOLVE_BODY_HINT: &str = r#"send {"keep":"…"} with the id of the cluste
 const VOUCH_BODY_HINT: &str =
     r#"send {"gone":"…"} with the id or the address of an agent that is permanently gone"#;
 
-/// The time allowed for live founders to respond to an override, which takes a few messages and one disk write each.
+/// The time allowed for live founders to respond to a forced bootstrap (an override), which takes a few messages and
+/// one disk write each.
 const OVERRIDE_ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Records the local server's report that the cluster has formed, and returns the resulting decision.
@@ -153,7 +154,7 @@ pub(crate) fn parse_field<T: FromStr<Err: Display>>(field: &str, text: &str) -> 
 }
 
 /// Parses the voter at index `at` of the request, which must be identified in exactly one way. If `ordinal` accompanies
-/// an id or endpoint, it sets the voter's number.
+/// an id or endpoint, it sets the voter's small integer id, such as ZooKeeper's `myid`.
 fn voter_report(at: usize, mut voter: schema::VoterRequest) -> Result<VoterReport, Problem> {
     let is_named = voter.id.is_some() || voter.endpoint.is_some();
     let number = if is_named { voter.ordinal.take() } else { None };
@@ -187,7 +188,7 @@ fn voter_ref(at: usize, voter: schema::VoterRequest) -> Result<VoterRef, Problem
     }
 }
 
-/// Returns the JSON body of `GET /v1/bootstrap`, cached per snapshot.
+/// Returns the JSON body of `GET /v1/bootstrap`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
     cache.entry(snapshot).bootstrap.get_or_init(|| json(&to_api_bootstrap(&snapshot.founding))).clone()
 }

@@ -118,7 +118,7 @@ impl SseCursor {
             || self.bootstrap != Some(now.founding.index)
     }
 
-    /// Returns the events that bring the client up to the snapshot `now`, and records that snapshot as sent.
+    /// Returns the events that bring the client up to the agent state `now`, and records that state as sent.
     fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
         let (cache, mut events) = (&api.shared.response_cache, VecDeque::new());
         if self.membership_index() != Some(now.membership.index) {

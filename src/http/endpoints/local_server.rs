@@ -95,7 +95,8 @@ pub(crate) async fn put(
     Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
 }
 
-/// Forwards a server report that does not announce a start to the core, and returns the decision for that server.
+/// Passes a server's report to the state machine, and returns the bootstrap decision for that server. Not for reports
+/// that announce a start.
 async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
@@ -149,7 +150,8 @@ fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
 }
 
-/// Returns the JSON decision for the server `server_id`, from the cache if it equals the default decision.
+/// Returns the JSON decision for the server `server_id`, from the cache if it equals the decision that is given without
+/// a server id.
 fn decision_body_for(
     cache: &ApiResponseCache,
     snapshot: &Arc<Snapshot>,

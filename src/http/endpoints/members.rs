@@ -34,18 +34,18 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
-/// Returns the unfiltered JSON body of `GET /v1/members`, cached per snapshot.
+/// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || json(&members(snapshot, &versions(api), &Filter::default()));
     api.shared.response_cache.entry(snapshot).members.get_or_init(render).clone()
 }
 
-/// Returns the members' agent versions, which are at least as recent as any snapshot.
+/// Returns the members' agent versions, which are at least as recent as any published member list.
 pub(crate) fn versions(api: &Api) -> Arc<MemberVersions> {
     api.handle.versions.borrow().clone()
 }
 
-/// Converts the given members of a snapshot to their API form.
+/// Converts the given gossip members to their API form.
 pub(crate) fn to_api_members<'a>(
     snapshot: &'a Snapshot,
     versions: &'a MemberVersions,

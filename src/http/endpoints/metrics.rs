@@ -134,7 +134,7 @@ impl Collector for ProcessMetricsCollector {
     }
 }
 
-/// The collector for the agent's own metrics, taken from one snapshot.
+/// The collector for the agent's own metrics, taken from its state at one moment.
 #[derive(Debug)]
 struct AgentMetricsCollector {
     snapshot: Arc<Snapshot>,

@@ -27,7 +27,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
-/// Returns the JSON body of `GET /v1/quorum`, cached per snapshot.
+/// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
     cache.entry(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
 }

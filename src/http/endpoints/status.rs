@@ -32,7 +32,8 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     summarize(Observations { snapshot, server_health, data_lost }, index(snapshot))
 }
 
-/// Returns the sum of the indexes of all inputs. Newly confirmed data loss counts through its notice.
+/// Returns the change index of `GET /v1/status`: the sum of the indexes of everything that it reports. Newly confirmed
+/// data loss raises it through the event that reports the loss.
 fn index(snapshot: &Snapshot) -> u64 {
     let Snapshot { membership, quorum, founding: bootstrap, discovery, server, notices, .. } = snapshot;
     let server = server.as_ref().map_or(0, |server| server.index);

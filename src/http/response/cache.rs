@@ -7,15 +7,15 @@ use tokio::sync::watch;
 
 use crate::snapshot::Snapshot;
 
-/// The response cache for the newest snapshot that a client has requested.
+/// The response cache for the newest version of the agent's state that a client has requested.
 #[derive(Debug)]
 pub(crate) struct ApiResponseCache(watch::Sender<Arc<CachedResponseBodies>>);
 
-/// The cached response bodies for one snapshot, each serialised on first use.
+/// The cached response bodies for one version of the agent's state, each serialised on first use.
 #[derive(Debug, Default)]
 pub(crate) struct CachedResponseBodies {
-    /// The snapshot that these bodies belong to. A weak reference prevents reuse of its address without keeping its
-    /// content alive.
+    /// The version of the agent's state that these bodies belong to. A weak reference prevents reuse of its address
+    /// without keeping its content alive.
     for_snapshot: Weak<Snapshot>,
     /// The body of `GET /v1/members` without filters.
     pub(crate) members: OnceLock<Bytes>,
@@ -40,8 +40,8 @@ impl ApiResponseCache {
         Self(watch::Sender::default())
     }
 
-    /// Returns the cache entry for `snapshot`. Only the entry of the newest requested snapshot is kept; an older
-    /// snapshot gets a temporary entry.
+    /// Returns the cache entry for this version of the agent's state. Only the entry of the newest requested version is
+    /// kept; an older version gets a temporary entry.
     pub(crate) fn entry(&self, snapshot: &Arc<Snapshot>) -> Arc<CachedResponseBodies> {
         let known = self.0.borrow().clone();
         if known.is_for(snapshot) {

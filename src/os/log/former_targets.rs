@@ -48,8 +48,8 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::watchdog", "chronik_agent::os::watchdog"),
 ];
 
-/// Returns `levels` with an added directive for each moved module that it selects by the former path. As in any filter,
-/// the longest matching prefix applies.
+/// Returns `levels` with an added entry for each moved module that it names by its former path. As in any filter, the
+/// longest matching prefix applies.
 pub(super) fn translate(levels: &Targets) -> Targets {
     let moved = MOVED.iter().filter_map(|(former, current)| {
         let matching =

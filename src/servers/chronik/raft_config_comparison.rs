@@ -12,7 +12,7 @@ use serde::Deserialize;
 pub(super) struct ChronikMemberView {
     pub(super) node_id: u16,
     pub(super) is_leader: bool,
-    /// Empty in single-node mode.
+    /// The voters' node ids; empty in single-node mode.
     #[serde(rename = "cluster_nodes")]
     pub(super) voters: BTreeSet<u16>,
 }
@@ -21,9 +21,9 @@ pub(super) struct ChronikMemberView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ChronikPeerProbe {
     Up(ChronikMemberView),
-    /// Its host refuses connections, so the process has exited.
+    /// The member's host refuses connections, so the process has exited.
     Stopped,
-    /// Its host is unreachable, or runs another member now.
+    /// The member's host is unreachable, or runs another member now.
     Down,
     /// The probe was inconclusive, with this error.
     Unknown(String),
@@ -41,7 +41,7 @@ pub(super) struct ChronikMemberViews {
     leadership: Option<Leadership>,
 }
 
-/// Observations that are valid only until the next election.
+/// What the agent has seen while the local server is the leader. It is valid only until the next election.
 #[derive(Debug, Default)]
 struct Leadership {
     seen_up: BTreeSet<u16>,

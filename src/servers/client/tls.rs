@@ -14,7 +14,7 @@ use tokio::{
 use super::url::Url;
 use crate::servers::driver::Fault;
 
-/// Timeout of [`diagnose`]: the part of a member probe's two seconds that its request leaves unused.
+/// Timeout of [`diagnose`]: the part of the two seconds for checking a member that is left after the request itself.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file` (all PEM), and of

@@ -97,7 +97,8 @@ impl Session {
         result.map_err(|fault| self.client.fault(method.grpc, fault))
     }
 
-    /// Uses gRPC, or the JSON gateway on a port without gRPC: `--listen-client-http-urls`, or an HTTP/1 proxy.
+    /// Sends a request over gRPC, or through the JSON gateway on a port without gRPC: `--listen-client-http-urls`, or
+    /// an HTTP/1 proxy.
     ///
     /// Repeating a call whose connection broke is safe: etcd refuses or ignores a membership change that it has already
     /// made.

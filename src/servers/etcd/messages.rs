@@ -33,7 +33,7 @@ pub(super) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// A request without arguments, or a response whose contents are not needed.
+/// An etcd API request without arguments, or a response whose contents are not needed.
 #[derive(Message, Serialize, Deserialize)]
 pub(super) struct Empty {}
 

@@ -28,7 +28,7 @@ impl EtcdPeerClient {
         Self { client, urls: watch::Sender::new(Vec::new()) }
     }
 
-    /// Converts the local member's list, and remembers its schemes.
+    /// Converts etcd's member list, and remembers the URL schemes of its peer addresses.
     pub(super) fn record(&self, members: Vec<Member>) -> Vec<ServerMember> {
         self.urls.send_replace(members.iter().flat_map(|member| member.peer_urls.clone()).collect());
         members.into_iter().map(ServerMember::from).collect()

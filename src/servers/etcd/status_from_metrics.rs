@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::bootstrap::ServerId;
 
-/// The metrics that stand in for `Status`. They name neither the cluster nor the leader.
+/// The metrics that replace etcd's `Status` response if the agent cannot log in. They name neither the cluster nor the
+/// leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Metrics {
     pub(super) member: String,

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::super::driver::{DataError, ServerDataDirs};
 
-/// The types of the first two records in a WAL file.
+/// The record types that begin every file of etcd's write-ahead log (WAL).
 const CHECKSUM: u64 = 4;
 const METADATA: u64 = 1;
 /// The record types that carry a Raft index: a log entry, and a snapshot that replaces all earlier entries.

@@ -38,9 +38,10 @@ pub(crate) struct BuiltInTemplate {
         fn(&ServerCommandLine, &[RenderedConfigFile], &mut TemplateRenderer) -> Result<(), ExecError>,
     /// Merges the rendered template with the server's own configuration, and fails if they conflict.
     pub(crate) configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
-    /// Set if the server's directories can be read from its own configuration before the bootstrap decision is known.
+    /// The function that reads the server's directories from its own configuration before the bootstrap decision is
+    /// known; `None` if they cannot be read then.
     pub(crate) read_directories: Option<ReadDirectories>,
-    /// Set if the template has a default data directory of its own.
+    /// The function that chooses the data directory, if the template has a default one of its own.
     pub(crate) choose_data_dir: Option<ChooseDataDir>,
 }
 

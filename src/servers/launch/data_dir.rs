@@ -149,7 +149,7 @@ impl DataDir {
     }
 
     /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
-    /// voter's ordinal to its current endpoints.
+    /// voter's member number (such as ZooKeeper's `myid`) to its current endpoints.
     pub(crate) fn updated_peer_configs(
         &self,
         configuration: &[PathBuf],
@@ -275,8 +275,7 @@ fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
 }
 
 /// Advances the start counter in `dir` and returns its new value. Also records the directory's modification stamp, to
-/// detect later writes. The counter is based on the clock, like an agent's epoch, so it increases even if the file was
-/// deleted.
+/// detect later writes. The counter is based on the clock, so it increases even if the file was deleted.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or written.

@@ -23,7 +23,7 @@ pub(super) struct Connection {
     lines: LineConnection,
     /// Prefix of reply subjects. All agents share the system account, so it must be unique in the cluster.
     inbox: String,
-    /// Number of the latest request.
+    /// Sequence number of the latest request on this connection.
     sequence: u64,
     pub(super) info: ServerInfo,
 }

@@ -17,7 +17,8 @@ use crate::servers::{
     driver::Fault,
 };
 
-/// Time to wait for a plain `INFO` before also trying to speak first. A healthy server sends it as soon as it accepts.
+/// Time to wait for a plain `INFO` before also trying a TLS handshake, which some NATS servers expect first. A healthy
+/// server sends it as soon as it accepts.
 const TLS_FIRST_DELAY: Duration = Duration::from_millis(250);
 
 /// The server's `INFO` line.
@@ -26,7 +27,7 @@ pub(super) struct ServerInfo {
     pub(super) server_id: String,
     pub(super) server_name: String,
     pub(super) version: String,
-    /// Unique among this server's connections.
+    /// The id that the server gave to this connection, unique among its connections.
     pub(super) client_id: u64,
     #[serde(default)]
     pub(super) cluster: String,

@@ -26,17 +26,18 @@ pub(super) fn member_id(name: &str) -> String {
 /// A server's `JSZ` reply.
 #[derive(Debug, Deserialize)]
 pub(super) struct JetStream {
-    /// Always present, unlike the other fields, so requiring it rejects replies of another format.
+    /// The server's id. Unlike the other fields it is always present, so requiring it rejects replies of another
+    /// format.
     #[serde(rename = "server_id")]
     _server_id: String,
-    /// `None` if JetStream is disabled or not clustered.
+    /// The Raft group of the cluster's metadata; `None` if JetStream is disabled or not clustered.
     pub(super) meta_cluster: Option<Group>,
 }
 
 /// One server's view of the Raft group of a stream, a consumer or the cluster's metadata.
 #[derive(Debug, Deserialize)]
 pub(super) struct Group {
-    /// NATS omits this while there is no leader.
+    /// The leader's name. NATS omits it while there is no leader.
     #[serde(default)]
     pub(super) leader: String,
     /// The other peers. Only the leader's view is accurate.

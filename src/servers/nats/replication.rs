@@ -73,7 +73,7 @@ struct Asset {
     positions: BTreeMap<String, u64>,
 }
 
-/// All assets of the cluster at one moment.
+/// All streams and consumers of the cluster at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Inventory(BTreeMap<AssetName, Asset>);
 
@@ -125,7 +125,7 @@ impl Inventory {
         }
     }
 
-    /// Describes the first asset that is not fully replicated on `members`, which are peer ids.
+    /// Describes the first stream or consumer that is not fully replicated on `members`, which are peer ids.
     ///
     /// Followers of a busy stream always trail their leader, so they only have to reach its position in the `earlier`
     /// inventory.
@@ -168,7 +168,8 @@ impl Asset {
         self.positions.get(&self.group.as_ref()?.leader).copied()
     }
 
-    /// Returns true if the asset is being moved, which shows as a group with both the old and the new peers.
+    /// Returns true if the stream or consumer is being moved, which shows as a group with both the old and the new
+    /// peers.
     fn is_moving(&self) -> bool {
         self.group.as_ref().is_some_and(|group| group.replicas.len() >= self.replicas)
     }

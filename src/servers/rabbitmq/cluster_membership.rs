@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::erlang_eval::Node;
 use crate::servers::driver::Fault;
 
-/// The result of status.erl. Both sets are empty while the node is starting, stopping or paused.
+/// A RabbitMQ node's view of its cluster, as returned by status.erl. `members` and `running` are empty while the node
+/// is starting, stopping or paused.
 #[derive(Debug, Deserialize)]
 pub(super) struct Status {
     pub(super) version: String,

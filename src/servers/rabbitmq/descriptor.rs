@@ -17,7 +17,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     new_driver: |url, _, tls, _| Box::new(RabbitMq::new(url.clone(), tls.clone())),
 };
 
-/// The endpoints are the inter-node port and the client port.
+/// RabbitMQ's static properties. The endpoints are the inter-node port and the client port.
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         DefaultEndpoint { names: &["rabbitmq"], port: 25672 },

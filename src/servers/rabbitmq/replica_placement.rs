@@ -8,7 +8,7 @@ use serde_json::json;
 use super::erlang_eval::Node;
 use crate::servers::{driver::Fault, health::Replication};
 
-/// The result of inventory.erl.
+/// The replicas of RabbitMQ's queues and streams, as returned by inventory.erl.
 #[derive(Debug, Deserialize)]
 pub(super) struct Inventory {
     #[serde(skip)]

@@ -116,7 +116,7 @@ fn check(
     Ok(())
 }
 
-/// Directives in the order in which Redis applies them.
+/// Redis configuration directives, in the order in which Redis applies them.
 #[derive(Default)]
 struct RedisDirectives {
     all: Vec<(String, Setting)>,

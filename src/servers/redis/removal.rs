@@ -56,7 +56,8 @@ pub(super) async fn remove(
     sentinel.run_command(&reset).await.map(drop)
 }
 
-/// Refuses the removal of `member` if a reset would also forget a member that is not in `gone`.
+/// Refuses the removal of `member` if resetting the Sentinels would also make them forget a member that is not in
+/// `gone`.
 pub(super) async fn check_others(
     master: &RedisClient,
     monitor: &SentinelView,

@@ -11,9 +11,10 @@ use super::{
 };
 use crate::servers::{driver::ServerRequestError, health::Replication};
 
-/// Time for a replica to reach an offset. It exceeds the time in which a request to a dead host fails.
+/// Timeout for a replica to reach the master's replication offset. It is longer than a request to a dead host takes to
+/// fail.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);
-/// Interval between checks while writes may be paused.
+/// Interval between replication checks, short because writes may be paused.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks every running replica and Sentinel. Members that are down are left to the membership rules.
@@ -69,7 +70,7 @@ async fn catch_up(replica: &RedisClient, master: &Info) -> Result<bool, ServerRe
     }
 }
 
-/// Reports if fewer Sentinels than running servers know the current master, its replicas and each other.
+/// Describes the problem if fewer Sentinels than running servers know the current master, its replicas and each other.
 async fn lagging_sentinel(
     client: &RedisClient,
     monitor: &SentinelView,

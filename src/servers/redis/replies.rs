@@ -15,7 +15,7 @@ pub(super) struct Info {
     pub(super) role: Role,
     /// The replicas that are connected to this server.
     pub(super) replicas: Vec<Replica>,
-    /// Identifies the history that `offset` refers to.
+    /// The id of the replication history that `offset` refers to.
     replication_id: String,
     offset: u64,
 }

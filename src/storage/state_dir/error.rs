@@ -45,7 +45,7 @@ pub enum StateError {
         /// The name of one unrelated file in the directory.
         other: String,
     },
-    /// The record is in a legacy format without node keys, and holds a vote or a cluster.
+    /// The node's state file is in a legacy format without node keys, and holds a bootstrap vote or a cluster.
     #[error(
         "{} was written by an earlier version, in which nodes had no keys, and holds a vote or a cluster: run \
          `chronik-agent bootstrap reset`, and if the servers hold data, run `chronik-agent bootstrap adopt` once \
@@ -53,17 +53,17 @@ pub enum StateError {
         .path.display()
     )]
     Former {
-        /// The path of the record file.
+        /// The path of the state file.
         path: PathBuf,
     },
-    /// The file is corrupt, or is not one of the agent's records.
+    /// The file is corrupt, or is not one of the agent's state files.
     #[error(
         "{} is unreadable ({problem}); restoring an older copy would undo bootstrap votes: run `chronik-agent \
          bootstrap reset`, or remove the whole directory, to start as a new node",
         .path.display()
     )]
     Damaged {
-        /// The path of the record file.
+        /// The path of the state file.
         path: PathBuf,
         /// A description of the corruption.
         problem: String,

@@ -3,11 +3,11 @@
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
-/// The header prefix of the current record format.
+/// The header prefix of the current state file format.
 pub(super) const FORMAT: &str = "chronik-agent keyed record 1 sha256 ";
-/// The header of the format without node keys, which is migrated at startup.
+/// The header of the state file format without node keys, which is migrated at startup.
 pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
-/// The header prefixes of legacy record formats.
+/// The header prefixes of legacy state file formats.
 const LEGACY_FORMATS: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
@@ -22,12 +22,12 @@ pub(super) fn encode_record<T: Serialize>(record: &T) -> Vec<u8> {
     file
 }
 
-/// A record with a verified checksum, in either the current or a legacy format.
+/// The content of a state file with a verified checksum, in either the current or a legacy format.
 #[derive(Debug, PartialEq)]
 pub(super) enum DecodedRecordFile<T> {
-    /// A parsed record in the current format.
+    /// The parsed content of a state file in the current format.
     Current(T),
-    /// The raw JSON of a record in a legacy format.
+    /// The raw JSON of a state file in a legacy format.
     Legacy(Vec<u8>),
 }
 

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-/// Returns true if a legacy record holds no vote and no cluster, so that the node can safely start with a new identity.
+/// Returns true if a state file in a legacy format holds no bootstrap vote and no cluster, so that the node can safely
+/// start with a new identity.
 pub(super) fn is_empty_record(json: &[u8]) -> bool {
     let Ok(record) = serde_json::from_slice::<Value>(json) else { return false };
     let Some(Value::Object(founding)) = record.get("founding") else { return false };

@@ -12,18 +12,18 @@ use crate::{
     os::atomic_file,
 };
 
-/// File name of the backup. Renaming it to `node.json` undoes the migration.
+/// File name of the state file's backup from before the migration. Renaming it to `node.json` undoes the migration.
 const BACKUP: &str = "node.record-1.json";
 
 impl StateDir {
-    /// Converts the node's record if it is in the legacy `record 1` format.
+    /// Converts the node's state file if it is in the legacy `record 1` format.
     ///
-    /// The backup is durable before the record is replaced, and the replacement is atomic. After a crash the directory
-    /// therefore has either the original record, which is migrated again, or the new one. No other node has seen the
-    /// new key by then.
+    /// The backup is durable before the file is replaced, and the replacement is atomic. After a crash the directory
+    /// therefore has either the original file, which is migrated again, or the new one. No other node has seen the new
+    /// key by then.
     ///
     /// # Errors
-    /// Fails if the backup or the new record cannot be written.
+    /// Fails if the backup or the new file cannot be written.
     pub(crate) fn migrate(&self, convert: impl FnOnce(LegacyRecord) -> NodeRecord) -> Result<(), StateError> {
         let Some((record, bytes)) = self.legacy_record() else { return Ok(()) };
         let backup = self.path.join(BACKUP);
@@ -44,8 +44,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// Returns the node's record and the file's content, if it is valid and in the `record 1` format. [`Self::node`]
-    /// reports anything else.
+    /// Returns the parsed and the raw content of the node's state file, if it is valid and in the `record 1` format.
+    /// [`Self::node`] reports anything else.
     pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
         let bytes =
             fs::read(self.file("node")).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;

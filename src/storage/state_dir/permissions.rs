@@ -15,7 +15,7 @@ pub(super) const DIR_MODE: u32 = 0o700;
 /// Mode of the files in the state directory.
 pub(super) const FILE_MODE: u32 = 0o600;
 
-/// Removes group and other permissions from the directory and its records.
+/// Removes group and other permissions from the directory and its state files.
 ///
 /// A directory that is open to others and contains unrelated files is rejected instead, because it may be a system
 /// directory. A directory owned by another user is used unchanged, because that is common for container volumes.
@@ -65,7 +65,7 @@ fn set_mode(path: &Path, mode: u32) -> Result<(), StateError> {
     })
 }
 
-/// Returns true for names expected in a state directory: the lock, records, temporary files and `lost+found`.
+/// Returns true for names expected in a state directory: the lock, state files, temporary files and `lost+found`.
 fn is_expected_entry(name: &OsStr) -> bool {
     let record =
         matches!(Path::new(name).extension().and_then(OsStr::to_str), Some("json" | "new" | "chronik-agent"));

@@ -64,7 +64,8 @@ pub(super) async fn run(
     Ok(Outcome::Done)
 }
 
-/// Returns a member's row. Scripts may match the states in piped output, so only a terminal gets the clearer ones.
+/// Returns a member's table row. Only a terminal shows `leader` and `data lost`; piped output keeps `leads` and `down`,
+/// which scripts may match.
 fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
     let state = if response.data_lost.contains_key(&member.name) {
         if terminal { "data lost" } else { "down" }

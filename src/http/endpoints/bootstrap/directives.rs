@@ -34,7 +34,7 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
     }
 }
 
-/// Returns the directives that declare an agent permanently gone, in their API form.
+/// Returns operators' declarations that an agent is permanently gone, in their API form.
 pub(crate) fn gone_agent_directives(directives: &[DirectiveSummary]) -> Vec<schema::GoneAgentDirective> {
     let vouched = |directive: &DirectiveSummary| {
         Some(schema::GoneAgentDirective {
@@ -45,7 +45,7 @@ pub(crate) fn gone_agent_directives(directives: &[DirectiveSummary]) -> Vec<sche
     directives.iter().filter_map(vouched).collect()
 }
 
-/// Returns the directives that keep or retire clusters, in their API form.
+/// Returns operators' choices to keep or give up clusters, in their API form.
 pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema::ResolveDirective> {
     let resolved = |directive: &DirectiveSummary| {
         let (keep, given_up) = match &directive.said {

@@ -25,7 +25,8 @@ struct ReceivedServerReport {
 }
 
 impl LastReport {
-    /// Records a report. Call it before the report is passed to the core, so that no snapshot is newer.
+    /// Records the local server's report. Call it before the report is passed to the state machine, so that the agent's
+    /// published state never shows a newer one.
     pub(crate) fn set(&self, report: &ServerReport, is_launcher: bool) {
         #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
         let at = Instant::now();
