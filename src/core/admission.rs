@@ -143,7 +143,8 @@ impl Admission {
         PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL).outcome()
     }
 
-    /// Like [`Self::handle_look`], with safeguards. Also returns the agents that wait because of a safeguard.
+    /// Like [`Self::handle_look`], but holds back a change that is unsafe while a member's state is unknown or
+    /// replication is incomplete. Also returns the agents that wait for those reasons.
     pub fn reconcile(
         &mut self,
         observation: &ClusterObservation,
@@ -168,7 +169,7 @@ impl Admission {
         (outcome, holds)
     }
 
-    /// Like [`Self::ask`], with safeguards.
+    /// Like [`Self::ask`], but with safeguards against an unknown member state and incomplete replication.
     ///
     /// # Errors
     /// The outer error is a safeguard that holds the request back. The inner one is a refusal by the rules.

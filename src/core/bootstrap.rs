@@ -289,7 +289,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Issues an operator directive that gives up (retires) the cluster `id`.
+    /// Records an operator's order to abandon the cluster `id`, so that it no longer counts as active.
     ///
     /// # Errors
     /// Fails if `id` is neither an active cluster nor a proposed override.
@@ -302,7 +302,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Issues an operator directive that a node, or a seed address that never answered, is permanently gone. It no
+    /// Records an operator's declaration that a node, or a seed address that never answered, is permanently gone. It no
     /// longer counts towards the server limit unless it responds again.
     ///
     /// # Errors
@@ -313,8 +313,9 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Forgets a node that has failed or left, so that its reports are ignored. `last` is its last known generation, if
-    /// it is a gossip member. Returns true if it still counts towards the server limit because it may have voted.
+    /// Forgets a node that has failed or left, so that its reports are ignored. `last` is the last known run of its
+    /// agent, if it is a gossip member. Returns true if it still counts towards the server limit because it may have
+    /// voted.
     ///
     /// # Errors
     /// Fails if the node is alive or unknown.
@@ -345,21 +346,21 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the nodes that operators have forgotten, according to the saved record, each with its last generation.
-    /// Nodes without a known generation are omitted.
+    /// Returns the nodes that operators have removed with `forget`, according to the saved state, each with the last
+    /// known run of its agent. Nodes without a known run are omitted.
     pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
         let forgotten = self.outbox.record().knowledge.tombstones_by_node().into_values();
         forgotten.filter_map(|forgotten| Some((forgotten.id, forgotten.last?))).collect()
     }
 
-    /// Records evidence that this node's record was copied or rolled back. The node stops voting, unless it already
-    /// knows a chosen initial configuration, which makes earlier votes irrelevant.
+    /// Records evidence that this node's persistent state was copied or rolled back. The node stops voting, unless it
+    /// already knows a chosen initial configuration, which makes earlier votes irrelevant.
     pub fn doubt(&mut self, distrust: UntrustedRecord, now: Instant) {
         self.paxos.distrust_record(distrust);
         self.finish_input(now);
     }
 
-    /// Returns a record with a new identity to replace this node's, or `None` if giving up the current id would lose
+    /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose
     /// something, such as a vote or the link to the server's data.
     pub fn afresh(&self, new_key: NodeKey) -> Option<BootstrapRecord> {
         self.paxos.record().afresh(new_key).filter(|_| !self.inputs.server_holds_data())
@@ -376,7 +377,7 @@ impl Bootstrap {
         saved.knowledge == latest.knowledge && saved.notes == latest.notes
     }
 
-    /// Returns the record to write to disk, if it has changed.
+    /// Returns the persistent bootstrap state to write to disk, if it has changed.
     pub fn poll_save(&mut self) -> Option<UnsavedRecord> {
         if self.inputs.fault().is_some() { None } else { self.outbox.poll_save(self.paxos.record()) }
     }
@@ -408,7 +409,8 @@ impl Bootstrap {
         self.timers.next_deadline()
     }
 
-    /// Returns the decision for the local server, computed from the saved record.
+    /// Returns what the local server should do (such as wait, bootstrap or join), computed from the state saved on
+    /// disk.
     pub fn decision(&self) -> &Decision {
         &self.outcome.decision
     }
@@ -418,13 +420,14 @@ impl Bootstrap {
         &self.outcome.warnings
     }
 
-    /// Returns the known operator overrides, each with the founders that have not accepted it.
+    /// Returns the known overrides (founder lists that an operator set by hand), each with the founders that have not
+    /// accepted it.
     pub fn offers(&self) -> Vec<OverrideProposal> {
         operator::override_proposal::list_proposals(self.paxos.replicated_state()).collect()
     }
 
-    /// Returns the operator directives about clusters, and those that declare a node or address gone if it is not
-    /// responding now.
+    /// Returns operators' orders to keep or abandon a cluster, and their declarations that a node or address is gone,
+    /// unless it is responding now.
     pub fn words(&self) -> Vec<DirectiveSummary> {
         let is_answered =
             |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
@@ -481,8 +484,8 @@ impl Bootstrap {
         self.paxos.record().has_voted()
     }
 
-    /// Returns the highest member ordinal ever assigned according to the saved record, or `None` if no cluster is
-    /// known.
+    /// Returns the highest ordinal (integer member id) ever assigned according to the saved state, or `None` if no
+    /// cluster is known.
     pub fn number_on_disk(&self) -> Option<u16> {
         Some(self.outbox.record().authority().highest_ordinal(self.cluster()?.id))
     }

@@ -59,7 +59,7 @@ counters! {
     /// Messages that were truncated or not sent because the destination address had not yet been validated by a
     /// response.
     withheld: "Messages that were truncated or not sent because the destination address had not yet responded.",
-    /// Times that this node started a new generation because other members had declared it failed.
+    /// Times that this node rejoined the cluster because other members had declared it failed.
     renewals: "Times this agent rejoined with a new incarnation after being declared failed.",
     /// Times that this process detected that it had been paused or starved of CPU.
     stalls: "Times the process was paused or starved of CPU.",

@@ -143,13 +143,13 @@ impl Gossip {
         );
     }
 
-    /// Removes this generation of a node, and all earlier ones, from the membership. A process that still uses one of
-    /// them is notified and rejoins in a new generation.
+    /// Removes a node from the membership, up to and including the given generation (one start or rejoin of its agent).
+    /// A process that still uses a removed generation is notified and rejoins in a new one.
     pub fn forget(&mut self, peer: Peer, now: Instant) {
         self.run_actions([Action::Forget(peer)], now);
     }
 
-    /// Returns a member's identity in its latest known generation, or `None` if the node is unknown.
+    /// Returns a member's id and address as of its latest known start or rejoin, or `None` if the node is unknown.
     pub fn peer(&self, id: NodeId) -> Option<Peer> {
         self.parts.members.peer(&id)
     }
@@ -241,7 +241,7 @@ impl Gossip {
         self.parts.own_metadata()
     }
 
-    /// Returns this node's identity in its current generation.
+    /// Returns this node's gossip identity, which changes with each restart or rejoin.
     pub fn me(&self) -> &Peer {
         self.parts.swim.identity()
     }

@@ -273,7 +273,7 @@ impl Machine {
         self.bootstrap().forget(id, last, by, now)
     }
 
-    /// Returns the bootstrap state machine, so that the caller can pass it server reports and operator directives.
+    /// Returns the bootstrap state machine, so that the caller can pass it server reports and operator commands.
     pub fn bootstrap(&mut self) -> &mut Bootstrap {
         self.refresh_tracker.mark_outdated();
         &mut self.bootstrap
@@ -424,7 +424,7 @@ impl Machine {
         &self.founding
     }
 
-    /// Returns this node's identity in its current generation.
+    /// Returns this node's gossip identity, which changes with each restart or rejoin.
     pub fn me(&self) -> &Peer {
         self.gossip.me()
     }
@@ -455,7 +455,7 @@ impl Machine {
         self.finish_input(now);
     }
 
-    /// Returns true if this node's new epoch must be written to disk before anything else is sent.
+    /// Returns true if this node's new epoch (start timestamp) must be written to disk before anything else is sent.
     pub fn awaits_save(&self) -> bool {
         self.epoch_state.is_unsaved() && self.bootstrap.fault().is_none()
     }
@@ -478,7 +478,7 @@ impl Machine {
         Some(self.epoch_state.save(founding))
     }
 
-    /// Records that a record has been written to disk, and releases the output that was waiting for it.
+    /// Confirms that the persistent state has been written to disk, and releases the output that was waiting for it.
     pub fn saved(&mut self, save: Save, now: Instant) {
         let founding = self.epoch_state.mark_saved(save);
         self.refresh_tracker.mark_outdated();

@@ -29,13 +29,13 @@ use crate::{
 
 pub use crate::compat::membership::*;
 
-/// The status of a member's latest known generation.
+/// A member's liveness status since its latest known start or rejoin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberStatus {
     /// Responds to probes, from this node or from other members.
     Alive,
-    /// Missed a probe and has not yet refuted it.
+    /// Missed a probe and has not yet refuted the resulting suspicion.
     Suspect,
     /// Did not refute a suspicion before it timed out: crashed, paused or unreachable.
     Failed,
@@ -120,7 +120,7 @@ pub struct Member {
     /// The metadata that the member publishes. It is shared because the view is cloned for readers on every change.
     /// Until it arrives, the member appears as an observer named after its id.
     pub metadata: Arc<Metadata>,
-    /// The epoch of the member's latest known start.
+    /// The epoch (timestamp) of the member's latest known start.
     pub epoch: Epoch,
     /// Time at which the member's status last changed.
     pub since: Instant,

@@ -33,9 +33,11 @@ const RESEND_DELAY: Duration = Duration::from_millis(400);
 /// Timeout for a status survey, after which agents that have not responded are omitted. It exceeds three
 /// intercontinental round trips of 300 ms.
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// Lifetime of the ticket that authorises a plan. It gives the operator time to read the plan before confirming it.
+/// Lifetime of the single-use token that authorises a planned membership change. It gives the operator time to read the
+/// plan before confirming it.
 const TICKET_LIFETIME: Duration = Duration::from_secs(120);
-/// Limit on stored tickets, on pending forwarded requests, and on the agents that one survey queries or asks about.
+/// Limit on stored confirmation tokens (tickets), on pending forwarded requests, and on the agents that one survey
+/// queries or asks about.
 pub const MOST: usize = 64;
 /// Maximum length in bytes of the node id or name in a membership change request.
 const MAX_NAME_LEN: usize = 128;
@@ -66,7 +68,7 @@ pub enum RpcDispatch {
 pub struct RpcContext<'a> {
     /// State of the local server.
     pub server: ReportedServerState,
-    /// Highest assigned member ordinal that this agent has persisted.
+    /// Highest assigned ordinal (integer member id) that this agent has persisted.
     pub number: Option<u16>,
     /// Returns true if a node is active in the local gossip view.
     pub is_active: &'a dyn Fn(NodeId) -> bool,
@@ -87,7 +89,7 @@ struct Survey {
     deadline: Instant,
 }
 
-/// A single-use, expiring authorisation for one agent to have a plan applied.
+/// A single-use, expiring authorisation for one agent to have a planned membership change applied.
 #[derive(Debug)]
 struct Ticket {
     holder: NodeId,
@@ -176,8 +178,8 @@ impl MembershipRpc {
         number
     }
 
-    /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a ticket
-    /// for applying it.
+    /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a
+    /// single-use token (ticket) for applying it.
     pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, result: ChangeResult, now: Instant) {
         let ChangeResult { verdict, text, newcomer: joiner } = result;
         let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
@@ -283,7 +285,7 @@ impl MembershipRpc {
     }
 
     /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
-    /// for a plan. Applying the plan needs its single-use ticket, so a replayed request has no effect.
+    /// for a plan. Applying the plan needs its single-use token (ticket), so a replayed request has no effect.
     fn handle_change_request(
         &mut self,
         from: NodeId,

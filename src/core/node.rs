@@ -109,8 +109,9 @@ impl Epoch {
     /// The highest epoch that the wire format can carry: 48 bits of milliseconds, enough until the year 10889.
     pub const LAST: Self = Self((1 << 48) - 1);
 
-    /// Returns the epoch for a start at `unix_ms`, given the previous start's epoch. It is capped at [`Self::LAST`],
-    /// because a higher value would be truncated on the wire and look like an old start.
+    /// Returns the epoch (a timestamp that identifies one start of a node) for a start at `unix_ms`, given the previous
+    /// start's epoch. It is capped at [`Self::LAST`], because a higher value would be truncated on the wire and look
+    /// like an old start.
     pub fn next(previous: Option<Self>, unix_ms: u64) -> Self {
         let next = previous.map_or(unix_ms, |previous| unix_ms.max(previous.0.saturating_add(1)));
         Self(next.min(Self::LAST.0))

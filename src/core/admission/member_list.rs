@@ -51,7 +51,7 @@ pub struct ClusterMemberEntry {
     pub has_run: Option<bool>,
     /// The member's peer address, in the format in which agents advertise it.
     pub address: Option<String>,
-    /// The member's ordinal, if the server needs one.
+    /// The member's ordinal (a small integer id, such as ZooKeeper's `myid`), if the server needs one.
     pub number: Option<u16>,
 }
 

@@ -30,8 +30,8 @@ pub struct JoiningServer {
     pub node: NodeId,
     /// Display name.
     pub name: String,
-    /// Ordinal assigned to the server, if it needs one. Its agent is sent the ordinal only after the server has been
-    /// added.
+    /// Ordinal (small integer member id) assigned to the joining server, if it needs one. Its agent is sent the ordinal
+    /// only after the server has been added.
     pub number: Option<u16>,
 }
 
@@ -65,7 +65,8 @@ pub enum Change {
 /// Reason for removing a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// The member was added but did not start in time, or is a learner that has been down for as long.
+    /// The member was added but did not start in time, or is a learner that has been down for longer than the same
+    /// startup timeout.
     NotUp,
     /// The voter has been dead for at least `--replace-failed`.
     Gone,

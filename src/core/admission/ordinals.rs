@@ -18,22 +18,23 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// The agents' responses to a query for the highest assigned ordinal. They must be collected after reading the member
-/// list, and used for one change only.
+/// The agents' responses to a query for the highest assigned ordinal (integer member id). They must be collected after
+/// reading the member list, and used for one change only.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PersistedOrdinals {
-    /// Highest ordinal that each agent, including the local one, has **persisted** in its reports or its ordinal file.
+    /// Highest ordinal (integer member id) that each agent, including the local one, has **persisted** in its reports
+    /// or its ordinal file.
     pub on_disk: BTreeMap<NodeId, u16>,
 }
 
 impl PersistedOrdinals {
-    /// Returns the highest ordinal in the member list or in any agent's response.
+    /// Returns the highest ordinal (integer member id) in the member list or in any agent's response.
     pub fn highest(&self, list: &ClusterMemberList) -> u16 {
         let listed = list.members.values().filter_map(|member| member.number);
         listed.chain(self.on_disk.values().copied()).max().unwrap_or(0)
     }
 
-    /// Returns the ordinal for the next joining server.
+    /// Returns the ordinal (integer member id) for the next joining server.
     ///
     /// # Errors
     /// Fails if fewer than a majority of the voters' agents responded, or if the ordinals are exhausted.
@@ -42,7 +43,8 @@ impl PersistedOrdinals {
         self.highest(list).checked_add(1).ok_or(MembershipWaitReason::NumbersSpent)
     }
 
-    /// Checks that a member can be removed without the cluster forgetting the highest assigned ordinal.
+    /// Checks that a member can be removed without the cluster forgetting the highest assigned ordinal (integer member
+    /// id).
     ///
     /// # Errors
     /// Fails if fewer than a majority of the voters' agents responded, or if fewer than a majority of the remaining
@@ -70,7 +72,7 @@ impl PersistedOrdinals {
     }
 
     /// Checks that a majority of the voters' agents responded, which guarantees that one of them knows the highest
-    /// assigned ordinal.
+    /// assigned ordinal (integer member id).
     fn check_majority_responded(&self, list: &ClusterMemberList) -> Result<(), MembershipWaitReason> {
         let voters: Vec<_> = list.members.values().filter(|member| member.is_voter).collect();
         let answered = voters.iter().filter(|voter| self.reported_by(voter).is_some()).count();

@@ -102,8 +102,8 @@ impl<'a> PolicyEvaluator<'a> {
         self.tally.voters < self.observation.max_voters() || !self.rules.has(Rule::VoterLimit)
     }
 
-    /// Checks that enough remaining voters have persisted the highest ordinal, so that removing `member` cannot lead to
-    /// its reuse.
+    /// Checks that enough remaining voters have persisted the highest ordinal (integer member id), so that it cannot be
+    /// assigned again after `member` is removed.
     pub(super) fn check_ordinal_persisted(&self, member: &ServerId) -> Result<(), MembershipWaitReason> {
         self.observation
             .numbers
@@ -127,7 +127,8 @@ impl<'a> PolicyEvaluator<'a> {
         self.observation.list.members.iter().filter_map(wanted).collect()
     }
 
-    /// Returns removals for added voters that did not start in time, and for learners that have been down for as long.
+    /// Returns removals for added voters that did not start in time, and for learners that have been down for longer
+    /// than the same startup timeout.
     fn startup_timeout_removals(&self) -> Vec<Change> {
         let is_late = |id: &ServerId, member: &ClusterMemberEntry| {
             let since = self.timers.not_up_since(id).filter(|_| !member.is_up());
@@ -142,7 +143,7 @@ impl<'a> PolicyEvaluator<'a> {
     }
 
     /// Returns true if the cluster keeps its quorum without this member, and the remaining voters have persisted the
-    /// highest ordinal.
+    /// highest ordinal (integer member id).
     fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         let rest = if member.is_voter { self.tally.without_voter(member.is_up()) } else { self.tally };
         self.has_quorum(rest) && self.check_ordinal_persisted(id).is_ok()
@@ -320,7 +321,7 @@ impl<'a> PolicyEvaluator<'a> {
         changes
     }
 
-    /// Describes a joining server, and assigns its ordinal if the server needs one.
+    /// Describes a joining server, and assigns its ordinal (integer member id) if the server needs one.
     ///
     /// # Errors
     /// Fails if the next ordinal cannot be determined.

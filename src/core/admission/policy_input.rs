@@ -25,7 +25,7 @@ pub struct ClusterObservation {
     pub agents: BTreeMap<NodeId, Agent>,
     /// Settings of this agent.
     pub settings: Settings,
-    /// Highest ordinals reported by the agents, or `None` if the server does not use ordinals.
+    /// Highest ordinals (integer member ids) reported by the agents, or `None` if the server does not use ordinals.
     pub numbers: Option<PersistedOrdinals>,
 }
 
@@ -41,8 +41,8 @@ pub struct Agent {
     pub role: Role,
     /// State of the agent's local server, according to its latest status report.
     pub server: AgentServerState,
-    /// True if the agent has this cluster's name, uses the gossip encryption key, and has answered a challenge in its
-    /// current generation.
+    /// True if the agent has this cluster's name, uses the gossip encryption key, and has answered a challenge since it
+    /// last started or rejoined.
     pub is_proven: bool,
     /// True if the agent has announced, in a statement signed with its own key, that it is leaving permanently
     /// (`leave --for-good`).
@@ -58,7 +58,7 @@ pub enum AgentLiveness {
     Alive,
     /// The local agent sees it as absent, but some other live voter's agent disagrees or was not asked.
     AwayForSome(AbsenceReason),
-    /// All live voters' agents see it as absent.
+    /// The agents of all live voters see this agent as absent.
     AwayForAll(AbsenceReason),
 }
 
@@ -69,7 +69,7 @@ pub enum AbsenceReason {
     Failed,
     /// The agent left gracefully.
     Left,
-    /// The agent retired its node id.
+    /// The agent permanently gave up its node id.
     Retired,
     /// An operator ran `forget` for the agent.
     Forgotten,
@@ -95,7 +95,8 @@ pub enum AgentServerState {
 pub struct Settings {
     /// Value of `--voters`, if set.
     pub voters: Option<VoterCount>,
-    /// Number of founders. For a server without learners, this is the default for `--voters`.
+    /// Number of founders (the cluster's initial voters). For a server without learners, this is the default for
+    /// `--voters`.
     pub founders: usize,
     /// `--replace-failed`; `None` for `never`.
     pub replace_failed: Option<Duration>,
@@ -122,8 +123,8 @@ impl ClusterObservation {
         }
     }
 
-    /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited with learners and the number of
-    /// founders without.
+    /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited if the server supports learners,
+    /// and the number of initial voters if it does not.
     pub(super) fn max_voters(&self) -> usize {
         let default_max = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
         self.settings.voters.map_or(default_max, VoterCount::get)

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::bootstrap::ServerId;
 
-/// Observations that accompany a [`ClusterObservation`] and can hold back a change. The default holds back nothing.
+/// Health check failures and replication status, which can hold back a membership change that a [`ClusterObservation`]
+/// alone would allow. The default holds back nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
@@ -48,7 +49,7 @@ impl Safeguards {
         observation
     }
 
-    /// Returns a hold that names the first member whose state is unknown, if there is one.
+    /// Returns a reason to delay a membership change, naming the first member whose state is unknown, if there is one.
     pub(super) fn unknown_hold(&self, observation: &ClusterObservation) -> Option<Hold> {
         self.unknown.iter().find_map(|(id, error)| {
             let member = NamedMember { id: id.clone(), name: observation.list.members.get(id)?.name.clone() };
@@ -56,7 +57,8 @@ impl Safeguards {
         })
     }
 
-    /// Returns a hold if `change` removes a voter that may be running while replication is incomplete.
+    /// Returns a reason to delay the change if `change` removes a voter that may be running while replication is
+    /// incomplete.
     pub(super) fn replication_hold(&self, change: &Change, observation: &ClusterObservation) -> Option<Hold> {
         let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
             return None;
@@ -76,7 +78,7 @@ impl Hold {
         }
     }
 
-    /// Describes the problem.
+    /// Describes why the membership change is held back.
     pub fn problem(&self) -> String {
         match self {
             Self::MemberUnknown { member, error } => format!("the state of {member} is unknown ({error})"),
@@ -84,7 +86,7 @@ impl Hold {
         }
     }
 
-    /// Describes the fix.
+    /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
         match self {
             Self::MemberUnknown { member, .. } => {

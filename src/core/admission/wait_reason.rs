@@ -59,7 +59,7 @@ pub enum MembershipWaitReason {
     NotUpYet {
         /// The member that is not up.
         member: NamedMember,
-        /// Time until the member is removed, or `None` if it is not known never to have run.
+        /// Time until the member is removed, or `None` if it may have run before.
         left: Option<Duration>,
     },
     /// The cluster has one voter and does not support learners, so adding a second would suspend the quorum until that
@@ -69,25 +69,25 @@ pub enum MembershipWaitReason {
     LastVoter,
     /// Another membership change comes first.
     InLine,
-    /// Too few voters' agents have reported the highest assigned ordinal.
+    /// Too few voters' agents have reported the highest assigned ordinal (integer member id).
     NumberUnknown {
         /// Number of voters whose agents responded.
         answered: usize,
         /// Number of responses required.
         need: usize,
     },
-    /// Too few of the remaining voters have persisted the highest ordinal for a removal to be safe.
+    /// Too few of the remaining voters have persisted the highest ordinal (integer member id) for a removal to be safe.
     NumberNotKept {
-        /// The highest assigned ordinal.
+        /// The highest assigned ordinal (integer member id).
         number: u16,
-        /// Number of remaining voters that have persisted the ordinal.
+        /// Number of remaining voters that have persisted the highest ordinal (integer member id).
         have: usize,
-        /// Number of remaining voters that must persist the ordinal.
+        /// Number of remaining voters that must persist the highest ordinal (integer member id).
         need: usize,
-        /// Agents of the remaining voters that have not persisted the ordinal.
+        /// Agents of the remaining voters that have not persisted the highest ordinal (integer member id).
         without: BTreeSet<NodeId>,
     },
-    /// All ordinals have been used.
+    /// All ordinals (integer member ids) have been used.
     NumbersSpent,
 }
 
@@ -116,7 +116,7 @@ impl MembershipWaitReason {
         }
     }
 
-    /// Describes the problem.
+    /// Describes why the membership change must wait.
     pub fn sentence(&self) -> String {
         match self {
             Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
@@ -165,7 +165,7 @@ impl MembershipWaitReason {
         self
     }
 
-    /// Describes the fix.
+    /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
         match self {
             Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(

@@ -63,7 +63,7 @@ pub struct Voter {
 pub struct VoterName(#[cbor(n(0), with = "cbor::text")] pub NodeName);
 
 impl Voter {
-    /// Creates the voter entry for a founder with the given ordinal.
+    /// Creates the voter entry for a founder with the given ordinal (integer member id).
     pub(super) fn founder(ordinal: u16, founder: &Founder) -> Self {
         Self {
             id: Some(founder.id),

@@ -31,7 +31,8 @@ pub struct Config {
     pub entry: ServerJoinMethod,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
-    /// The scope of operator directives. Those from other nodes are trusted only with a gossip encryption key.
+    /// Whether operators' orders, such as `forget`, apply only at this agent or cluster-wide. Those from other nodes
+    /// are trusted only with a gossip encryption key.
     pub words: DirectiveScope,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,

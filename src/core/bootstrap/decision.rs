@@ -54,7 +54,8 @@ pub(super) struct DecisionContext<'a> {
 }
 
 impl DecisionOutcome {
-    /// Computes the outcome from the `saved` record. `waiting` holds the reasons to report if no cluster is active.
+    /// Computes the local server's decision and warnings from the `saved` persistent state. `waiting` holds the reasons
+    /// to report if no cluster is active.
     pub(super) fn decide(saved: &BootstrapRecord, inputs: &DecisionInputs, waiting: &[Reason]) -> Self {
         let context = DecisionContext { saved, inputs, active: &saved.active_clusters() };
         let selected = context.select_cluster();

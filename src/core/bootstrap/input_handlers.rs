@@ -79,7 +79,8 @@ impl Bootstrap {
         Ok(id)
     }
 
-    /// Handles the local server's report. If no cluster is known, data of a named cluster introduces that cluster.
+    /// Handles the local server's report. If no cluster is known, and the server reports data with a cluster id, that
+    /// cluster becomes known.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         // A one-off report comes from a launcher that is waiting to start the server.
         if report.once && !report.has_state {
@@ -93,8 +94,9 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Like [`Self::server_attests`], but also records a `bootstrap` response to a periodic report, unless that would
-    /// consume a successful check that no founder has data.
+    /// Like [`Self::server_attests`], but treats a periodic report from a server without data as a request for its
+    /// decision, so that a `bootstrap` answer is recorded. Skips this once the check that no founder has data has
+    /// passed, because a request would use up that result.
     pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
@@ -285,7 +287,8 @@ impl Bootstrap {
         }
     }
 
-    /// Advances the rollback guard, then records the local server's report.
+    /// Advances the check with peers that the local server's data was not rolled back, then records the local server's
+    /// report.
     fn record_server_state(&mut self, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
@@ -304,8 +307,9 @@ impl Bootstrap {
         }
     }
 
-    /// Removes from the last refused ballot the seeds that no longer count here, such as agents of another cluster. The
-    /// next ballot asks the acceptors again, and they refuse it if they still count too many.
+    /// Recounts the servers after a ballot was refused because there were too many, leaving out seeds that no longer
+    /// count, such as agents of another cluster. The next ballot asks the acceptors again, and they refuse it if they
+    /// still count too many.
     fn recheck_server_limit(&mut self) {
         // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
         // is new.
@@ -419,7 +423,7 @@ impl Bootstrap {
         self.rollback_guard.restrict(&mut self.outcome, self.outbox.record(), &self.inputs);
     }
 
-    /// Stores an operator directive and broadcasts the updated state.
+    /// Stores an operator's order, such as `forget`, and broadcasts the updated state.
     pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author, now: Instant) {
         self.paxos.issue_directive(action, by);
         self.broadcast_state();

@@ -189,7 +189,7 @@ pub struct Nack {
     /// The highest ballot that the sender promised.
     #[n(1)]
     pub promised: Option<Ballot>,
-    /// The reason.
+    /// The reason why the ballot is refused.
     #[n(2)]
     pub refusal: Refusal,
     /// The servers that the sender counts, if it refused because of the server count.
@@ -223,10 +223,10 @@ pub enum Refusal {
     /// The proposed configuration does not match its id or the bootstrap settings.
     #[n(6)]
     NotGenuine,
-    /// The sender cannot write or trust its record, or another agent uses its id.
+    /// The sender cannot write or trust its persistent state, or another agent uses its id.
     #[n(7)]
     Fault,
-    /// The proposer has not counted the sender, or a server that the sender counts.
+    /// The proposer's list of possible Paxos participants omits the sender, or a server on the sender's own list.
     #[n(8)]
     NotCounted,
     /// The ballot's round is implausibly far above the sender's last promise.

@@ -50,13 +50,13 @@ pub enum OverrideRefused {
         "the limit on stored overrides has been reached: retry after resetting the agents with `chronik-agent bootstrap reset`"
     )]
     TooMany,
-    /// This node's record was copied or rolled back.
+    /// This node's persistent state was copied or rolled back.
     #[error(
         "the key of this agent was copied, or its saved state was rolled back: run `chronik-agent bootstrap reset` \
          here first, and then use its new id"
     )]
     Doubted,
-    /// No server that may bootstrap is named.
+    /// The override names no server that is allowed to bootstrap a cluster.
     #[error(
         "cannot override: no named server may bootstrap a cluster; name at least one founder that runs with --bootstrap-expect \
          and without --join-only or --cluster-id"
@@ -84,7 +84,7 @@ pub enum VouchRefused {
     /// The node is alive.
     #[error("{0} is alive, so it cannot be declared gone: stop it first, and then retry")]
     Alive(GoneTarget),
-    /// The node or address does not count towards the server limit.
+    /// The node or address does not count towards the limit on servers that may vote in a bootstrap.
     #[error(
         "{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
         that do"

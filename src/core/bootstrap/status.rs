@@ -16,9 +16,9 @@ use crate::node::NodeId;
 pub struct Status {
     /// A version number that increases with every change.
     pub index: u64,
-    /// The decision for the local server, computed from the saved record.
+    /// What the local server should do (such as wait, bootstrap or join), computed from the state saved on disk.
     pub decision: Decision,
-    /// This node's cluster, according to the saved record.
+    /// This node's cluster, according to the state saved on disk.
     pub cluster: Option<Cluster>,
     /// The certificate for the cluster's initial configuration; `None` if it has none, as for an adopted cluster.
     pub certificate: Option<Arc<Certificate>>,
@@ -30,8 +30,8 @@ pub struct Status {
     pub remarks: Vec<Reason>,
     /// The known operator overrides, each with the founders that have not accepted it.
     pub offers: Vec<OverrideProposal>,
-    /// The operator directives about clusters, and those that declare a node or address gone if it is not responding
-    /// now.
+    /// Operators' orders to keep or abandon a cluster, and their declarations that a node or address is gone, unless it
+    /// is responding now.
     pub words: Vec<DirectiveSummary>,
     /// The agent of each server that holds data of the cluster.
     pub holders: BTreeMap<ServerId, NodeId>,

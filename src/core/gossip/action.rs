@@ -35,7 +35,7 @@ pub(super) enum Action {
     SuspectDeclared(MemberState),
     /// Handles another node's view of this node, refuting it if necessary.
     HandleOwnEntry(MemberState),
-    /// Handles a generation of this node that another process has signed with the same key.
+    /// Handles an identity statement for this node that another process has signed with the same key.
     HandleForeignGeneration(GenerationProof),
     /// Challenges the process at an address to prove that it holds this node's key.
     Challenge(SocketAddr),
@@ -43,7 +43,7 @@ pub(super) enum Action {
     RecordLeave(LeaveMessage),
     /// Records how long failed or departed members have been absent.
     RecordAbsence(Vec<(NodeId, Duration)>),
-    /// Removes this generation of a node, and all earlier ones, from the membership.
+    /// Removes a node from the membership, up to and including the given generation (one start or rejoin of its agent).
     Forget(Peer),
     /// Fires one of the SWIM engine's timers.
     RunTimer(SwimTimer),
@@ -53,7 +53,8 @@ pub(super) enum Action {
     Gossip,
     /// Makes the SWIM engine announce that this node is leaving.
     Leave,
-    /// Restarts the SWIM engine in a new generation, with the currently active members plus those in `there`.
+    /// Restarts the SWIM engine under a new identity so that this node can rejoin, with the currently active members
+    /// plus those in `there`.
     Renew {
         /// This node's new identity.
         me: Peer,
@@ -158,8 +159,8 @@ pub(super) enum SuspicionSource {
     Probe,
     /// A confirmation probe that another node requested failed. That node has already asked other members to confirm.
     Check,
-    /// Another node declared the member failed, which is accepted only once the suspicion times out here. Other members
-    /// are asked to confirm.
+    /// Another node declared the member failed, but this node accepts that only once its own suspicion times out. Other
+    /// members are asked to confirm.
     Declaration,
 }
 

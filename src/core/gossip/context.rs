@@ -23,7 +23,7 @@ pub(super) struct GossipContext<'a> {
 }
 
 impl GossipContext<'_> {
-    /// Returns this node's identity in its current generation.
+    /// Returns this node's gossip identity, which changes with each restart or rejoin.
     pub(super) fn me(&self) -> Peer {
         self.swim.me()
     }

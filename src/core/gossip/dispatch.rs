@@ -61,7 +61,7 @@ const NOT_RUNNING_ERROR: &str = "this agent is leaving, or has stopped because o
 pub(super) struct GossipComponents {
     /// The SWIM engine.
     pub(super) swim: FocaAdapter,
-    /// The member table, with each member's generation and status.
+    /// The member table, with each member's identity and liveness status.
     pub(super) members: MemberTable,
     /// The failure detector, which tracks probes and suspicions.
     pub(super) detector: Detector,
@@ -81,7 +81,7 @@ pub(super) struct GossipComponents {
     pub(super) coordinates: Coordinates,
     /// This node's signing key and duplicate detection.
     pub(super) local_key: LocalKey,
-    /// The limit on plausible epochs.
+    /// The limit on plausible epochs (the start timestamps that nodes announce).
     pub(super) epoch_limit: EpochLimit,
     /// Pending actions. Empty between inputs.
     pub(super) actions: ActionQueue,
@@ -418,7 +418,7 @@ impl GossipComponents {
         self.actions.push_front(out);
     }
 
-    /// Decides how to filter one membership update. Updates about this node's current epoch go to the SWIM engine,
+    /// Decides how to filter one membership update. Updates about the current run of this node go to the SWIM engine,
     /// which refutes them if needed.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
         let (peer, me) = (&update.peer, self.swim.identity());
@@ -456,8 +456,8 @@ impl GossipComponents {
         self.members.wants_record(self.swim.me().id, owner, stamp)
     }
 
-    /// Returns the action that adds `peer` as a member, if its generation is new, proven by its signature, and has
-    /// neither left nor been removed. Probes then determine whether it is really alive.
+    /// Returns the action that adds `peer` as a member, if this start or rejoin of the node is new, is proven by its
+    /// signature, and has neither left nor been removed. Probes then determine whether it is really alive.
     pub(super) fn add_if_new(&self, peer: &Peer) -> Option<Action> {
         let known = self.members.peer(&peer.id);
         let is_news = known.is_none_or(|known| peer.is_later_than(&known));
@@ -520,7 +520,7 @@ impl GossipComponents {
     }
 
     /// Builds a state to send from the given entries. Adds how long each failed or departed member has been absent, and
-    /// this node's standing for partition healing.
+    /// the strength of this node's side, which decides who rejoins after a partition.
     fn build_state(
         &self,
         members: Vec<MemberState>,

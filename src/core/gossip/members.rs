@@ -53,11 +53,11 @@ pub(super) struct MemberTable {
     records: LiteMap<NodeId, Arc<Record>>,
     /// Bytes of the metadata quota in use.
     room: MetadataQuota,
-    /// Signed proofs of generations whose metadata has not arrived yet.
+    /// Signed statements of start time and address from nodes whose metadata has not arrived yet.
     proofs: BTreeMap<NodeId, GenerationProof>,
     /// The latest leave message from each node.
     left: BTreeMap<NodeId, LeaveMessage>,
-    /// For each node that an operator has removed with `forget`, the latest generation removed.
+    /// For each node that an operator has removed with `forget`, the latest generation (start or rejoin) removed.
     forgotten: BTreeMap<NodeId, GenerationNumber>,
     /// Last direct contact with each node.
     heard: BTreeMap<NodeId, LastContact>,
@@ -153,8 +153,8 @@ impl MemberTable {
         refreshed
     }
 
-    /// Returns the current state of the members selected by `among`, according to foca. Skips this node's earlier
-    /// generations, which foca also lists.
+    /// Returns the current state of the members selected by `among`, according to foca. Skips this node's identities
+    /// from earlier starts and rejoins, which foca also lists.
     fn observe(
         &self,
         among: impl Fn(&NodeId) -> bool,
@@ -220,14 +220,14 @@ impl MemberTable {
         }
     }
 
-    /// Returns how long ago this generation of a member failed or left. Returns zero if it is active or not in the
-    /// view, such as an earlier generation of this node.
+    /// Returns how long ago this generation (start or rejoin) of a member failed or left. Returns zero if it is active
+    /// or not in the view, such as an earlier generation of this node.
     pub(super) fn absent_for(&self, peer: &Peer, now: Instant) -> Duration {
         self.entries.absent_since(peer).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
-    /// Backdates the time at which a member failed or left to `since`. Returns the member's current generation if the
-    /// time was changed.
+    /// Backdates the time at which a member failed or left to `since`. Returns the member's current gossip identity if
+    /// the time was changed.
     pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
         self.entries.backdate_absence(id, since)
     }
@@ -255,7 +255,7 @@ impl MemberTable {
         self.outdated.insert(id);
     }
 
-    /// Returns true if this generation of the node, or a later one, has sent a leave message.
+    /// Returns true if this generation (start or rejoin) of the node, or a later one, has sent a leave message.
     pub(super) fn has_left(&self, peer: &Peer) -> bool {
         self.left.get(&peer.id).is_some_and(|left| left.peer().generation() >= peer.generation())
     }
@@ -265,13 +265,13 @@ impl MemberTable {
         self.left.values()
     }
 
-    /// Returns true if the node's own signature proves this generation.
+    /// Returns true if the node's own signature proves the start time and address in `peer`.
     pub(super) fn is_proven(&self, peer: &Peer) -> bool {
         self.records.get(&peer.id).is_some_and(|record| record.life().proves(peer))
             || self.proofs.get(&peer.id).is_some_and(|proof| proof.proves(peer))
     }
 
-    /// Stores the signed proof of a generation until that generation's metadata arrives.
+    /// Stores a node's signed statement of its start time and address until its metadata arrives.
     pub(super) fn store_proof(&mut self, generation: GenerationProof) {
         let known = self.records.get(&generation.owner()).map(|record| record.stamp());
         if self.proofs.get(&generation.owner()).map(GenerationProof::stamp).max(known)
@@ -281,18 +281,20 @@ impl MemberTable {
         }
     }
 
-    /// Records that an operator has removed this generation of a node, and all earlier ones, with `forget`.
+    /// Records that an operator has removed this generation (start or rejoin) of a node, and all earlier ones, with
+    /// `forget`.
     pub(super) fn mark_forgotten(&mut self, peer: &Peer) {
         let known = self.forgotten.entry(peer.id).or_insert(peer.generation());
         *known = peer.generation().max(*known);
     }
 
-    /// Returns true if an operator has removed this generation of the node, or a later one, with `forget`.
+    /// Returns true if an operator has removed this generation (start or rejoin) of the node, or a later one, with
+    /// `forget`.
     pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
         self.forgotten.get(&peer.id).is_some_and(|generation| *generation >= peer.generation())
     }
 
-    /// Records that a message arrived directly from this generation of a node.
+    /// Records that a message arrived directly from this generation (start or rejoin) of a node.
     pub(super) fn record_contact(&mut self, peer: Peer, now: Instant) {
         self.heard.insert(peer.id, LastContact { at: now, peer });
     }
@@ -317,7 +319,7 @@ impl MemberTable {
         self.last_contact().map(|at| now.saturating_duration_since(at))
     }
 
-    /// Returns the liveness state of this specific generation of a node.
+    /// Returns the liveness state of this specific generation (start or rejoin) of a node.
     pub(super) fn liveness(&self, peer: &Peer) -> MemberLiveness {
         let Some(entry) = self.entries.get(&peer.id) else { return MemberLiveness::Unknown };
         if entry.slot.with_id(peer.id) != *peer {
@@ -332,7 +334,7 @@ impl MemberTable {
         }
     }
 
-    /// Returns the member's current generation and address, or `None` if the node is not a member.
+    /// Returns the member's current gossip identity and address, or `None` if the node is not a member.
     pub(super) fn peer(&self, id: &NodeId) -> Option<Peer> {
         self.entries.get(id).map(|entry| entry.slot.with_id(*id))
     }
@@ -348,7 +350,7 @@ impl MemberTable {
         Some(MemberState::new(entry.slot.with_id(*id), entry.incarnation, state))
     }
 
-    /// Returns a member's SWIM state, if this generation of it is alive or suspect.
+    /// Returns a member's SWIM state, if `peer` is its current identity and it is alive or suspect.
     pub(super) fn active_state(&self, peer: &Peer) -> Option<MemberState> {
         if self.liveness(peer).is_active() { self.member_state(&peer.id) } else { None }
     }
@@ -378,7 +380,7 @@ impl MemberTable {
         if repeats { UpdateDisposition::Drop } else { UpdateDisposition::Keep }
     }
 
-    /// Returns true if any generation of the node is a member.
+    /// Returns true if a member has this node id.
     pub(super) fn contains(&self, id: &NodeId) -> bool {
         self.entries.contains(id)
     }

@@ -69,7 +69,7 @@ pub struct KeysId(pub(super) u64);
 /// An event for the caller to handle, other than a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node's epoch has increased. The caller must persist it before sending anything.
+    /// This node's epoch (start timestamp) has increased. The caller must persist it before sending anything.
     SaveEpoch(Epoch),
     /// A `join` has finished. Lists each address, with its error if the dial failed.
     JoinEnded(JoinId, Vec<(SocketAddr, Option<String>)>),
@@ -81,8 +81,8 @@ pub enum Event {
     KeysAnswered(KeysId, Vec<MemberKeys>),
     /// The leave message has been disseminated, so the process may exit.
     Left,
-    /// Another process has signed a generation with this node's key that is unknown to this node's persistent state:
-    /// the state directory was copied or rolled back. Holds true if that process is known to be running.
+    /// Another process has used this node's key for a start that this node's persistent state does not know: the state
+    /// directory was copied or rolled back. Holds true if that process is known to be running.
     ForeignLife(bool),
     /// Another process uses this node's id. Of the two, the one that started later stops gossiping.
     DuplicateId {

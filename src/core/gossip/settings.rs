@@ -42,10 +42,10 @@ pub struct Settings {
     pub key: NodeKey,
     /// The gossip address that this node advertises.
     pub addr: SocketAddr,
-    /// The epoch of this run, which must already be persisted.
+    /// The epoch (start timestamp) of this run, which must already be persisted.
     pub epoch: Epoch,
-    /// The previous run's epoch, from persistent state. Seeing a later one means that another process used this node's
-    /// key, or that the state was rolled back.
+    /// The previous run's epoch (start timestamp), from persistent state. Seeing a later one means that another process
+    /// used this node's key, or that the state was rolled back.
     pub former: Option<Epoch>,
     /// Metadata of this node.
     pub metadata: Metadata,

@@ -13,13 +13,13 @@ pub struct Save {
 }
 
 impl Save {
-    /// Returns the record to write to disk.
+    /// Returns the node state to write to disk.
     pub fn record(&self) -> NodeRecord {
         NodeRecord { epoch: self.epoch, founding: self.bootstrap.record().clone() }
     }
 }
 
-/// This node's current epoch, and whether it has been written to disk.
+/// This node's current epoch (start timestamp), and whether it has been written to disk.
 #[derive(Debug)]
 pub(super) struct EpochSaveState {
     epoch: Epoch,
@@ -27,22 +27,22 @@ pub(super) struct EpochSaveState {
 }
 
 impl EpochSaveState {
-    /// Creates the state for an epoch that is already on disk.
+    /// Creates the state for an epoch (start timestamp) that is already on disk.
     pub(super) fn saved(epoch: Epoch) -> Self {
         Self { epoch, saved: true }
     }
 
-    /// Switches to a later epoch, which has not been saved yet.
+    /// Switches to a later epoch (start timestamp), which has not been saved yet.
     pub(super) fn begin(&mut self, epoch: Epoch) {
         *self = Self { epoch, saved: false };
     }
 
-    /// Returns true if the current epoch is not on disk yet.
+    /// Returns true if the current epoch (start timestamp) is not on disk yet.
     pub(super) fn is_unsaved(&self) -> bool {
         !self.saved
     }
 
-    /// Combines the current epoch and the unsaved bootstrap state into one pending write.
+    /// Combines the current epoch (start timestamp) and the unsaved bootstrap state into one pending write.
     pub(super) fn save(&self, bootstrap: UnsavedRecord) -> Save {
         Save { epoch: self.epoch, bootstrap }
     }

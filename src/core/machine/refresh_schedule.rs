@@ -10,7 +10,7 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct RefreshTracker {
     /// Version of the membership last passed to bootstrap. `None` forces it to be passed again.
     seen_index: Option<u64>,
-    /// Time at which ages were last evaluated.
+    /// Time at which the ages of the last contacts and the server's heartbeat were last evaluated.
     aged_at: Instant,
     /// Set if the views for API readers must be recomputed at the end of the current batch of input.
     outdated: bool,

@@ -41,7 +41,8 @@ pub struct BootstrapSummary {
     pub named: Option<u64>,
     /// Digest of the node's replicated bootstrap state; `None` if that is empty.
     pub knowledge: Option<u64>,
-    /// True if the node has voted in a bootstrap under this cluster name, or may do so in its current generation.
+    /// True if the node has voted in a bootstrap under this cluster name, or may do so during the current run of its
+    /// agent.
     pub may_vote: bool,
     /// True if the node has voted in a bootstrap under this cluster name. Such a vote still counts after the node has
     /// left.

@@ -71,7 +71,7 @@ pub struct AgentStatusReport {
     /// Last log index applied by the agent's server, or `None` if the server is not responding.
     #[n(1)]
     pub applied: Option<u64>,
-    /// Highest assigned member ordinal that the agent has persisted, or `None` if it knows of no cluster.
+    /// Highest assigned ordinal (integer member id) that the agent has persisted, or `None` if it knows of no cluster.
     #[n(2)]
     pub number: Option<u16>,
     /// The requested nodes that are not active in the agent's gossip view.
@@ -152,7 +152,7 @@ pub struct ChangeRequest {
     /// Id or name of the agent or member to change.
     #[n(2)]
     pub node: String,
-    /// Ticket of the plan to apply, or `None` to request a plan.
+    /// The single-use token that was issued with the plan to apply, or `None` to request a plan.
     #[n(3)]
     pub ticket: Option<u64>,
 }
@@ -185,7 +185,7 @@ pub struct ChangeResponse {
     /// Human-readable description of the plan, the applied step, or the reason for waiting or refusing.
     #[n(2)]
     pub text: String,
-    /// Ticket to send back in order to apply the plan.
+    /// Single-use token to send back in order to apply the planned membership change.
     #[n(3)]
     pub ticket: Option<u64>,
     /// Node id of the agent whose server must be added next, if this step removed a voter to make room for it.
@@ -194,8 +194,8 @@ pub struct ChangeResponse {
 }
 
 impl ChangeResponse {
-    /// Builds the response to a request submitted directly at the leader's agent. Tickets are not checked in that case,
-    /// so a plan gets a placeholder.
+    /// Builds the response to a request submitted directly at the leader's agent. Confirmation tokens (tickets) are not
+    /// checked in that case, so a plan gets a placeholder.
     pub fn here(ChangeResult { verdict, text, newcomer: joiner }: ChangeResult) -> Self {
         Self {
             request_id: 0,
@@ -207,7 +207,7 @@ impl ChangeResponse {
     }
 }
 
-/// Result of processing a membership change request, before the request id and ticket are attached.
+/// Result of processing a membership change request, before the request id and confirmation token are attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeResult {
     /// The kind of result.

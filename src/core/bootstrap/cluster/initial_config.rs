@@ -144,7 +144,7 @@ pub struct InitialConfig {
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Override {
-    /// The clusters that the override replaces; empty if none was known.
+    /// The clusters that the operator's override replaces; empty if none was known.
     #[n(0)]
     pub overrides: BTreeSet<ClusterId>,
     /// True if a founder may accept the override even though its server has been started (`--i-will-lose-data`).
@@ -184,8 +184,8 @@ impl InitialConfig {
         self.ballot.node.is_legacy()
     }
 
-    /// Replaces the founders' ids. The cluster id and the ordinals are kept, so the result no longer matches its
-    /// digest.
+    /// Replaces the founders' ids. The cluster id and the founders' member numbers are kept, so the result no longer
+    /// matches its digest.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
         self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
         self
@@ -222,7 +222,7 @@ impl InitialConfig {
         self.ballot
     }
 
-    /// Returns the founders, ordered by node id. The first has ordinal 1.
+    /// Returns the founders, ordered by node id. The first has ordinal (member number) 1.
     pub fn founders(&self) -> &[Founder] {
         &self.founders
     }

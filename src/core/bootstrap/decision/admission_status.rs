@@ -23,7 +23,7 @@ const MAX_TEXT_BYTES: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AdmissionStatus {
-    /// The cluster.
+    /// Id of the cluster that this admission status is about.
     #[n(0)]
     pub cluster_id: ClusterId,
     /// True if the server is in the cluster configuration, as a voter or a learner, and so may be started.

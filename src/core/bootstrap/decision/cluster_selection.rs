@@ -26,8 +26,9 @@ pub(crate) fn select_own_cluster(
     DecisionContext { saved, inputs, active }.select_cluster()
 }
 
-/// Returns true if an override issued at this join-only agent names only join-only servers, although another server is
-/// alive that may bootstrap or is a voter. It would create a second cluster next to that server's.
+/// Returns true if this agent may only join, and an operator names only join-only servers as `founders`, although
+/// another live server may bootstrap or is a voter. Such an override would create a second cluster next to that
+/// server's.
 pub(crate) fn bypasses_founders(
     founders: &BTreeSet<NodeId>,
     inputs: &DecisionInputs,
@@ -55,8 +56,9 @@ impl DecisionContext<'_> {
         self.local_server_cluster().or_else(only).or_else(|| self.unchallenged_cluster())
     }
 
-    /// Returns the cluster of which this node is a founder, if its only rivals are overrides by live join-only members
-    /// whose servers have not started. Older agents accept such overrides.
+    /// Returns the cluster of which this node is a founder, if every other cluster of the same name comes from an
+    /// operator override whose founders are all live, join-only and not yet started. Older agents accept such
+    /// overrides.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
         let Self { saved, inputs, active } = self;
         let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
@@ -147,8 +149,8 @@ impl DecisionContext<'_> {
             || saved.start_history(cluster.id).is_some_and(StartHistory::may_have_started)
     }
 
-    /// Returns the address of a live agent that was migrated from a copy of this node's record. Without a gossip key
-    /// any host can claim that, so it does not hold back a server that has data.
+    /// Returns the address of a live agent that was migrated from a copy of this node's state file. Without a gossip
+    /// key any host can claim that, so it does not hold back a server that has data.
     pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
         let Self { saved, inputs, .. } = self;
         let applies = saved.words == DirectiveScope::Everywhere || !inputs.server_holds_data();

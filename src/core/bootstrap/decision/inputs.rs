@@ -33,7 +33,7 @@ use crate::{
     node::{Endpoints, NodeId, Role},
 };
 
-/// Everything apart from the persistent record that this node's votes and decision depend on.
+/// Everything apart from the persistent state that this node's votes and decision depend on.
 #[derive(Debug, Clone)]
 pub(crate) struct DecisionInputs {
     config: Config,
@@ -136,7 +136,7 @@ impl DecisionInputs {
     }
 
     /// Adjusts the set of possible Paxos participants: forgotten nodes still count, while nodes declared gone and those
-    /// in `settled` do not.
+    /// in `settled` (whose votes no longer matter) do not.
     pub(crate) fn adjust_electorate(
         &mut self,
         effects: &DirectiveEffects,
@@ -392,7 +392,7 @@ impl DecisionInputs {
         self.config.terms.as_ref()?.most_servers()
     }
 
-    /// Returns the server limit if the number of counted servers exceeds it.
+    /// Returns the maximum number of servers for which bootstrap quorums overlap, if more servers than that may vote.
     pub(crate) fn exceeded_server_limit(&self) -> Option<usize> {
         self.server_limit().filter(|max| self.electorate.len() > *max)
     }

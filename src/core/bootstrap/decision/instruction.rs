@@ -54,8 +54,8 @@ pub struct Group {
     pub established: bool,
     /// The local server's role in the cluster.
     pub me: LocalServerRole,
-    /// The founders as listed in the initial configuration, starting with ordinal 1; empty if the cluster existed
-    /// before its agents.
+    /// The founders as listed in the initial configuration, starting with ordinal (member number) 1; empty if the
+    /// cluster existed before its agents.
     pub founders: Vec<Founder>,
     /// The voters, with their currently advertised names and endpoints.
     pub voters: Vec<Voter>,

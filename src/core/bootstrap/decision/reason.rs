@@ -136,7 +136,8 @@ reasons! {
         "a cluster may already exist at these addresses; wait for their agents or start them; if an address is permanently \
          gone, remove it from the provider or run `chronik-agent bootstrap vouch --gone ADDR`";
 
-    /// The set of eligible servers changed recently, and must be stable for the settle time before a ballot starts.
+    /// The set of eligible servers changed recently, and must be stable for the settle time before a Paxos ballot
+    /// starts.
     Settling = "settling",
         "the set of known servers has just changed",
         "nothing to do";
@@ -148,7 +149,7 @@ reasons! {
 
     /// A ballot is under way, and every server that it asked has answered.
     Agreeing {
-        /// Highest ballot that was promised here.
+        /// Highest Paxos ballot that this node has promised.
         ballot: Ballot,
     } = "agreeing",
         "the servers are agreeing on the founders in ballot {ballot}",
@@ -156,7 +157,7 @@ reasons! {
 
     /// This node's ballot is in progress, and some servers have not answered.
     Unanswered {
-        /// Highest ballot that was promised here.
+        /// Highest Paxos ballot that this node has promised.
         ballot: Ballot,
         /// Servers that have not answered.
         missing: DisplayList<NodeId>,
@@ -184,7 +185,7 @@ reasons! {
 
     /// The agent's persistent state cannot be read.
     Fault {
-        /// The I/O or decoding error.
+        /// The error from reading or decoding the persistent state.
         why: String,
     } = "fault",
         "this agent's saved state cannot be trusted ({why})",
@@ -318,7 +319,7 @@ reasons! {
 
     /// A joining server must wait because a voter is gone and has not been replaced yet.
     VoterToReplace {
-        /// The voter.
+        /// The voter that is gone and has not been replaced.
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
@@ -327,7 +328,7 @@ reasons! {
 
     /// A joining server must wait because a voter is down.
     VoterDown {
-        /// The voter.
+        /// The voter that is down.
         voter: String,
     } = "voter_down",
         "voter {voter} is down, and no other server is promoted to voter meanwhile",
@@ -343,12 +344,12 @@ reasons! {
         "the cluster already has {voters} voters, and the target is {most}",
         "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
 
-    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, the rollback guard
-    /// holds it, or a peer speaks an incompatible protocol.
+    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, peers have not yet
+    /// confirmed that its data was not rolled back, or a peer speaks an incompatible protocol.
     NotAdmitted {
-        /// The reason.
+        /// The reason why the server may not start yet.
         why: String,
-        /// Its remedy.
+        /// Advice on how to let the server start.
         remedy: String,
     } = "not_admitted",
         "{why}",
@@ -370,9 +371,9 @@ reasons! {
 
     /// Another agent already reports a server with the same id, which suggests copied data.
     ServerIdTaken {
-        /// The server.
+        /// The server id that both agents report.
         server_id: ServerId,
-        /// The other agent.
+        /// The other agent that reports the same server id.
         by: String,
     } = "server_id_taken",
         "{by} is already the agent of server {server_id}",
@@ -381,9 +382,9 @@ reasons! {
 
     /// Servers have reported different voter lists with the same version.
     VotersDiffer {
-        /// One list.
+        /// One of the two conflicting voter lists.
         one: DisplayList<Voter>,
-        /// The other.
+        /// The other of the two conflicting voter lists.
         other: DisplayList<Voter>,
     } = "voters_differ",
         "servers report different voters for the same configuration version: {one}, and {other}",
@@ -401,9 +402,9 @@ reasons! {
         "if this persists, restart the server, which has missed a change; if the agent's list is wrong, withdraw that \
          report with `chronik-agent bootstrap retract` on the node that made it";
 
-    /// Operators have issued concurrent directives that contradict each other.
+    /// Operators have issued concurrent orders to keep or abandon a cluster that contradict each other.
     OperatorsDisagree {
-        /// The clusters that one directive keeps and another gives up.
+        /// The clusters that one operator's order keeps and another abandons.
         clusters: DisplayList<ClusterId>,
     } = "operators_disagree",
         "operators have issued conflicting commands for {clusters}",
@@ -432,19 +433,19 @@ reasons! {
          accepted, with `chronik-agent bootstrap override --founders {others}`, or cancel the override with \
          `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
-    /// The decision is being saved.
+    /// The local server's decision is withheld until it has been written to disk.
     Saving = "saving",
         "the decision is being written to disk",
         "nothing to do";
 
-    /// Another process has or had a copy of this node's record before bootstrap completed, so this node no longer
+    /// Another process has or had a copy of this node's state file before bootstrap completed, so this node no longer
     /// votes.
     KeyWasCopied = "key_was_copied",
         "the state directory of this node was copied after it had voted, and the copy may have voted differently, so \
          this node no longer votes",
         "start over under a new id with `chronik-agent bootstrap reset`";
 
-    /// This node's record was rolled back: peers remember a later start than it shows.
+    /// This node's persistent state was rolled back: peers remember a later start than it shows.
     RecordRolledBack = "record_rolled_back",
         "this node's saved state is older than its peers remember and may be missing a vote, so this node no longer \
          votes",

@@ -29,16 +29,16 @@ const MAX_RETRY_FACTOR: u32 = 16;
 /// Progress of the rollback check since the agent started.
 #[derive(Debug)]
 pub(crate) struct RollbackGuard {
-    /// Agents that have answered a request of this process.
+    /// Agents that have answered a rollback check request since this agent started.
     answered: BTreeSet<NodeId>,
     /// Clusters for which the check is complete. Later failures and membership changes do not restart it.
     checked: BTreeSet<ClusterId>,
     /// Checked clusters for which the peers' responses are also saved to disk, so that the decision reflects them and
     /// the server may start.
     open: BTreeSet<ClusterId>,
-    /// The initial configuration that the record had accepted at startup.
+    /// The initial configuration that this node had accepted, according to its persistent state at startup.
     accepted_at_start: Option<ClusterId>,
-    /// The server's progress counter in the record at startup.
+    /// The server's progress counter (start count or log index) in the persistent state at startup.
     progress_at_start: Option<u64>,
     /// Time of the next requests; `None` if there is no agent to ask.
     retry_at: Option<Instant>,
@@ -66,7 +66,7 @@ impl RollbackGuard {
         }
     }
 
-    /// Records that an agent has answered a request of this process.
+    /// Records that an agent has answered a rollback check request that was sent since this agent started.
     pub(crate) fn record_response(&mut self, from: NodeId) {
         if self.answered.len() >= MAX_ANSWERED {
             self.answered.clear();
@@ -74,7 +74,7 @@ impl RollbackGuard {
         self.answered.insert(from);
     }
 
-    /// Ends the check without answers: the server is already running, or an operator has chosen its data.
+    /// Ends the rollback check without answers: the server is already running, or an operator has chosen its data.
     pub(crate) fn waive(&mut self, cluster_id: ClusterId) {
         self.checked.insert(cluster_id);
     }
@@ -99,7 +99,7 @@ impl RollbackGuard {
         self.retry_at
     }
 
-    /// Completes the check if enough agents have answered. Otherwise returns the agents to ask now.
+    /// Completes the rollback check if enough agents have answered. Otherwise returns the agents to ask now.
     pub(crate) fn advance(
         &mut self,
         cluster: Option<&Cluster>,
@@ -133,7 +133,8 @@ impl RollbackGuard {
         agents
     }
 
-    /// Replaces a decision that would start the server with `wait`, unless the guard is open.
+    /// Replaces a decision that would start the server with `wait`, unless peers have confirmed that its data was not
+    /// rolled back.
     pub(crate) fn restrict(
         &self,
         outcome: &mut DecisionOutcome,
@@ -179,9 +180,9 @@ impl RollbackGuard {
         })
     }
 
-    /// Returns the responses that the guard still needs. It needs a majority of the voters' agents, including this one.
-    /// Since that majority may itself be out of date, it also needs every live voter's agent. Equal state digests are
-    /// no substitute, because a rolled-back agent reuses report numbers.
+    /// Returns the responses that the rollback check still needs. It needs a majority of the voters' agents, including
+    /// this one. Since that majority may itself be out of date, it also needs every live voter's agent. Equal state
+    /// digests are no substitute, because a rolled-back agent reuses report numbers.
     fn missing<'a>(
         &self,
         cluster: &'a Cluster,

@@ -45,14 +45,14 @@ impl<'a> FormerIds<'a> {
         (!is_withdrawn).then_some(former)
     }
 
-    /// Returns the nodes that claim a former id. There are several if a state directory was copied, or restored and
-    /// migrated again.
+    /// Returns the nodes that claim the given pre-migration node id. There are several if a state directory was copied,
+    /// or restored and migrated again.
     pub(crate) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
         self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
     }
 
-    /// Returns the new id for a former id. Any other id is returned unchanged, as is a former id that no node or
-    /// several nodes claim. This node's own former id always maps to this node.
+    /// Returns the current node id for a pre-migration (former) one. Any other id is returned unchanged, as is a former
+    /// id that no node or several nodes claim. This node's own former id always maps to this node.
     pub(crate) fn successor(self, id: NodeId) -> NodeId {
         if !id.is_legacy() {
             return id;
@@ -67,14 +67,14 @@ impl<'a> FormerIds<'a> {
         if let [only] = claimants[..] { only } else { id }
     }
 
-    /// Returns the node that an entry in a voter list refers to. Another claimant of this node's former id cannot take
-    /// its place.
+    /// Returns the node that an entry in a voter list refers to. This node's pre-migration id always maps to this node,
+    /// even if another node claims it too.
     pub(crate) fn voter(self, id: NodeId) -> NodeId {
         let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
         if is_mine { self.me } else { self.successor(id) }
     }
 
-    /// Returns true if two lists have the same voters, whether they use former ids or new ones.
+    /// Returns true if two lists have the same voters, whether they use pre-migration node ids or new ones.
     pub(crate) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
         let by_former_id = |group: &GroupReport| {
             let rename = |voter: &Voter| Voter {
@@ -86,7 +86,7 @@ impl<'a> FormerIds<'a> {
         one.has_same_voters(other) || by_former_id(one).has_same_voters(&by_former_id(other))
     }
 
-    /// Returns an initial configuration with its founders' former ids replaced by their new ones.
+    /// Returns an initial configuration with its founders' pre-migration node ids replaced by their new ones.
     pub(crate) fn with_current_ids(self, initial_config: &'a InitialConfig) -> Cow<'a, InitialConfig> {
         if initial_config.is_legacy() {
             Cow::Owned(initial_config.clone().map_founder_ids(|id| self.successor(id)))

@@ -18,8 +18,9 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Replaces the former ids in `--founders` whose nodes are known. A new ballot needs every named founder, so none
-/// starts before all are known, and by then their reports have revealed any cluster that they created earlier.
+/// Replaces the pre-migration node ids in `--founders` with current ones, where those are known. A new ballot needs
+/// every named founder, so none starts before all are known, and by then their reports have revealed any cluster that
+/// they created earlier.
 pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
     let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
     let ids = record.authority().former_ids();
@@ -54,7 +55,7 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
     preconditions
 }
 
-/// Returns a server's report with former ids replaced by new ones.
+/// Returns a server's report with pre-migration node ids replaced by new ones.
 pub(in crate::bootstrap) fn rename_voters(
     report: &EstablishedReport,
     record: &BootstrapRecord,
@@ -80,7 +81,7 @@ pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRe
     }
 }
 
-/// Updates this node's report, and returns true if it has changed.
+/// Updates this node's report after the migration to key-based node ids, and returns true if it has changed.
 ///
 /// A list is published again with new ids, for agents that cannot translate. A list that is not replicated cannot be
 /// refuted, so it is dropped once another node has reported one.
@@ -104,7 +105,7 @@ pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &De
     true
 }
 
-/// Withdraws the rival cluster that this node knew before the migration.
+/// Removes from this node's report the second cluster of the same name that it knew before its state was migrated.
 pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
     let record = paxos.record();
     let has_rival = record.authority().former_ids().own().is_some_and(|origin| origin.rival.is_some());
@@ -119,7 +120,7 @@ fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
     lists.any(|other| other.cluster_id == group.cluster_id && !other.voters.is_empty())
 }
 
-/// Returns the voter list with former ids replaced by new ones, or `None` if nothing changes.
+/// Returns the voter list with pre-migration node ids replaced by new ones, or `None` if nothing changes.
 fn with_current_ids(group: &GroupReport, ids: FormerIds<'_>) -> Option<GroupReport> {
     let has_successor = |id: NodeId| ids.successor(id) != id;
     group.voters.iter().any(|voter| voter.id.is_some_and(has_successor)).then(|| {

@@ -15,10 +15,10 @@ use crate::{
     signing::{NodeKey, Signed},
 };
 
-/// Key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one costs
-/// nothing to check.
+/// CBOR map key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one
+/// costs nothing to check.
 const ORIGIN_KEY: u8 = 16;
-/// Key of the initial configuration, which is the second entry.
+/// CBOR map key of the initial configuration in a migrated node's report. It is the second entry of the map.
 const INITIAL_CONFIG_KEY: u8 = 17;
 
 /// The identity that a node had before the migration, and the clusters that it knew.

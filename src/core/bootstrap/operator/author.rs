@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{bootstrap::cbor, node::PersonName};
 
-/// The person who issued an operator directive, and when.
+/// The person who issued an administrative command, such as `forget`, and when.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -15,12 +15,12 @@ pub struct Author {
     /// The name given in the request, which is not authenticated; `None` if there was none.
     #[n(0)]
     pub by: Option<AuthorName>,
-    /// Unix time in milliseconds, by the clock of the node where the directive was issued.
+    /// Unix time in milliseconds, by the clock of the node where the operator's command was issued.
     #[n(1)]
     pub at_ms: u64,
 }
 
-/// The name of the person who issued an operator directive.
+/// The name of the person who issued an administrative command, such as `forget`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(transparent)]
 #[cbor(transparent)]

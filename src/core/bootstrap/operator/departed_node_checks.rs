@@ -15,7 +15,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Builds the directive that declares a node or address permanently gone.
+/// Builds the operator's order that declares a node or address permanently gone.
 ///
 /// # Errors
 /// Fails if the node is alive, or if the node or address does not count towards the server limit.
@@ -37,7 +37,7 @@ pub(crate) fn build_gone_directive(
     Ok(gone.to_action())
 }
 
-/// Builds the directive that forgets the node `id`.
+/// Builds the operator's `forget` order for the node `id`.
 ///
 /// # Errors
 /// Fails if `id` is this node, is alive or is unknown.
@@ -64,8 +64,8 @@ pub(crate) fn build_tombstone(
     Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
 }
 
-/// Withdraws `forget` for nodes that are alive again. Where directives are replicated, the node does that itself with a
-/// new report.
+/// Withdraws `forget` for nodes that are alive again. Does nothing if operators' orders are replicated, because such a
+/// node then cancels the order itself by publishing a new report.
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
     if inputs.config().words == DirectiveScope::Here {
         let forgotten = paxos.replicated_state().tombstones_by_node();

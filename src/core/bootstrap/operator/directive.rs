@@ -21,7 +21,7 @@ use crate::{
     signing::{Domain, Signed, Statement},
 };
 
-/// The id of an operator directive: a digest of its whole content.
+/// The id of a directive (an operator's order, such as `forget`): a digest of its whole content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct DirectiveId(#[n(0)] ClusterId);
@@ -51,40 +51,40 @@ impl<'de> Deserialize<'de> for DirectiveId {
     }
 }
 
-/// An operator directive, with its origin and causal history.
+/// A stored order from an operator, such as to forget a node or abandon a cluster, with its origin and causal history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Directive {
-    /// The action that the directive orders.
+    /// The action that the operator ordered.
     #[n(0)]
     pub said: DirectiveAction,
-    /// The node where the directive was issued.
+    /// The node where the operator issued this order.
     #[cbor(n(1), with = "cbor::node_id")]
     pub node: NodeId,
-    /// Sequence number among the directives issued at that node.
+    /// Sequence number among the operators' orders issued at that node.
     #[n(2)]
     pub number: u64,
-    /// The directives that the node already knew, which causally precede this one.
+    /// The operators' orders that the issuing node already knew, which causally precede this one.
     #[n(3)]
     pub seen: BTreeSet<DirectiveId>,
-    /// The person who issued the directive.
+    /// The operator who issued this order.
     #[n(4)]
     pub by: Author,
 }
 
-/// An operator directive as shown in the status, without its causal history.
+/// An operator's order, such as to abandon a cluster, as shown in the status, without its causal history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectiveSummary {
-    /// The action that the directive orders.
+    /// The action that the operator ordered.
     pub said: DirectiveAction,
-    /// The node where the directive was issued.
+    /// The node where the operator issued this order.
     pub node: NodeId,
-    /// The person who issued the directive.
+    /// The operator who issued this order.
     pub by: Author,
 }
 
-/// The action that an operator directive orders.
+/// An action that an operator can order the agents to take.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]
 pub enum DirectiveAction {
@@ -98,13 +98,14 @@ pub enum DirectiveAction {
         #[n(1)]
         given_up: BTreeSet<ClusterId>,
     },
-    /// Retires this cluster.
+    /// Abandons this cluster, so that it no longer counts as active.
     #[n(1)]
     Over(#[n(0)] ClusterId),
-    /// Declares this node permanently gone, so that it no longer counts towards the server limit.
+    /// Declares this node permanently gone, so that it no longer counts as a server that may vote in a bootstrap.
     #[n(2)]
     GoneId(#[cbor(n(0), with = "cbor::node_id")] NodeId),
-    /// Declares the agent at this address permanently gone, so that it no longer counts towards the server limit.
+    /// Declares the agent at this address permanently gone, so that it no longer counts as a server that may vote in a
+    /// bootstrap.
     #[n(3)]
     GoneAddr(#[cbor(n(0), with = "cbor::text")] SocketAddr),
     /// Hides this node from every view until it proves that it is alive.
@@ -131,12 +132,12 @@ impl fmt::Display for DirectiveAction {
 }
 
 impl Directive {
-    /// Logs the directive. Each node does so once, when it first stores it.
+    /// Logs the operator's order. Each node does so once, when it first stores it.
     pub(crate) fn log(&self) {
         tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
     }
 
-    /// Computes the directive's id from its content.
+    /// Computes the id of the operator's order from its content.
     pub fn id(&self) -> DirectiveId {
         let bytes = minicbor::to_vec(self).expect("writing to a vector cannot fail");
         DirectiveId(id_hash::truncate_digest(Sha256::new_with_prefix(bytes)).into())
@@ -153,7 +154,7 @@ pub enum GoneTarget {
 }
 
 impl GoneTarget {
-    /// Returns the directive that declares this node or address gone.
+    /// Returns the operator action that declares this node or address gone.
     pub(crate) fn to_action(self) -> DirectiveAction {
         match self {
             Self::Id(id) => DirectiveAction::GoneId(id),
@@ -171,8 +172,8 @@ impl fmt::Display for GoneTarget {
     }
 }
 
-/// Returns the directives to show in the status. `forget` directives are omitted, because forgotten nodes should stay
-/// hidden and there may be many.
+/// Returns the operators' orders to show in the status. `forget` orders are omitted, because forgotten nodes should
+/// stay hidden and there may be many.
 pub(crate) fn summarize_directives(
     directives: &BTreeMap<DirectiveId, Signed<Directive>>,
 ) -> impl Iterator<Item = DirectiveSummary> {
@@ -185,12 +186,12 @@ pub(crate) fn summarize_directives(
     })
 }
 
-/// The combined effect of all operator directives that have not been superseded.
+/// The combined effect of all operators' orders, such as to abandon a cluster, that have not been superseded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DirectiveEffects {
     /// Clusters that an operator has given up or retired.
     pub(crate) retired_clusters: BTreeSet<ClusterId>,
-    /// Clusters that one directive keeps and a concurrent one gives up.
+    /// Clusters that one operator's order keeps and a concurrent one abandons.
     pub(crate) disputed_clusters: BTreeSet<ClusterId>,
     /// Nodes declared permanently gone.
     pub(crate) gone_nodes: BTreeSet<NodeId>,
@@ -199,7 +200,7 @@ pub(crate) struct DirectiveEffects {
 }
 
 impl DirectiveEffects {
-    /// Computes the combined effect of a set of directives.
+    /// Computes the combined effect of a set of operators' orders.
     pub(crate) fn compute(directives: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
         let is_overruled = |id: &DirectiveId, directive: &Directive| {
             directives.values().any(|later| {
@@ -239,7 +240,7 @@ impl DirectiveEffects {
 }
 
 impl DirectiveAction {
-    /// Returns the node or address that this directive declares permanently gone, if any.
+    /// Returns the node or address that this operator's order declares permanently gone, if any.
     pub fn gone(&self) -> Option<GoneTarget> {
         match self {
             Self::GoneId(id) => Some(GoneTarget::Id(*id)),

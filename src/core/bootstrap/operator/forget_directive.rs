@@ -11,7 +11,7 @@ use crate::{
     node::{Epoch, NodeId},
 };
 
-/// A tombstone for a node that an operator has forgotten. A later generation of the node, or a report with a different
+/// A tombstone for a node that an operator has forgotten. A restart or rejoin of the node, or a report with a different
 /// sequence number, shows that the node is back.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
@@ -22,18 +22,19 @@ pub struct NodeTombstone {
     /// Id of the forgotten node.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
-    /// The node's last generation; `None` if it was not a gossip member and was known only from the replicated state.
+    /// The node's last generation (run of its agent, or rejoin within a run); `None` if it was not a gossip member and
+    /// was known only from the replicated state.
     #[n(1)]
     pub last: Option<LastNodeGeneration>,
     /// Sequence number of the node's last report; 0 if it made none.
     #[n(2)]
     pub report: u64,
-    /// True if the node counted towards the server limit, meaning that it may have cast a Paxos vote.
+    /// True if the node counted as a possible bootstrap participant, meaning that it may have cast a Paxos vote.
     #[n(3)]
     pub counts: bool,
 }
 
-/// The last known generation and address of a node.
+/// The last known generation (run of its agent, or rejoin within a run) and address of a node.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -43,7 +44,7 @@ pub struct LastNodeGeneration {
     /// The node's epoch, which increases with each start of its agent.
     #[cbor(n(0), with = "cbor::epoch")]
     pub epoch: Epoch,
-    /// Number of times in that epoch that the node started a new generation after being declared failed.
+    /// Number of times that the node rejoined after being declared failed, during that run of its agent.
     #[n(1)]
     pub bump: u16,
     /// The node's gossip address.

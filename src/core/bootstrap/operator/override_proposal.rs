@@ -14,7 +14,7 @@ use crate::{
     node::NodeId,
 };
 
-/// An operator override and its progress, as shown in the status.
+/// An override (a founder list that an operator set by hand) and its progress, as shown in the status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OverrideProposal {
     /// The initial configuration that the operator proposed.

@@ -23,7 +23,7 @@ pub enum OverrideReply {
     /// Refused: the founder's server has been started or has data.
     #[n(3)]
     Begun,
-    /// Refused: the founder no longer votes because its record is untrusted. See
+    /// Refused: the founder no longer votes because its persistent state was copied or rolled back. See
     /// [`UntrustedRecord`](crate::bootstrap::UntrustedRecord).
     #[n(4)]
     Doubted,

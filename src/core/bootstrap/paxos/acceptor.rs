@@ -96,9 +96,9 @@ impl BootstrapRecord {
             .filter(|accepted| !is_retired(&accepted.founding) && !self.is_superseded(accepted))
     }
 
-    /// Returns true if a vote from before the migration no longer binds: its outcome is known, or the founders were
-    /// named and all have migrated. A vote on a list of former ids cannot be completed, but a named founder that
-    /// decided it would have reported so.
+    /// Returns true if a Paxos vote cast before the migration to key-based node ids no longer binds this node: either
+    /// its outcome is known, or the founders were named and all have migrated. In the second case the ballot can never
+    /// complete, and any founder that saw it succeed would have reported that.
     fn is_superseded(
         &self,
         AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,

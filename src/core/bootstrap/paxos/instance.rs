@@ -39,12 +39,13 @@ use crate::{
     signing::Signed,
 };
 
-/// One node's Paxos state: its persistent record and the ballot that it is running, if any.
+/// One node's Paxos state: its persistent votes and cluster data, and the ballot that it is running, if any.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PaxosInstance {
     record: BootstrapRecord,
     round: Option<PaxosRound>,
-    /// The counted servers that exceeded the server limit and so ended the last ballot.
+    /// The possible participants, if there were too many for quorums to overlap and the last ballot ended for that
+    /// reason.
     oversized_electorate: Option<Electorate>,
 }
 
@@ -59,7 +60,7 @@ impl PaxosInstance {
         self.record.node_id()
     }
 
-    /// Returns the current record, including unsaved changes.
+    /// Returns this node's persistent bootstrap state, including unsaved changes.
     pub(crate) fn record(&self) -> &BootstrapRecord {
         &self.record
     }
@@ -74,7 +75,7 @@ impl PaxosInstance {
         &self.record.knowledge
     }
 
-    /// Returns the counted servers if the last ballot ended because they exceeded the server limit.
+    /// Returns the possible participants if the last ballot ended because there were too many for quorums to overlap.
     pub(crate) fn oversized_electorate(&self) -> Option<&Electorate> {
         self.oversized_electorate.as_ref()
     }
@@ -216,7 +217,7 @@ impl PaxosInstance {
         has_changed
     }
 
-    /// Removes all `forget` directives for the node.
+    /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
         self.record.knowledge.remove_tombstones(id);
     }
@@ -270,7 +271,7 @@ impl PaxosInstance {
         has_changed
     }
 
-    /// Signs and stores an operator directive issued at this node.
+    /// Signs and stores an operator's order, such as `forget`, issued at this node.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
         let Some(name) = &self.record.cluster_name else { return };
         let (key, me) = (&self.record.key, self.record.key.id());
@@ -294,8 +295,8 @@ impl PaxosInstance {
         self.round.take_if(|round| known || promised > Some(round.ballot()));
     }
 
-    /// Marks the record as copied or rolled back, which stops this node from voting until it gets a new key. Has no
-    /// effect if an active cluster's initial configuration is already known.
+    /// Marks the persistent state as copied or rolled back, which stops this node from voting until it gets a new key.
+    /// Has no effect if an active cluster's initial configuration is already known.
     pub(crate) fn distrust_record(&mut self, distrust: UntrustedRecord) {
         let is_founded =
             self.record.active_clusters().clusters.values().any(|evidence| evidence.initial_config.is_some());
@@ -346,7 +347,7 @@ impl PaxosInstance {
         true
     }
 
-    /// Lets any quorum complete the ballot from now on.
+    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed founder.
     pub(crate) fn relax(&mut self, part: &Participation<'_>) {
         self.extend_electorate_from_local(part);
         if let Some(round) = &mut self.round {

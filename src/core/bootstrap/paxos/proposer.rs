@@ -131,7 +131,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// Returns true if a founder that the strict ballot needs has been unresponsive for the `patience` timeout.
+    /// Returns true if a founder whose vote the ballot still requires has been unresponsive for the `patience` timeout.
     fn has_founder_timed_out(&mut self) -> bool {
         let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
             return false;
@@ -170,7 +170,7 @@ impl Proposer<'_> {
 
 /// Chooses the founders for a new configuration. With `--bootstrap-expect`, picks from the servers that promised,
 /// spread across zones and oldest first. With `--founders`, takes every named server, using gossip data for any that
-/// has not promised (which only a relaxed ballot allows).
+/// has not promised (which only happens once the ballot no longer requires every founder).
 fn choose_founders(
     expectation: &FounderExpectation,
     promises: &Promises,

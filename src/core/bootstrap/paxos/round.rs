@@ -70,7 +70,7 @@ impl PaxosRound {
         self.is_relaxed
     }
 
-    /// Lets any quorum complete the ballot from now on.
+    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed founder.
     pub(crate) fn relax(&mut self) {
         self.is_relaxed = true;
     }
@@ -159,8 +159,8 @@ impl PaxosRound {
         targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
     }
 
-    /// Returns the founders that have not responded and that a strict ballot needs. Empty until a quorum has promised,
-    /// because relaxing the ballot would not help before then.
+    /// Returns the founders that have not responded and that the ballot needs while it requires every founder. Empty
+    /// until a quorum has promised, because dropping that requirement would not help before then.
     pub(crate) fn missing_founders(&self, expectation: &FounderExpectation) -> BTreeSet<NodeId> {
         let needed: BTreeSet<NodeId> = match &self.phase {
             BallotPhase::Preparing(_) if !self.can_propose(expectation) => BTreeSet::new(),
@@ -210,7 +210,8 @@ impl PaxosRound {
         true
     }
 
-    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders.
+    /// Returns true if the server `id` should be sent an `Accept`. While the ballot requires every founder, only the
+    /// founders are asked.
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,

@@ -35,7 +35,7 @@ pub(crate) struct ActiveClusters<'a> {
     pub(crate) authority: ReportAuthority<'a>,
     /// Each active cluster, with the evidence that it exists.
     pub(crate) clusters: BTreeMap<ClusterId, ClusterEvidence<'a>>,
-    /// The combined effect of the operator directives.
+    /// The combined effect of operators' orders, such as to abandon a cluster.
     pub(crate) directives: DirectiveEffects,
 }
 
@@ -55,7 +55,7 @@ impl ReplicatedState {
         self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == number)
     }
 
-    /// Returns true if the node is retired or forgotten, so that its reports are ignored.
+    /// Returns true if the node has given up its id or was removed with `forget`, so that its reports are ignored.
     pub(crate) fn is_gone(&self, id: NodeId) -> bool {
         self.retired.contains_key(&id) || self.is_forgotten(id)
     }
@@ -73,7 +73,7 @@ impl ReplicatedState {
         self.reports.contains_key(&id) || is_founder || voters.any(|voter| voter == id)
     }
 
-    /// Returns the nodes that operators have forgotten, each with the latest generation that a `forget` directive
+    /// Returns the nodes that operators have forgotten, each with the latest run of its agent that a `forget` command
     /// named.
     pub(crate) fn tombstones_by_node(&self) -> BTreeMap<NodeId, NodeTombstone> {
         let mut forgotten: BTreeMap<NodeId, NodeTombstone> = BTreeMap::new();
@@ -85,7 +85,7 @@ impl ReplicatedState {
         forgotten
     }
 
-    /// Removes all `forget` directives for the node.
+    /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
         self.words.retain(|_, directive| !matches!(&directive.said, DirectiveAction::Forgotten(forgotten) if forgotten.id == id));
     }
@@ -180,8 +180,8 @@ impl<'a> ActiveClusters<'a> {
         Some([list.group.voters.clone(), differs.group.voters.clone()])
     }
 
-    /// Returns the generation of the voter list in effect, if that list includes `node`. The generation advances each
-    /// time an operator sets the voters.
+    /// Returns the generation (a counter that advances each time an operator sets the voters) of the voter list in
+    /// effect, if that list includes `node`.
     pub(crate) fn generation(
         &self,
         id: ClusterId,

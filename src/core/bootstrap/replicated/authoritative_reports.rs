@@ -209,8 +209,8 @@ impl<'a> ReportAuthority<'a> {
         successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
-    /// Returns the reports from which this cluster's counters and ordinals are taken, including those of retired and
-    /// forgotten nodes. Untrusted peers are excluded so that they cannot exhaust a counter's range.
+    /// Returns the reports from which this cluster's counters and member numbers are taken, including those of retired
+    /// and forgotten nodes. Untrusted peers are excluded so that they cannot exhaust a counter's range.
     fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
         let named = if self.scope == DirectiveScope::Here { named() } else { None };
@@ -230,7 +230,7 @@ impl<'a> ReportAuthority<'a> {
         same.filter_map(|held| held.starts).max()
     }
 
-    /// Returns the highest ordinal ever assigned to a member of this cluster.
+    /// Returns the highest ordinal (integer member id) ever assigned to a member of this cluster.
     pub(crate) fn highest_ordinal(self, id: ClusterId) -> u16 {
         let founders = self.initial_config(id).map_or(0, |initial_config| initial_config.founders().len());
         let shown = self.cluster_reports(id).flat_map(|group| {

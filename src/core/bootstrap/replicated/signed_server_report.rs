@@ -83,8 +83,8 @@ pub struct GroupReport {
     /// The voters, without duplicates; empty if the server did not list them.
     #[n(2)]
     pub voters: Vec<Voter>,
-    /// The peer's report whose voter list was in effect at this agent when its server reported. Used to refute
-    /// uncommitted lists.
+    /// The peer's report whose voter list was in effect at this agent when its server reported. Used to detect voter
+    /// lists that were never committed.
     #[n(3)]
     pub heard: Option<ReportRef>,
     /// The latest operator-set voter list that this report builds on.
@@ -105,7 +105,7 @@ pub struct GroupReport {
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct VoterListGeneration {
-    /// The generation number; 0 if no operator has set the voters.
+    /// Number of times that an operator has set the voters; 0 if none has.
     #[n(0)]
     pub number: u64,
     /// Digest of the voters that the operator named. It distinguishes concurrent commands that named different voters.
@@ -114,7 +114,7 @@ pub struct VoterListGeneration {
 }
 
 impl VoterListGeneration {
-    /// Returns the next generation, for an operator command that names these voters.
+    /// Returns the successor of this voter list generation, for an operator command that names these voters.
     pub(crate) fn next(self, voters: &[Voter]) -> Self {
         let mut names: Vec<String> = voters
             .iter()

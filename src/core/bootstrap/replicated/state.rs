@@ -29,7 +29,7 @@ pub(crate) const MAX_INITIAL_CONFIGS: usize = 16;
 const MAX_REPORTS: usize = 256;
 /// Maximum number of retired node ids stored.
 const MAX_RETIRED: usize = 1_024;
-/// Maximum number of operator directives stored.
+/// Maximum number of operators' orders (such as `forget`) stored.
 const MAX_DIRECTIVES: usize = 1_024;
 
 /// The replicated state about all clusters with one name.
@@ -42,7 +42,7 @@ pub struct ReplicatedState {
     pub reports: BTreeMap<NodeId, Signed<Report>>,
     /// Node ids that their owners have retired with `bootstrap reset`.
     pub retired: BTreeMap<NodeId, Signed<Retirement>>,
-    /// The operator directives.
+    /// The signed orders that operators have issued, such as to forget a node or abandon a cluster.
     pub words: BTreeMap<DirectiveId, Signed<Directive>>,
 }
 
@@ -62,13 +62,14 @@ impl Statement for Retirement {
     const DOMAIN: Domain = Domain::Retirement;
 }
 
-/// The scope of operator directives, which depends on whether gossip is encrypted.
+/// Where operators' orders (such as `forget`) apply, which depends on whether gossip is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DirectiveScope {
-    /// No gossip key: a directive applies only at the agent where it was issued, because any host could send one.
+    /// No gossip key: an operator's order applies only at the agent where it was issued, because any host could send
+    /// one.
     #[default]
     Here,
-    /// With a gossip key: directives apply at every agent, because only key holders can send them.
+    /// With a gossip key: operators' orders apply at every agent, because only key holders can send them.
     Everywhere,
 }
 
@@ -130,7 +131,7 @@ impl ReplicatedState {
         !self.retired.contains_key(&id) && (self.retired.len() < MAX_RETIRED || self.is_founder_or_voter(id))
     }
 
-    /// Returns true if this operator directive is new and the size limit allows storing it.
+    /// Returns true if this operator's order is new and the size limit allows storing it.
     pub(crate) fn wants_directive(&self, id: DirectiveId) -> bool {
         !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
     }

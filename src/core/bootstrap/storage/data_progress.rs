@@ -27,8 +27,8 @@ pub(crate) fn infer_cluster_id(
 
 /// Updates the record from the local server's last report. Returns true if this agent's own report has changed.
 ///
-/// While the rollback guard is waiting (`is_guarded`), published progress is not replaced: a new report could overwrite
-/// the peers' evidence of a rollback.
+/// While peers have yet to confirm that the data was not rolled back (`is_guarded`), published progress is not
+/// replaced: a new report could overwrite the peers' evidence of a rollback.
 pub(crate) fn record_server_data(
     paxos: &mut PaxosInstance,
     inputs: &mut DecisionInputs,

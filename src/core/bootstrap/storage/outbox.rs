@@ -12,7 +12,8 @@ use crate::{
 /// dropped, which is equivalent to packet loss.
 const MAX_HELD_MESSAGES: usize = 1_024;
 
-/// A record that must be written to disk. It also serves as a single-use token for confirming the write.
+/// A version of the persistent bootstrap state that must be written to disk. It also serves as a single-use token for
+/// confirming the write.
 #[derive(Debug)]
 #[must_use = "messages are held back until this is saved and handed to `saved`"]
 pub struct UnsavedRecord {
@@ -21,13 +22,13 @@ pub struct UnsavedRecord {
 }
 
 impl UnsavedRecord {
-    /// Returns the record to write.
+    /// Returns the bootstrap state to write to disk.
     pub fn record(&self) -> &BootstrapRecord {
         &self.record
     }
 }
 
-/// A message that is waiting for a version of the record to be saved.
+/// A message that is waiting for a version of the persistent bootstrap state to be saved.
 #[derive(Debug)]
 struct HeldBootstrapMessage {
     version: u64,
@@ -41,13 +42,13 @@ struct HeldBootstrapMessage {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     cluster_name: ClusterName,
-    /// Messages produced by the current input, during which the record may still change.
+    /// Messages produced by the current input, during which the persistent state may still change.
     uncommitted: Vec<Outgoing>,
     held: VecDeque<HeldBootstrapMessage>,
-    /// The record as last handed out for saving, or as loaded at startup.
+    /// The persistent state as last handed out for saving, or as loaded at startup.
     submitted: Arc<BootstrapRecord>,
     submitted_version: u64,
-    /// True if the record has changed at any point since `submitted` was handed out.
+    /// True if the persistent state has changed at any point since `submitted` was handed out.
     has_changed: bool,
     saved: Arc<BootstrapRecord>,
     saved_version: u64,
@@ -98,12 +99,12 @@ impl Outbox {
         Some(self.repeat_save())
     }
 
-    /// Returns the version that was last handed out for saving again.
+    /// Returns once more the version of the persistent state that was last handed out for saving.
     pub(crate) fn repeat_save(&self) -> UnsavedRecord {
         UnsavedRecord { version: self.submitted_version, record: Arc::clone(&self.submitted) }
     }
 
-    /// Records that a version has been written to disk.
+    /// Records that a version of the persistent state has been written to disk.
     pub(crate) fn saved(&mut self, unsaved: UnsavedRecord) {
         if unsaved.version > self.saved_version {
             self.saved_version = unsaved.version;
@@ -119,7 +120,7 @@ impl Outbox {
         self.held.pop_front().map(|held| held.outgoing)
     }
 
-    /// Returns the latest saved record.
+    /// Returns the latest bootstrap state that has been written to disk.
     pub(crate) fn record(&self) -> &BootstrapRecord {
         &self.saved
     }

@@ -49,12 +49,13 @@ pub struct BootstrapRecord {
     pub notes: Option<StartHistory>,
     /// State set aside from earlier runs with a different `--cluster` name.
     pub shelved: BTreeMap<ClusterName, PerClusterNameState>,
-    /// The scope of operator directives: local only, or cluster-wide. It comes from the configuration and is not saved.
+    /// Whether operators' orders, such as `forget`, apply only locally or cluster-wide. This comes from the
+    /// configuration and is not saved.
     #[serde(skip)]
     pub words: DirectiveScope,
 }
 
-/// The part of a record that belongs to one cluster name.
+/// The part of an agent's persistent state that belongs to one cluster name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PerClusterNameState {
@@ -91,7 +92,7 @@ impl PerClusterNameState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeRecord {
-    /// The epoch of the agent's latest start.
+    /// The epoch (a number that grows with each start) of the agent's latest start.
     pub epoch: Epoch,
     /// The node's key and bootstrap state.
     pub founding: BootstrapRecord,
@@ -299,8 +300,9 @@ impl BootstrapRecord {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
-    /// Restores to a rolled-back record what a peer remembers about the local server. Returns the data description to
-    /// publish, which keeps the higher progress counter so that a second rollback to the same snapshot is detected too.
+    /// Restores to this agent's rolled-back state what a peer remembers about the local server. Returns the data
+    /// description to publish, which keeps the higher progress counter so that a second rollback to the same snapshot
+    /// is detected too.
     pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
         let history = self.start_history_mut(remembered.cluster_id);
         history.begun = true;

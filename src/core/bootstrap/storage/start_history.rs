@@ -8,8 +8,9 @@ use crate::bootstrap::{
     server_report::ServerReport,
 };
 
-/// Stands in for the server id when `bootstrap` was the response to an anonymous request. It is an id and not a variant
-/// of [`BootstrapRecipient`] so that earlier versions can read the record; they treat it as another server and wait.
+/// The placeholder server id that is stored when a request without a server id was answered with `bootstrap`. It is an
+/// id and not a variant of [`BootstrapRecipient`] so that earlier versions can read the record; they treat it as
+/// another server and wait.
 const ANONYMOUS: &str = "(anonymous request)";
 
 /// The local server's start history in one cluster.
@@ -53,7 +54,7 @@ pub enum BootstrapRecipient {
     /// No server has been told to initialise.
     #[default]
     Nobody,
-    /// Only the server with this id.
+    /// Only the server with this id has been told to initialise.
     Server(ServerId),
     /// Several servers with different ids, so any server may have been told to initialise. Earlier versions also
     /// recorded an anonymous request this way.

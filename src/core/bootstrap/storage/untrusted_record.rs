@@ -9,9 +9,9 @@ use crate::bootstrap::decision::reason::Reason;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UntrustedRecord {
-    /// The record was rolled back: peers remember a later start of this node than the record shows.
+    /// The persistent state was rolled back: peers remember a later start of this node than that state shows.
     RolledBack,
-    /// Another process runs, or ran, with a copy of the record.
+    /// Another process runs, or ran, with a copy of this node's persistent state.
     Copied,
 }
 

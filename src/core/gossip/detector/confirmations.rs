@@ -30,7 +30,8 @@ impl Confirmations {
         all.filter(move |accusation| accusation.accused == *accused && accusation.incarnation >= incarnation)
     }
 
-    /// Returns the evidence from each node that suspects this generation of the member at `incarnation` or later.
+    /// Returns the evidence from each node that suspects this generation (start or rejoin) of the member at
+    /// `incarnation` or later.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
         self.of(accused, incarnation).map(|accusation| accusation.evidence).collect()
     }
@@ -42,8 +43,8 @@ impl Confirmations {
         self.of(&accusation.accused, accusation.incarnation).filter(is_as_strong).count() >= MAX_FORWARDED
     }
 
-    /// Stores an accusation against a member's current generation. For each accuser, keeps the one with the highest
-    /// incarnation and then the strongest evidence.
+    /// Stores another node's report that it suspects a member in its current generation (latest start or rejoin). For
+    /// each accuser, keeps the one with the highest incarnation and then the strongest evidence.
     pub(super) fn insert(&mut self, accusation: Accusation) {
         let weight = |accusation: &Accusation| (accusation.incarnation, accusation.evidence);
         let accusers = self.by_accused.entry(accusation.accused.id).or_default();

@@ -105,8 +105,8 @@ impl FlapDetector {
     }
 
     /// Records a status change within one run of a member's process, and returns true if it counts as flapping.
-    /// `renewed` means that the member has started a new generation, which implies that it was declared failed even if
-    /// this node never saw the declaration.
+    /// `renewed` means that the member has rejoined under a new gossip identity, which implies that it was declared
+    /// failed even if this node never saw the declaration.
     fn record_status(
         &mut self,
         id: NodeId,

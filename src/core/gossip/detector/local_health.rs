@@ -12,7 +12,7 @@ const MAX_SCORE: u32 = 7;
 pub(super) struct LocalHealthScore(u32);
 
 impl LocalHealthScore {
-    /// Improves the score by one, after a probe was answered in time.
+    /// Improves the local health score by one, after a probe was answered in time.
     pub(super) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }

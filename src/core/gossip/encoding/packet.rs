@@ -45,16 +45,16 @@ pub(crate) struct FilteredMessage {
     pub(crate) affected: Vec<NodeId>,
     /// The membership updates that were kept.
     pub(crate) updates: Vec<MemberState>,
-    /// True if an update was dropped because there is no signed proof of its generation.
+    /// True if an update was dropped because the member's start time and address have not been proved by its signature.
     pub(crate) has_unproven: bool,
 }
 
-/// Number of this node's previous generations for which pings are still recognised. Renewals are rare, so peers know
-/// only the latest few.
+/// Number of this node's previous identities for which pings are still recognised. A node gets a new one when it
+/// rejoins after being declared failed, which is rare, so peers know only the latest few.
 const MAX_OLD_GENERATIONS: usize = 3;
 
-/// Returns the sender if `payload` is a ping addressed to a recent previous generation of `me`. That sender missed the
-/// renewal and would declare the old generation failed.
+/// Returns the sender if `payload` is a ping addressed to an identity that `me` had before a recent rejoin. That sender
+/// missed the rejoin and would declare the old identity failed.
 pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
     let bumps = (0..me.bump()).rev().take(MAX_OLD_GENERATIONS);
     let mut messages = bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
@@ -72,13 +72,13 @@ pub(crate) enum UpdateDisposition {
     Drop,
     /// The update declares an active member failed, so the failure detector evaluates it first.
     Declaration,
-    /// Drop the update, because there is no signed proof of its generation yet.
+    /// Drop the update, because the member's start time and address have not been proved by its signature yet.
     Unproven,
 }
 
 impl<'a> SwimPacket<'a> {
     /// Decodes the output of `restore`. Returns `None` for an empty message, which means that it was not addressed to
-    /// this node's current generation.
+    /// this node's current identity.
     ///
     /// # Errors
     /// Fails if the header is malformed.

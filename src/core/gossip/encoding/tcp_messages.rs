@@ -170,7 +170,7 @@ pub(crate) struct EncodedState {
     is_partial: Option<bool>,
 }
 
-/// The strength of a node's side of a possible partition, used to decide which side yields.
+/// The strength of a node's side of a possible partition, used to decide which side must rejoin the other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct SideStrength {
     #[n(0)]
@@ -207,16 +207,17 @@ pub(crate) struct SharedState {
     pub(crate) left: Vec<LeaveMessage>,
     /// The metadata records that the sender knows, including its own.
     pub(crate) records: Vec<Arc<Record>>,
-    /// The strength of the sender's side of a possible partition.
+    /// The strength of the sender's side of a possible partition, which decides who must rejoin.
     pub(crate) strength: SideStrength,
     /// The time for which each failed or departed member has been absent.
     pub(crate) absences: Vec<(NodeId, Duration)>,
-    /// True if the sender omitted records, or if decoding skipped some because of the signature limit.
+    /// True if the sender omitted metadata records, or if decoding skipped some because of the signature limit.
     pub(crate) is_partial: bool,
 }
 
 impl SharedState {
-    /// Removes the entries whose epoch fails `is_plausible`. Returns `None` if the sender's own epoch fails.
+    /// Removes the entries whose epoch (start timestamp) fails `is_plausible`. Returns `None` if the sender's own epoch
+    /// fails.
     pub(crate) fn retain_plausible(mut self, is_plausible: impl Fn(Epoch) -> bool) -> Option<Self> {
         self.members.retain(|member| is_plausible(member.peer.epoch()));
         self.left.retain(|leave| is_plausible(leave.peer().epoch()));

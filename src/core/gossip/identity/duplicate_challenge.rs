@@ -36,7 +36,7 @@ pub(crate) struct Challenge {
     /// The address that was dialled: port and IP, as [`socket_bytes`] writes them.
     #[n(2)]
     dialled: ByteArray<SOCKET_LEN>,
-    /// Encoded identity and generation of the challenger.
+    /// Encoded gossip identity of the challenging process.
     #[n(3)]
     identity: ByteVec,
     #[n(4)]
@@ -47,7 +47,7 @@ pub(crate) struct Challenge {
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct ChallengeProof {
-    /// Encoded identity and generation of the responder.
+    /// Encoded gossip identity of the responding process.
     #[n(0)]
     identity: ByteVec,
     /// Random instance id of the responding process.
@@ -63,7 +63,7 @@ pub(crate) struct ChallengeProof {
 /// A process that has proven that it holds this node's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DuplicateProcess {
-    /// The process's identity and generation.
+    /// The process's gossip identity.
     pub(crate) peer: Peer,
     /// The process's random instance id.
     pub(crate) instance: u64,

@@ -12,11 +12,12 @@ use crate::node::Epoch;
 /// Number of consecutive unanswered challenges after which the duplicate process is considered gone.
 const MAX_MISSED_CHALLENGES: u8 = 3;
 
-/// State of the duplicate process, if there is one.
+/// State of another process that uses this node's key, if there is one.
 #[derive(Debug, Default)]
 pub(crate) struct DuplicateTracker {
     other: Option<KnownDuplicate>,
-    /// The last generation, signed by another process, that this node superseded by raising its own epoch.
+    /// The last run of another process with this node's key that this node superseded by raising its own epoch (start
+    /// timestamp).
     superseded: Option<SupersededGeneration>,
 }
 
@@ -24,7 +25,7 @@ pub(crate) struct DuplicateTracker {
 struct KnownDuplicate {
     /// The address at which the duplicate responds.
     at: SocketAddr,
-    /// Epoch in the duplicate's most recent proof.
+    /// Epoch (start timestamp) in the most recent proof from the other process with this node's key.
     epoch: Epoch,
     missed: u8,
 }
@@ -33,17 +34,18 @@ struct KnownDuplicate {
 struct SupersededGeneration {
     instance: u64,
     epoch: Epoch,
-    /// Time at which the other process was last seen to raise its epoch in turn.
+    /// Time at which the other process was last seen to raise its epoch (start timestamp) in response to this node
+    /// raising its own.
     raised_at: Option<Instant>,
 }
 
-/// The reaction to a later generation of this node that another process has signed.
+/// The reaction when another process with this node's key announces a later start than this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochConflict {
-    /// The other process may no longer be running, so this node supersedes it with a higher epoch.
+    /// The other process may no longer be running, so this node supersedes it with a higher epoch (start timestamp).
     Supersede,
-    /// The other process raised its epoch after this node did, so it is running. Holds true the first time this is
-    /// detected.
+    /// The other process raised its epoch (start timestamp) after this node did, so it is running. Holds true the first
+    /// time this is detected.
     StillRunning(bool),
 }
 
@@ -52,7 +54,7 @@ pub(crate) enum EpochConflict {
 pub(crate) enum DuplicateChange {
     /// A duplicate process responded. The flag is true if it was not known before.
     Found(DuplicateProcess, bool),
-    /// The known duplicate has missed too many challenges. Holds its last known epoch.
+    /// The known duplicate has missed too many challenges. Holds its last known epoch (start timestamp).
     Gone(Epoch),
     /// Nothing changed, or there is no duplicate.
     Unchanged,
@@ -64,9 +66,9 @@ impl DuplicateTracker {
         self.other.as_ref().map(|other| other.at)
     }
 
-    /// Decides how to react to a later generation of this node that another process has signed. Two duplicates that
-    /// cannot reach each other would raise their epochs forever, so this node holds back for `quiet` after seeing the
-    /// other one raise its epoch.
+    /// Decides how to react when another process with this node's key announces a later epoch (start timestamp). Two
+    /// duplicates that cannot reach each other would raise their epochs forever, so this node holds back for `quiet`
+    /// after seeing the other one raise its epoch.
     pub(crate) fn resolve_conflict(
         &mut self,
         instance: u64,

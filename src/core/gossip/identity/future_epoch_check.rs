@@ -7,8 +7,8 @@ use crate::node::Epoch;
 
 /// Maximum time by which another node's clock may be ahead of this node's.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(366 * 86_400);
-/// 2026-01-01 as an epoch. A local clock earlier than this is assumed to be unset and is not used to judge other nodes'
-/// epochs.
+/// 2026-01-01 in Unix milliseconds. A local clock earlier than this is assumed to be unset and is not used to judge
+/// other nodes' epochs.
 const MIN_VALID_CLOCK: Epoch = Epoch(1_767_225_600_000);
 
 /// An estimate of wall-clock time, from this node's startup epoch and the monotonic clock.
@@ -29,8 +29,8 @@ impl EpochLimit {
         Duration::from_millis(self.start.0).saturating_add(now.saturating_duration_since(self.at))
     }
 
-    /// Returns true if `epoch` is plausible at `now`: below the maximum and, if the local clock is set, at most a year
-    /// ahead.
+    /// Returns true if `epoch`, a node's start timestamp, is plausible at `now`: below the maximum and, if the local
+    /// clock is set, at most a year ahead.
     pub(crate) fn allows(&self, epoch: Epoch, now: Instant) -> bool {
         let latest = self.unix_time(now).saturating_add(MAX_CLOCK_SKEW);
         epoch < Epoch::LAST && (self.start < MIN_VALID_CLOCK || u128::from(epoch.0) <= latest.as_millis())

@@ -47,7 +47,8 @@ use crate::{
     wire::{Kind, OpenedPacket},
 };
 
-/// Number of probe periods for which a duplicate process is assumed to be running after it raised its epoch.
+/// Number of probe periods for which a duplicate process is assumed to be running after it raised its epoch (start
+/// timestamp).
 const QUIET_PERIODS: u32 = 10;
 
 /// The kind of sender that a received state came from.
@@ -61,8 +62,8 @@ pub(crate) enum StateSender {
 }
 
 impl GossipComponents {
-    /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current generation. A later
-    /// generation means that this node's state was rolled back, or that another process uses its id.
+    /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current run. An entry for a
+    /// later start or rejoin means that this node's state was rolled back, or that another process uses its id.
     pub(crate) fn handle_own_entry(&mut self, claim: MemberState, out: &mut Vec<Action>, now: Instant) {
         let (theirs, state) = (claim.peer, claim.status);
         if !self.epoch_limit.allows(theirs.epoch(), now) {
@@ -84,8 +85,9 @@ impl GossipComponents {
         }
     }
 
-    /// Handles a generation that another process signed with this node's key. The signer is an earlier run of this
-    /// node, a run forgotten because the state directory was rolled back, or a copy of this node.
+    /// Handles an identity statement (start time and address) that another process signed with this node's key. The
+    /// signer is an earlier run of this node, a run forgotten because the state directory was rolled back, or a copy of
+    /// this node.
     pub(crate) fn handle_foreign_generation(
         &mut self,
         proof: &GenerationProof,
@@ -114,7 +116,8 @@ impl GossipComponents {
         }
     }
 
-    /// Starts a generation with an epoch above `epoch`, in a single jump instead of repeated renewals.
+    /// Gives this node a new identity whose epoch (start timestamp) is above `epoch`, in a single jump instead of
+    /// repeated rejoins.
     pub(crate) fn advance_epoch_past(&mut self, epoch: Epoch) {
         // The maximum epoch cannot be exceeded, so ignore a claim that this node has reached it.
         if epoch >= Epoch::LAST {
@@ -254,8 +257,7 @@ impl GossipComponents {
         }
     }
 
-    /// Removes a generation of another node at an operator's request. If the node is a member in a later generation, it
-    /// stays.
+    /// Removes another node at an operator's request, unless it has restarted or rejoined since the identity `peer`.
     pub(crate) fn forget(&mut self, peer: &Peer) {
         if peer.id == self.swim.me().id {
             return;
@@ -266,15 +268,15 @@ impl GossipComponents {
         }
     }
 
-    /// Returns, for a sender whose generation an operator has removed, a message that declares it down so that it
-    /// rejoins in a new generation.
+    /// If an operator has removed this sender with `forget`, returns a message that declares it down, so that it
+    /// rejoins under a new gossip identity.
     pub(crate) fn notify_forgotten(&self, peer: Peer) -> Option<Action> {
         let answer = || Action::Send(peer, SwimMessage::update(MemberState::down(peer)));
         self.members.is_forgotten(&peer).then(answer)
     }
 
-    /// Filters a peer's state, dropping implausible epochs and removed generations. Returns `None` if the sender itself
-    /// fails these checks.
+    /// Filters a peer's state, dropping entries with an implausible start timestamp and those that an operator has
+    /// removed with `forget`. Returns `None` if the sender itself fails these checks.
     pub(crate) fn filter_state(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
         let mut state = state.retain_plausible(|epoch| self.epoch_limit.allows(epoch, now))?;
         if let Some(notification) = self.notify_forgotten(state.sender) {
@@ -345,8 +347,8 @@ impl GossipComponents {
         self.dispatch(now);
     }
 
-    /// Finishes pending work and returns the full state for a peer. Includes `before`, the peer's previous record, if
-    /// its epoch has changed, so that the peer can detect a rollback of its own state directory.
+    /// Finishes pending work and returns the full state for a peer. Includes `before`, the peer's previous metadata
+    /// record, if the peer has restarted since, so that the peer can detect a rollback of its own state directory.
     pub(crate) fn state_for(&mut self, before: Option<Arc<Record>>, now: Instant) -> SharedState {
         self.dispatch(now);
         let mut state = self.shared_state();
@@ -366,8 +368,8 @@ impl GossipComponents {
         self.actions.push_front(own.iter().map(|record| Action::HandleForeignGeneration(*record.life())));
     }
 
-    /// Processes the signed metadata records in a message first, because its updates are accepted only for proven
-    /// generations.
+    /// Processes the signed metadata records in a message first, because its updates are accepted only for members
+    /// whose start time and address such a record proves.
     pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
         let (src, me) = (packet.header.src, self.swim.me().id);
         for item in packet.items() {

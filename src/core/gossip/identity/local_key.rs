@@ -26,9 +26,9 @@ pub(crate) struct LocalKey {
     cluster: ClusterName,
     /// Random instance id, which distinguishes processes that share a node key.
     instance: u64,
-    /// Epoch of the previous run, according to this node's persistent state.
+    /// Epoch (start timestamp) of the previous run, according to this node's persistent state.
     previous_epoch: Option<Epoch>,
-    /// True once this node has seen a generation of itself that its persistent state does not account for.
+    /// True once this node has seen a start signed with its own key that its persistent state does not account for.
     has_seen_foreign: bool,
     challenges: PendingChallenges,
     /// State of any other process that holds this node's key.
@@ -53,7 +53,7 @@ impl LocalKey {
         }
     }
 
-    /// Creates this node's signed metadata record for its current generation.
+    /// Creates this node's signed metadata record for its current gossip identity.
     ///
     /// # Errors
     /// Fails if the encoded metadata exceeds the size limit.
@@ -66,7 +66,7 @@ impl LocalKey {
         Record::write(&self.key, &self.cluster, (addr, stamp, self.instance), metadata)
     }
 
-    /// Signs a leave message for the given generation of this node.
+    /// Signs a leave message for the given gossip identity of this node.
     pub(crate) fn sign_leave(&self, peer: Peer) -> LeaveMessage {
         LeaveMessage::sign(&self.key, &self.cluster, peer)
     }
@@ -84,8 +84,9 @@ impl LocalKey {
         seal.signer(Domain::Message, &self.cluster, &bind_to_recipient(self.key.id(), message))
     }
 
-    /// Checks a generation that another process signed with this node's key. Returns true for the first one that is
-    /// unknown to the persistent state, which means that the state directory was copied or rolled back.
+    /// Checks an identity statement (start time and address) that another process signed with this node's key. Returns
+    /// true for the first one that is unknown to the persistent state, which means that the state directory was copied
+    /// or rolled back.
     pub(crate) fn record_foreign(&mut self, generation: &GenerationProof) -> bool {
         let is_known =
             self.previous_epoch.is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
@@ -132,7 +133,7 @@ impl LocalKey {
             > (duplicate.peer.epoch(), duplicate.peer.addr(), duplicate.instance)
     }
 
-    /// Returns true if a record has this node's id but was written by another process.
+    /// Returns true if a metadata record has this node's id but was written by another process.
     pub(crate) fn is_from_other_process(&self, proof: &UnverifiedProof) -> bool {
         proof.owner == self.key.id() && proof.instance != self.instance
     }

@@ -14,27 +14,28 @@ use crate::node::{Epoch, NodeId};
 pub struct Peer {
     /// Id of the node.
     pub id: NodeId,
-    /// The node's generation and gossip address.
+    /// The node's generation (which start or rejoin of its agent) and gossip address.
     pub(crate) slot: PeerSlot,
 }
 
-/// A peer's generation and address without its id, for maps that are keyed by id.
+/// A peer's generation (which start or rejoin of its agent) and address without its id, for maps that are keyed by id.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerSlot {
-    /// Epoch and renewal count in big-endian wire format, so that a later generation compares greater.
+    /// Epoch (start timestamp) and rejoin count in big-endian wire format, so that a later generation compares greater.
     order: [u8; EPOCH_BYTES + 2],
     ip: IpAddr,
     port: [u8; 2],
 }
 
 impl PeerSlot {
-    /// Combines this generation and address with a node id into a peer.
+    /// Combines this generation (start timestamp and rejoin count) and address with a node id into a peer.
     pub(crate) fn with_id(self, id: NodeId) -> Peer {
         Peer { id, slot: self }
     }
 }
 
-/// A node's generation number: epoch and renewal count. A later generation compares greater.
+/// Identifies one start or rejoin of a node, by its epoch (start timestamp) and rejoin count. A later one compares
+/// greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GenerationNumber {
     pub(crate) epoch: Epoch,
@@ -60,34 +61,34 @@ impl Peer {
         Epoch(self.order() >> 16)
     }
 
-    /// Returns how often the node has rejoined within this epoch after being declared failed.
+    /// Returns how often the node has rejoined since its agent started, after being declared failed.
     pub fn bump(&self) -> u16 {
         let [.., high, low] = self.slot.order;
         u16::from_be_bytes([high, low])
     }
 
-    /// Returns the peer's generation number.
+    /// Returns the peer's generation number, which grows each time the node restarts or rejoins.
     pub(crate) fn generation(&self) -> GenerationNumber {
         GenerationNumber { epoch: self.epoch(), bump: self.bump() }
     }
 
-    /// Returns the generation as an integer that orders the generations of one node.
+    /// Returns the start timestamp and rejoin count as one integer, which grows each time the node restarts or rejoins.
     fn order(&self) -> u64 {
         u64::from_be_bytes(self.slot.order)
     }
 
-    /// Returns the same node and address with a different generation.
+    /// Returns the same node and address with a different generation (start timestamp and rejoin count).
     pub(crate) fn with_generation(&self, epoch: Epoch, bump: u16) -> Self {
         Self::new(self.id, self.addr(), epoch, bump)
     }
 
-    /// Returns the generation in which this node rejoins after being declared failed, or `None` if the renewal count is
+    /// Returns the identity under which this node rejoins after being declared failed, or `None` if the rejoin count is
     /// exhausted.
     pub(crate) fn next_generation(&self) -> Option<Self> {
         self.bump().checked_add(1).map(|bump| self.with_generation(self.epoch(), bump))
     }
 
-    /// Returns true if this is a later generation than `other`, which should be the same node.
+    /// Returns true if this is a later start or rejoin than `other`, which should be the same node.
     pub(crate) fn is_later_than(&self, other: &Self) -> bool {
         self.order() > other.order()
     }
@@ -142,7 +143,7 @@ pub(crate) fn socket_bytes(addr: SocketAddr) -> [u8; SOCKET_LEN] {
     bytes
 }
 
-/// Encodes a peer's id and generation, without its address, in 24 bytes.
+/// Encodes a peer's id and generation (start timestamp and rejoin count), without its address, in 24 bytes.
 pub(crate) fn put_generation(peer: &Peer, out: &mut impl BufMut) {
     out.put_slice(peer.id.as_bytes());
     out.put_slice(&peer.slot.order);

@@ -13,17 +13,18 @@ use crate::{
     signing::{Domain, NodeKey, SignatureWithKey},
 };
 
-/// The version of a node's metadata, ordered by epoch and then by a counter within that epoch.
+/// The version of a node's metadata, ordered by epoch (the agent's start timestamp) and then by a counter within that
+/// epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Epoch in which the metadata was written.
+    /// Epoch (start timestamp) of the agent run that wrote the metadata.
     pub(crate) epoch: Epoch,
-    /// Update counter within the epoch, starting at 1.
+    /// Metadata update counter within one run of the agent, starting at 1.
     pub(crate) version: u32,
 }
 
 /// A node's signed metadata record: the original bytes, the decoded metadata and the owner's signature. Every record
-/// has a valid signature, so no node can forge another node's generation.
+/// has a valid signature, so no node can forge another node's identity.
 #[derive(Debug, Clone)]
 pub struct Record {
     life: GenerationProof,
@@ -32,18 +33,19 @@ pub struct Record {
     agent_version: Option<Arc<str>>,
 }
 
-/// A verified statement, signed by a node, of its epoch, its gossip address and the digest of its metadata.
+/// A verified statement, signed by a node, of its epoch (start timestamp), its gossip address and the digest of its
+/// metadata.
 #[derive(Debug, Clone, Copy)]
 pub struct GenerationProof(UnverifiedProof);
 
-/// A node's signed statement of its epoch, address and metadata digest, before verification.
+/// A node's signed statement of its epoch (start timestamp), address and metadata digest, before verification.
 #[derive(Debug, Clone, Copy)]
 pub struct UnverifiedProof {
     /// The node that supposedly signed the statement.
     pub owner: NodeId,
-    /// The node's gossip address in this epoch.
+    /// The node's gossip address during this run of its agent.
     pub addr: SocketAddr,
-    /// Epoch and version of the metadata.
+    /// Epoch (the agent's start timestamp) and version of the metadata.
     pub stamp: Stamp,
     /// Random instance id of the process that signed the statement.
     pub instance: u64,
@@ -84,7 +86,7 @@ impl GenerationProof {
         self.0.owner
     }
 
-    /// Returns the epoch and version of the metadata.
+    /// Returns the epoch (the agent's start timestamp) and version of the metadata.
     pub fn stamp(&self) -> Stamp {
         self.0.stamp
     }
@@ -94,12 +96,12 @@ impl GenerationProof {
         self.0
     }
 
-    /// Returns the peer identity that this proof covers, with a renewal count of zero.
+    /// Returns the peer identity that this proof covers, with a rejoin count of zero.
     pub(crate) fn peer(&self) -> Peer {
         Peer::new(self.0.owner, self.0.addr, self.0.stamp.epoch, 0)
     }
 
-    /// Returns true if this proof matches the peer's id, epoch and address.
+    /// Returns true if this proof matches the peer's id, epoch (start timestamp) and address.
     pub(crate) fn proves(&self, peer: &Peer) -> bool {
         self.0.owner == peer.id && self.0.stamp.epoch == peer.epoch() && self.0.addr == peer.addr()
     }
@@ -145,7 +147,7 @@ impl Record {
             .into())
     }
 
-    /// Returns the signed proof of the owner's epoch and address.
+    /// Returns the signed proof of the owner's epoch (start timestamp) and address.
     pub fn life(&self) -> &GenerationProof {
         &self.life
     }
@@ -155,7 +157,7 @@ impl Record {
         self.life.owner()
     }
 
-    /// Returns the record's epoch and version.
+    /// Returns the metadata record's epoch (the agent's start timestamp) and version.
     pub fn stamp(&self) -> Stamp {
         self.life.stamp()
     }
@@ -200,7 +202,7 @@ impl RecordVerifier {
         (self.read)(&self.cluster, claimed, bytes)
     }
 
-    /// Verifies the proof of a generation without its metadata.
+    /// Verifies a node's signed statement of its start time and address, without the metadata that it covers.
     ///
     /// # Errors
     /// Fails in the same cases as [`GenerationProof::verify`].
@@ -215,7 +217,7 @@ impl RecordVerifier {
     }
 }
 
-/// A leave message for one generation of a node, signed by that node.
+/// A leave message for one generation (start or rejoin) of a node, signed by that node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaveMessage {
     peer: Peer,
@@ -223,12 +225,12 @@ pub(crate) struct LeaveMessage {
 }
 
 impl LeaveMessage {
-    /// Signs a leave message for a generation of the node that owns `key`.
+    /// Signs a leave message for a generation (start or rejoin) of the node that owns `key`.
     pub(crate) fn sign(key: &NodeKey, cluster: &ClusterName, peer: Peer) -> Self {
         Self { peer, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&peer)) }
     }
 
-    /// Returns the generation that has left.
+    /// Returns the gossip identity of the node that has left.
     pub(crate) fn peer(&self) -> &Peer {
         &self.peer
     }

@@ -62,7 +62,7 @@ pub(crate) struct RefreshResult {
     pub(crate) changes: Vec<MemberTransition>,
     /// Nodes that foca has removed from its member table.
     pub(crate) gone: Vec<NodeId>,
-    /// Number of entries that were added, removed, or changed in generation or status.
+    /// Number of entries that were added, removed, or changed in generation (by a restart or rejoin) or status.
     pub(super) differing: usize,
 }
 
@@ -102,8 +102,8 @@ impl MemberEntries {
         );
     }
 
-    /// Updates an existing entry. Returns the change and whether the generation or status differs (rather than just the
-    /// incarnation), or `None` if nothing changed.
+    /// Updates an existing entry. Returns the change and whether the member restarted, rejoined or changed status
+    /// (rather than just the incarnation), or `None` if nothing changed.
     pub(super) fn update(&mut self, seen: &MemberSnapshot) -> Option<(MemberTransition, bool)> {
         let id = seen.peer.id;
         let entry = self.table.get_mut(&id)?;
@@ -120,14 +120,15 @@ impl MemberEntries {
         Some((MemberTransition { before, after }, !same))
     }
 
-    /// Returns when this generation of a member failed or left, or `None` if it is active or not in the table.
+    /// Returns when this generation (start or rejoin) of a member failed or left, or `None` if it is active or not in
+    /// the table.
     pub(super) fn absent_since(&self, peer: &Peer) -> Option<Instant> {
         let entry = self.table.get(&peer.id).filter(|entry| !entry.status.is_active());
         entry.filter(|entry| entry.slot.with_id(peer.id) == *peer).map(|entry| entry.since)
     }
 
     /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
-    /// current generation if the time was changed.
+    /// current gossip identity if the time was changed.
     pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
         let entry = self.table.get_mut(&id).filter(|entry| !entry.status.is_active())?;
         (since + PROPAGATION_TIME < entry.since).then(|| entry.since = since)?;

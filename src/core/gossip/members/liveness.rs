@@ -8,16 +8,16 @@ use crate::gossip::identity::peer::Peer;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LastContact {
     pub(crate) at: Instant,
-    /// Generation of the node that sent the message.
+    /// Gossip identity of the node that sent the message.
     pub(crate) peer: Peer,
 }
 
-/// The liveness state of one generation of a node.
+/// The liveness state of one generation (start or rejoin) of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberLiveness {
     /// The node is not a member.
     Unknown,
-    /// The node is a member, but under a different generation or address.
+    /// The node is a member, but from a different start or rejoin, or at a different address.
     OtherGeneration,
     /// The member is alive, with no known suspicion against it.
     Alive {

@@ -5,7 +5,7 @@ use crate::gossip::identity::signed_record::Record;
 
 /// Maximum total size of all metadata, including per-entry overhead: enough for 10,000 members with 350 bytes each.
 const MAX_BYTES: usize = 6 << 20;
-/// Overhead in bytes of each entry in the encoded state: the member, its generation, its instance id and the
+/// Overhead in bytes of each entry in the encoded state: the member, its start timestamp, its instance id and the
 /// signature.
 const ENTRY_OVERHEAD: usize = 280;
 

@@ -24,9 +24,10 @@ pub(crate) struct RequestRetries {
 #[derive(Debug, Clone, Copy)]
 enum RequestAttempt {
     Request(Option<KeyId>),
-    /// An agent of protocol 1 cannot decode the request, but it answers [`PROBE`].
+    /// An attempt that sends [`PROBE`] to detect an agent of protocol 1, which cannot decode the real request.
     Probe(Option<KeyId>),
-    /// An agent of another cluster cannot decrypt the request even with the right key, but it can answer this query.
+    /// An attempt that asks for the peer's cluster name. An agent of another cluster cannot decrypt the real request
+    /// even with the right key, but it can answer this query.
     NameQuery(KeyId),
 }
 

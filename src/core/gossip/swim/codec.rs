@@ -134,7 +134,7 @@ fn fingerprint(destination: &[u8]) -> [u8; 4] {
 pub(crate) const SHORTENED_BY: usize = 20;
 
 /// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check
-/// that the message is addressed to its current generation.
+/// that the message is addressed to its current identity.
 pub(crate) fn shorten(message: &[u8]) -> Vec<u8> {
     let at = destination_offset(message).expect("the codec produced a valid header");
     let (before, rest) = message.split_at(at);

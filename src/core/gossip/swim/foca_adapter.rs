@@ -87,12 +87,12 @@ pub(crate) enum FocaOutput {
     ProbeFailed { target: Peer, incarnation: u16 },
     /// A member is down, and should be considered for removal after the given delay.
     ReapAfter(Peer, Duration),
-    /// A member has become active, or a later generation has replaced a known one. The member table is not built from
+    /// A member has become active, or a known member has restarted or rejoined. The member table is not built from
     /// this, because foca does not report every change.
     NewGeneration(Peer),
     /// No other member is active any more.
     Alone,
-    /// This node has switched to the given generation, because it was declared failed or ran out of incarnations.
+    /// This node has switched to the given new identity, because it was declared failed or ran out of incarnations.
     Renewed(Peer),
 }
 
@@ -244,7 +244,7 @@ impl FocaAdapter {
         self.call(|foca, runtime| foca.leave_cluster(runtime));
     }
 
-    /// Switches this node's identity to `me`, a later generation.
+    /// Switches this node's identity to `me`, under which it rejoins the cluster.
     pub(crate) fn change_identity(&mut self, me: Peer) {
         self.touched.ids.insert(me.id);
         self.call(|foca, runtime| foca.change_identity(me, runtime));
@@ -407,12 +407,12 @@ impl FocaAdapter {
         &self.verifier
     }
 
-    /// Returns this node's identity in its current generation.
+    /// Returns this node's gossip identity, which changes with each restart or rejoin.
     pub(crate) fn me(&self) -> Peer {
         *self.identity()
     }
 
-    /// Returns a reference to this node's identity in its current generation.
+    /// Returns a reference to this node's gossip identity, which changes with each restart or rejoin.
     pub(crate) fn identity(&self) -> &Peer {
         self.foca.identity()
     }
@@ -437,7 +437,8 @@ impl FocaAdapter {
         self.foca.iter_members().map(MemberState::from)
     }
 
-    /// Returns the SWIM states of all members, including failed ones and earlier generations of this node.
+    /// Returns the SWIM states of all members, including failed ones and this node's identities from earlier starts and
+    /// rejoins.
     pub(crate) fn states(&self) -> impl Iterator<Item = MemberState> {
         self.foca.iter_membership_state().map(MemberState::from)
     }

@@ -2,11 +2,13 @@
 
 use crate::gossip::identity::peer::Peer;
 
-/// The state of one generation of a member. It is both an entry in the member table and a gossiped membership update.
+/// The state of one generation (start or rejoin) of a member. It is both an entry in the member table and a gossiped
+/// membership update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemberState {
     pub(crate) peer: Peer,
-    /// Starts at zero in each generation. Only the member itself raises it, to refute a suspicion.
+    /// The SWIM incarnation number, which starts at zero each time the member starts or rejoins. Only the member itself
+    /// raises it, to refute a suspicion.
     pub(crate) incarnation: u16,
     pub(crate) status: SwimStatus,
 }
@@ -17,7 +19,8 @@ pub(crate) enum SwimStatus {
     Alive,
     /// The member may have failed. It stays active, and can refute the suspicion with a higher incarnation.
     Suspect,
-    /// The member has failed or left. This is final: the node can only return in a later generation.
+    /// The member has failed or left. This is final: the node can only return by restarting or rejoining under a new
+    /// gossip identity.
     Down,
 }
 

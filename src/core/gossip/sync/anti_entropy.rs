@@ -24,10 +24,11 @@ use crate::{
 /// metadata items. Either queue therefore drains in three to five seconds in the largest cluster. Without a limit, each
 /// of 10,000 nodes joining at once would gossip the others' joins for half an hour.
 const FULL_BACKLOG: Backlog = Backlog { updates: 128, items: 32 };
-/// Minimum delay between requests for missing records. A sync takes two round trips, of a quarter of a second at worst.
+/// Minimum delay between requests for missing metadata records. A sync takes two round trips, of a quarter of a second
+/// at worst.
 const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
-/// Maximum delay between requests for missing records, similar to the retry interval of a join whose seeds do not
-/// respond.
+/// Maximum delay between requests for missing metadata records, similar to the retry interval of a join whose seeds do
+/// not respond.
 const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
 
 /// The schedule of anti-entropy syncs and of requests for missing metadata records.
@@ -53,15 +54,15 @@ pub(crate) enum SyncStep {
     CompareAgain,
 }
 
-/// Retry state for fetching missing records: members' metadata, and signed proofs of generations that peers have
-/// mentioned.
+/// Retry state for fetching missing records: members' metadata, and the signed start time and address of nodes that
+/// peers have mentioned.
 #[derive(Debug, Default)]
 struct MissingRecords {
     /// True while a timer for the next request is scheduled.
     is_scheduled: bool,
-    /// Address of the last peer that mentioned a generation for which this node has no proof.
+    /// Address of the last peer that mentioned a node whose signed start time and address this node lacks.
     mentioned_by: Option<SocketAddr>,
-    /// Number of records known at the last request.
+    /// Number of metadata records that this node had at its last request for missing ones.
     known: usize,
     /// Delay chosen after the last request.
     wait: Duration,
@@ -132,7 +133,8 @@ impl AntiEntropy {
         self.schedule_fetch(timing.gossip_period, out);
     }
 
-    /// Records that `sender` mentioned a generation with no signed proof, and schedules a request for the proof.
+    /// Records that `sender` mentioned a node whose signed start time and address are missing here, and schedules a
+    /// request for them.
     pub(crate) fn on_unproven_generation(
         &mut self,
         sender: SocketAddr,
@@ -152,8 +154,8 @@ impl AntiEntropy {
     }
 
     /// Returns the next step of the sync with `to` after it has responded, or `None` if the sync is finished. The sync
-    /// also ends if the last exchange changed nothing, because two nodes may keep different generations of the same
-    /// members.
+    /// also ends if the last exchange changed nothing, because two nodes may keep different generations (starts or
+    /// rejoins) of the same members.
     pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
         let (_, mut wanted) = self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| has_changed)?;
         if wanted.is_empty() {
@@ -165,8 +167,8 @@ impl AntiEntropy {
     }
 
     /// Picks a node to sync with in order to fetch missing records: a member whose metadata is missing, or the peer
-    /// that mentioned an unproven generation. Schedules a retry while there are candidates. After a mass join, one sync
-    /// supplies most of the missing records.
+    /// that mentioned a node whose signed identity is missing. Schedules a retry while there are candidates. After a
+    /// mass join, one sync supplies most of the missing records.
     pub(crate) fn choose_fetch_peer(
         &mut self,
         context: &GossipContext<'_>,

@@ -31,33 +31,33 @@ const SETTLING_PERIOD: Duration = Duration::from_secs(30);
 /// Size of a partition's other side up to which all rejoining nodes contact the same node there. Above it, each picks
 /// one at random.
 const MAX_SMALL_SIDE: usize = 32;
-/// Maximum number of recent contacts counted towards a node's partition weight. Probes and gossip produce fewer, but a
-/// seed for thousands of nodes has heard from them all and would count them for every response.
+/// Maximum number of recent contacts counted towards the strength of a node's side of a partition. Probes and gossip
+/// produce fewer, but a seed for thousands of nodes has heard from them all and would count them for every response.
 const MAX_COUNTED_CONTACTS: usize = 128;
 
-/// State used to decide which side yields when a partition heals.
+/// State used to decide which side must rejoin the other when a partition heals.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionHealer {
     /// Voters of the bootstrapped cluster. Empty unless this node sees a quorum.
     voters: Vec<NodeId>,
     /// Number of voters required for a quorum.
     required: usize,
-    /// Time at which this node last rejoined in a new generation.
+    /// Time at which this node last rejoined the cluster under a new gossip identity.
     last_renewal: Option<Instant>,
     /// True if this node has declared members failed while it was hearing from no peer.
     declared_while_isolated: bool,
-    /// Number of times that this node has started a new generation because peers declared it failed.
+    /// Number of times that this node has rejoined the cluster because peers declared it failed.
     renewals: u64,
 }
 
-/// One node's view of another node's current generation.
+/// Whether one node considers another node failed, under that node's current gossip identity or an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GenerationStatus {
-    /// The current generation is marked failed.
+    /// The observer lists the node as failed under its current gossip identity.
     Down,
-    /// An earlier generation is marked failed.
+    /// The observer lists the node as failed under an earlier identity; the node has since restarted or rejoined.
     Renewed,
-    /// Neither the current generation nor an earlier one is marked failed.
+    /// The observer does not list the node as failed, under its current identity or an earlier one.
     Other,
 }
 
@@ -77,12 +77,13 @@ impl GenerationStatus {
 pub(crate) enum PartitionCheck {
     /// Neither node considers the other failed.
     SameSide,
-    /// One node considers the other failed. One side must yield, and the peer's state is not merged further.
+    /// One node considers the other failed. One side must rejoin the other, and the peer's state is not merged further.
     Partitioned,
 }
 
-/// The weight of one side of a partition; the lighter side yields. On a tie, the side with the smallest node id wins.
-/// If just two members consider each other failed, all others are on both sides, and the smaller of those two ids wins.
+/// The sort key that compares two sides of a partition, by quorum and then by recent contacts; the lesser side rejoins
+/// the other. On a tie, the side with the smallest node id wins. If just two members consider each other failed, all
+/// others are on both sides, and the smaller of those two ids wins.
 type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
 
 fn weight(strength: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
@@ -106,14 +107,14 @@ impl PartitionHealer {
         self.declared_while_isolated |= judge == LocalConnectivity::CutOff;
     }
 
-    /// Records that this node has started a new generation, which discards its failure declarations.
+    /// Records that this node has rejoined under a new gossip identity, which discards its failure declarations.
     pub(crate) fn record_renewal(&mut self, now: Instant) {
         self.last_renewal = Some(now);
         self.declared_while_isolated = false;
         self.renewals += 1;
     }
 
-    /// Returns the number of times that this node has started a new generation because peers declared it failed.
+    /// Returns the number of times that this node has rejoined the cluster because peers declared it failed.
     pub(crate) fn renewals(&self) -> u64 {
         self.renewals
     }
@@ -157,8 +158,8 @@ impl PartitionHealer {
         SideStrength { majority, recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX) }
     }
 
-    /// Resolves a healed partition: if this node or the sender of `theirs` considers the other failed, the weaker side
-    /// starts a new generation.
+    /// Resolves a healed partition: if this node or the sender of `theirs` considers the other failed, the side with
+    /// less evidence of a quorum, or fewer recent contacts, rejoins the other.
     pub(crate) fn resolve(
         &self,
         theirs: &SharedState,
@@ -203,8 +204,8 @@ impl PartitionHealer {
         }
     }
 
-    /// Handles the rumour that a node has yielded to the side containing `there`. If this node also considers `there`
-    /// failed, schedules a state exchange with that side.
+    /// Handles the rumour that a node has rejoined the side of a partition containing `there`. If this node also
+    /// considers `there` failed, schedules a state exchange with that side.
     pub(crate) fn handle_healed(
         &self,
         there: &Peer,
@@ -223,7 +224,7 @@ impl PartitionHealer {
     }
 
     /// Handles contact with a member. If this node declared members failed while it was isolated, they may well be
-    /// alive, so it starts a new generation and relearns them.
+    /// alive, so it rejoins under a new gossip identity and relearns them.
     pub(crate) fn handle_contact(&self, with: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
         if self.declared_while_isolated
             && context.members.liveness(with).is_active()
@@ -237,8 +238,8 @@ impl PartitionHealer {
     }
 }
 
-/// Yields to the other side of a partition: starts a new generation that knows both sides, and prompts the rest of this
-/// side to do the same.
+/// Rejoins the other side of a partition: takes a new gossip identity, keeps the members of both sides, and prompts the
+/// rest of this side to do the same.
 fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
     let Some(me) = me.next_generation() else { return };
     tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");

@@ -30,13 +30,13 @@ pub(crate) enum Rumour {
     /// A node's signed metadata record, which also introduces that node as a member.
     Metadata(Peer, Arc<Record>),
     /// A notice of new metadata that is too large to gossip and must be fetched over TCP. It still proves the node's
-    /// generation.
+    /// start time and address.
     Announced(Peer, Box<GenerationProof>),
     /// A signed leave message.
     Left(Box<LeaveMessage>),
     /// A report that one node suspects another.
     Accused(Accusation),
-    /// A notice that one side of a healed partition is yielding to the other and rejoining.
+    /// A notice that one side of a healed partition is rejoining the other.
     Healed {
         /// The node that has rejoined.
         who: Peer,
@@ -86,7 +86,7 @@ const HEALED: u8 = 7;
 const COORDINATE: u8 = 8;
 
 impl Rumour {
-    /// Returns the highest epoch that the rumour mentions.
+    /// Returns the highest epoch (node start timestamp) that the rumour mentions.
     pub(crate) fn epoch(&self) -> Epoch {
         match self {
             Self::Metadata(owner, record) => owner.epoch().max(record.stamp().epoch),
@@ -154,7 +154,7 @@ impl Rumour {
     }
 }
 
-/// Encodes a generation proof without its metadata digest.
+/// Encodes a node's signed statement of its start time and address, without its metadata digest.
 fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
     put_peer(&owner.with_generation(claimed.stamp.epoch, owner.bump()), out);
     out.put_u32(claimed.stamp.version);
@@ -310,7 +310,7 @@ enum RumourSubject {
 }
 
 impl RumourKey {
-    /// Returns true if a rumour on this topic replaces a queued rumour on `other`.
+    /// Returns true if a rumour with this subject and version replaces a queued rumour with the key `other`.
     pub(crate) fn replaces(&self, other: &Self) -> bool {
         self.about == other.about && self.stamp >= other.stamp
     }

@@ -76,7 +76,7 @@ pub(super) fn read(
     Ok(rest.chain((0..first).map(move |_| again.decode())))
 }
 
-/// The wire format of a node's metadata record, with the signed proof of its generation.
+/// The wire format of a node's metadata record, with the node's signature over its start time and address.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct EncodedRecord<'b> {
@@ -84,7 +84,7 @@ pub(super) struct EncodedRecord<'b> {
     version: u32,
     #[b(3)]
     pub(super) bytes: &'b ByteSlice,
-    /// The owner's encoded id, generation and address.
+    /// The owner's encoded id, generation (which start or rejoin of the node) and address.
     #[b(4)]
     peer: &'b ByteSlice,
     #[n(5)]
