@@ -136,15 +136,19 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Updates the failure timers from an observation, and returns the next membership change and each waiting agent's
-    /// reason.
+    /// Decides the next automatic membership change from a fresh observation of the cluster. The result also says why
+    /// each other pending join, promotion or removal must wait. Updates the timers that track how long members have
+    /// been down.
     pub fn handle_look(&mut self, observation: &ClusterObservation, now: Instant) -> PolicyOutcome {
         self.timers.observe(observation, now);
         PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL).outcome()
     }
 
-    /// Like [`Self::handle_look`], but holds back a change that is unsafe while a member's state is unknown or
-    /// replication is incomplete. Also returns the agents that wait for those reasons.
+    /// Decides the next automatic membership change, like [`Self::handle_look`], with two extra safeguards. If a
+    /// member's health is unknown, the change must be allowed whether that member is up or down. A voter that may be
+    /// running is not removed while replication is incomplete.
+    ///
+    /// The returned map lists the agents whose join, promotion or removal depends on a member of unknown health.
     pub fn reconcile(
         &mut self,
         observation: &ClusterObservation,
@@ -169,10 +173,12 @@ impl Admission {
         (outcome, holds)
     }
 
-    /// Like [`Self::ask`], but with safeguards against an unknown member state and incomplete replication.
+    /// Evaluates an operator's membership change request, like [`Self::ask`], but delays it if the result depends on a
+    /// member whose health is unknown, or if it removes a running voter before replication is complete.
     ///
     /// # Errors
-    /// The outer error is a safeguard that holds the request back. The inner one is a refusal by the rules.
+    /// The outer error means that the request is delayed for one of those two reasons. The inner error means that the
+    /// membership change rules refuse it.
     pub fn request(
         &mut self,
         ask: &OperatorRequest,
@@ -201,6 +207,8 @@ impl Admission {
 
     /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
     /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, they are all dead voters.
+    ///
+    /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
     pub fn gone_beside(
         &self,
         change: &Change,

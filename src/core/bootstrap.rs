@@ -109,7 +109,8 @@ pub struct Bootstrap {
     outbox: Outbox,
     empty_data_check: EmptyDataCheck,
     rollback_guard: RollbackGuard,
-    /// Seeds that were unanswered at some time while no cluster was known.
+    /// Every seed address that this agent has seen as unresponsive while it was waiting to bootstrap, including those
+    /// that have since answered or are no longer listed.
     ever_unanswered_seeds: BTreeSet<SocketAddr>,
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     wait_reasons: Vec<Reason>,
@@ -117,8 +118,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Creates the state machine from a record that is already on disk: that of the previous run, or an empty one with
-    /// a new node id.
+    /// Creates the state machine from the agent's persistent state, `record`, which must already be on disk. It is
+    /// either the state saved by the previous run, or an empty state with a new node id.
     pub fn new(config: Config, record: BootstrapRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
         let record = record.with_cluster_name(&config.cluster_name, config.words);
@@ -188,7 +189,8 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Updates the local server's endpoints and its zone. Zones are used to spread the founders.
+    /// Updates the local server's endpoints and its zone (such as a data centre). A new cluster's initial voters are
+    /// picked from different zones where possible.
     pub fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
         self.inputs.announce(endpoints, zone);
     }
@@ -210,19 +212,20 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Records that the record from [`Self::poll_save`] could not be written. Until a write succeeds, this agent does
-    /// not vote, produce further records to save or tell the server to bootstrap. The caller must keep the record,
-    /// retry, and finally pass it to [`Self::saved`].
+    /// Records that writing the state returned by [`Self::poll_save`] failed. Until a write succeeds, this agent does
+    /// not vote, return more state to save or tell the server to bootstrap. The caller must keep the unsaved state,
+    /// retry the write, and finally pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.inputs.set_save_failed(why);
         self.finish_input(now);
     }
 
-    /// Handles the local server's request for its decision, and returns that decision. Without `server_id`, the id from
-    /// the server's last report is used.
+    /// Answers the local server's question of what to do, such as wait, bootstrap or join. Without `server_id`, the id
+    /// from the server's last report is used.
     ///
-    /// A `bootstrap` decision for a server without data is written to the record, and must not be passed on until the
-    /// record is saved. It also ends the check that all founders have no data, so a later request needs a new check.
+    /// If a server without data is told to bootstrap, that fact is added to the persistent state, and the caller must
+    /// not deliver the answer until the state is saved. Such an answer also uses up any confirmation that all founders
+    /// have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let server = self.inputs.server();
         let server_id = server_id.or(server.map(|server| &server.server_id)).cloned();
@@ -267,8 +270,8 @@ impl Bootstrap {
         result
     }
 
-    /// Sets the local server's own voter list, for comparison with the list that the agents use. It is kept in memory
-    /// only and is not replicated.
+    /// Stores the voter list as the local server sees it, so that the agent can warn if it differs from the list that
+    /// the agents have agreed on. It is kept in memory only and is not replicated.
     pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
         self.inputs.set_server_list(list);
         self.finish_input(now);
@@ -302,20 +305,21 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Records an operator's declaration that a node, or a seed address that never answered, is permanently gone. It no
-    /// longer counts towards the server limit unless it responds again.
+    /// Records an operator's declaration that a node, or a seed address that never answered, is permanently gone.
+    /// Unless it responds again, it is no longer counted as a possible participant in the bootstrap vote. This unblocks
+    /// a bootstrap that is waiting because too many servers are known.
     ///
     /// # Errors
-    /// Fails if the node is alive, or if the node or address is not counted.
+    /// Fails if the node is alive, or if the node or address is not counted as a possible participant.
     pub fn vouch(&mut self, gone: GoneTarget, by: Author, now: Instant) -> Result<(), VouchRefused> {
         let action = operator::departed_node_checks::build_gone_directive(gone, &self.inputs)?;
         self.issue_directive(action, by, now);
         Ok(())
     }
 
-    /// Forgets a node that has failed or left, so that its reports are ignored. `last` is the last known run of its
-    /// agent, if it is a gossip member. Returns true if it still counts towards the server limit because it may have
-    /// voted.
+    /// Handles an operator's `forget` command for a node that has failed or left, so that its reports are ignored.
+    /// `last` identifies the last known run of its agent, if it is a gossip member. Returns true if the node is still
+    /// counted as a participant in the bootstrap vote, because it may already have voted.
     ///
     /// # Errors
     /// Fails if the node is alive or unknown.
@@ -332,8 +336,8 @@ impl Bootstrap {
         Ok(self.inputs.electorate().ids.contains_key(&id))
     }
 
-    /// Returns the record for a new node identity, without this node's id, votes and cluster. The caller must save it,
-    /// then restart this state machine and gossip from it.
+    /// Builds fresh persistent state for `bootstrap reset`: a new node id, with no votes and no cluster. The caller
+    /// must save it, then restart this state machine and gossip from it.
     ///
     /// # Errors
     /// Fails if the cluster has been reported as running and `loss` does not allow data loss.
@@ -388,8 +392,8 @@ impl Bootstrap {
         self.outbox.repeat_save()
     }
 
-    /// Confirms that a record is durable, meaning that it would survive a power failure. Releases the messages and the
-    /// decision that waited for it, and clears any earlier write failure.
+    /// Confirms that the persistent state in `unsaved` is on disk and would survive a power failure. Messages and
+    /// decisions that were withheld until this write are released, and any earlier write failure is cleared.
     pub fn saved(&mut self, unsaved: UnsavedRecord, now: Instant) {
         self.outbox.saved(unsaved);
         if self.inputs.clear_save_failed() {
@@ -426,8 +430,8 @@ impl Bootstrap {
         operator::override_proposal::list_proposals(self.paxos.replicated_state()).collect()
     }
 
-    /// Returns operators' orders to keep or abandon a cluster, and their declarations that a node or address is gone,
-    /// unless it is responding now.
+    /// Returns the operator commands to show in the status: those that keep or abandon a cluster, and those that
+    /// declare a node or address permanently gone. A declaration is omitted if its node or address is responding again.
     pub fn words(&self) -> Vec<DirectiveSummary> {
         let is_answered =
             |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
@@ -441,14 +445,14 @@ impl Bootstrap {
         &self.outcome.holders
     }
 
-    /// Returns this node's cluster according to the saved record. Gossip advertises its id, its configuration index and
-    /// whether it is established.
+    /// Returns the cluster that this node belongs to, according to the state saved on disk. The agent gossips this
+    /// cluster's id, the version of its voter list, and whether it is running.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.outcome.cluster.as_ref()
     }
 
-    /// Returns the certificate for the initial configuration of this node's cluster, or `None` if it has none, as for
-    /// an adopted cluster.
+    /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,
+    /// for example because the cluster existed before its agents.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.paxos.replicated_state().foundings.get(&self.outcome.cluster.as_ref()?.id)
     }
@@ -458,7 +462,8 @@ impl Bootstrap {
         self.outbox.record().knowledge.digest(self.inputs.config().words)
     }
 
-    /// Returns the id of the leader's agent, if it has recently sent an admission status for the local server.
+    /// Returns the id of the agent that runs beside the cluster's leader, if it has recently told this agent whether
+    /// the local server has been added to the cluster.
     pub fn admits(&self) -> Option<NodeId> {
         self.inputs.admission_sender()
     }

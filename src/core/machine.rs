@@ -63,14 +63,14 @@ pub struct Machine {
     server: LocalServerTracker,
     seeds: Seeds,
     seed_wait: SeedWaitPolicy,
-    /// This node's id before it was migrated.
+    /// The id that this node had before it was upgraded to an id derived from its signing key, if any.
     former_id: Option<NodeId>,
     /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
     /// The value of `--bootstrap-expect`, used to compute the quorum status.
     expect: Option<NonZeroU16>,
     refresh_tracker: RefreshTracker,
-    /// The cached membership view. Together with the next two fields, it is what API readers see.
+    /// The cached list of gossip members, as served to API readers.
     membership: Membership,
     quorum: Quorum,
     founding: Status,
@@ -184,8 +184,8 @@ impl Machine {
         self.refresh_tracker.force_refresh();
     }
 
-    /// Makes bootstrap wait for both IPv4 and IPv6 seeds. Used when the socket supports both, since
-    /// `--seed-gate strict` requires a response from every reachable address.
+    /// Makes bootstrap wait for both IPv4 and IPv6 seeds, instead of only those in this node's address family. Used
+    /// when the socket supports both, because `--seed-gate strict` requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
         self.seed_wait.both_families = true;
     }
@@ -219,8 +219,10 @@ impl Machine {
         self.bootstrap.handle_server_report(report, now);
     }
 
-    /// Records a server report and returns it with its progress counter throttled. If the previous report had
-    /// unrecorded progress that must not be lost, passes that to bootstrap first.
+    /// Passes a report from the local server to the liveness tracker, and returns the version of it that bootstrap
+    /// should store. Its progress counter (start count or log index) is updated only periodically, to limit disk
+    /// writes. If the server has restarted or its counter went backwards, the last counter from before is stored first,
+    /// so that a restore from backup can be detected.
     fn record_server_report(&mut self, report: ServerReport, now: Instant) -> ServerReport {
         let (before, report) = self.server.record_report(report, now);
         if let Some(before) = before {
@@ -261,8 +263,8 @@ impl Machine {
         self.bootstrap.server_begins(report, now)
     }
 
-    /// Removes a failed or left member at an operator's request. Returns true if the node still counts towards the
-    /// bootstrap majority.
+    /// Removes a failed or departed member at an operator's request. Returns true if the node is still counted as a
+    /// participant in the bootstrap vote, because it may already have voted.
     ///
     /// # Errors
     /// Fails if the member is alive or unknown.
@@ -357,8 +359,9 @@ impl Machine {
         PeerViewBuilder { gossip, membership, seeds, forgotten, seed_wait, duplicate }
     }
 
-    /// Returns true if the passage of time alone may have changed bootstrap's inputs. Always true until a cluster is
-    /// known: skipping work on an idle agent is not worth delaying bootstrap.
+    /// Returns true if bootstrap must be updated although the membership is unchanged, for example because a peer or
+    /// the local server has been silent for too long. Always true until a cluster is known, so that this optimisation
+    /// never delays a bootstrap.
     fn has_aged(&self, now: Instant) -> bool {
         self.bootstrap.cluster().is_none()
             || self.quorum.stale

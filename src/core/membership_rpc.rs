@@ -30,14 +30,14 @@ pub use crate::compat::membership_rpc::*;
 /// Delay before a status request is sent again to an agent that has not responded. TCP retransmits a lost segment after
 /// 200 ms.
 const RESEND_DELAY: Duration = Duration::from_millis(400);
-/// Timeout for a status survey, after which agents that have not responded are omitted. It exceeds three
-/// intercontinental round trips of 300 ms.
+/// How long to wait for other agents to answer a request for their status. Agents that have not answered by then are
+/// left out of the result. It exceeds three intercontinental round trips of 300 ms.
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Lifetime of the single-use token that authorises a planned membership change. It gives the operator time to read the
 /// plan before confirming it.
 const TICKET_LIFETIME: Duration = Duration::from_secs(120);
-/// Limit on stored confirmation tokens (tickets), on pending forwarded requests, and on the agents that one survey
-/// queries or asks about.
+/// Size limit for several collections in the membership RPC: stored tokens for confirming a planned change, forwarded
+/// requests that await a response, and the agents that one status query is sent to or asks about.
 pub const MOST: usize = 64;
 /// Maximum length in bytes of the node id or name in a membership change request.
 const MAX_NAME_LEN: usize = 128;
@@ -45,7 +45,8 @@ const MAX_NAME_LEN: usize = 128;
 /// An event from the membership RPC that the caller must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The survey with this id has finished. Carries the status reports of the agents that responded.
+    /// The status query with this id, which was sent to several agents, has finished. Carries the reports of the agents
+    /// that responded.
     Surveyed(u64, BTreeMap<NodeId, AgentStatusReport>),
     /// Another agent forwarded an operator's membership change request. Respond with [`MembershipRpc::answer_wish`].
     Wished(NodeId, ChangeRequest),
@@ -130,8 +131,9 @@ impl MembershipRpc {
         self.applied = applied;
     }
 
-    /// Requests a status report from each agent in `asked`, including its view of the nodes in `about`, and returns the
-    /// survey's id. A survey still in progress finishes with the responses that it has.
+    /// Asks each agent in `asked` for its status and for its view of the nodes in `about`. Returns an id that
+    /// identifies the results. If an earlier query is still in progress, it ends now with the responses received so
+    /// far.
     pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
         self.end_survey();
         let number = self.rng.random();
@@ -221,8 +223,8 @@ impl MembershipRpc {
         RpcDispatch::Here
     }
 
-    /// Resends the current survey's unanswered requests, or finishes the survey, if the corresponding deadline has
-    /// passed.
+    /// Handles the timers of the current status query to other agents. Resends the request to agents that have not
+    /// answered, or ends the query if it has timed out.
     pub fn handle_timeout(&mut self, now: Instant) {
         let Some(survey) = &mut self.survey else { return };
         if survey.deadline <= now {

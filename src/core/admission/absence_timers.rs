@@ -9,8 +9,9 @@ use std::{
 use super::{member_list::ClusterMemberEntry, policy_input::ClusterObservation};
 use crate::bootstrap::ServerId;
 
-/// Maximum gap between two observations before the timers are reset. Observations come every few seconds, so a few may
-/// be missed, but after a longer pause a member may have recovered unnoticed.
+/// Longest pause between two observations of the cluster that still counts as continuous monitoring. After a longer
+/// pause, the timers that track how long members have been down restart, because a member may have recovered unnoticed.
+/// Observations normally come every few seconds, so a few may be missed.
 pub(super) const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(60);
 
 /// Timers that record since when each member has continuously been dead or not started, according to this agent's
@@ -23,8 +24,8 @@ pub(super) struct AbsenceTimers {
 }
 
 impl AbsenceTimers {
-    /// Updates the timers from an observation. A timer keeps running while its condition holds, and is cleared
-    /// otherwise.
+    /// Updates the timers from a new observation of the cluster. A member's timer keeps running while that member is
+    /// still dead or has still not started, and is cleared otherwise.
     pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
         let is_fresh =
             self.last_observed.is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
@@ -57,8 +58,8 @@ impl AbsenceTimers {
     }
 }
 
-/// Returns the start times of the members that match the predicate `is`: the time in `before`, or `now` for a new
-/// match.
+/// Returns, for each member that satisfies the predicate `is`, the time since which it has done so. Members that
+/// already have a time in `before` keep it, and the others get `now`.
 fn carry_over_timers(
     before: &BTreeMap<ServerId, Instant>,
     observation: &ClusterObservation,

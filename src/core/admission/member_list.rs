@@ -39,8 +39,8 @@ impl ReconfigCapabilities {
 pub struct ClusterMemberEntry {
     /// Display name.
     pub name: String,
-    /// Id of the member's agent, or `None` if no agent was ever known. Omitting it by mistake causes the server to be
-    /// added twice.
+    /// Id of the member's agent, or `None` if no agent was ever known. It must be set whenever it is known: otherwise
+    /// that agent's server looks like a non-member and is added a second time.
     pub node: Option<NodeId>,
     /// True for a voter, false for a learner.
     pub is_voter: bool,

@@ -65,8 +65,8 @@ pub enum Change {
 /// Reason for removing a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// The member was added but did not start in time, or is a learner that has been down for longer than the same
-    /// startup timeout.
+    /// The member is a newly added server that did not start within two minutes, or a learner that has been down for
+    /// that long.
     NotUp,
     /// The voter has been dead for at least `--replace-failed`.
     Gone,

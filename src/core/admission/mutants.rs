@@ -23,7 +23,7 @@ pub(super) enum Rule {
     NewMajority,
     /// The voter count never exceeds `--voters`.
     VoterLimit,
-    /// A joining server runs as a learner if the voter count is already at its maximum.
+    /// If the cluster already has the maximum number of voters, a joining server is still added, and stays a learner.
     SurplusRunsAsLearner,
     /// A server that has data is not added, because a removed voter still holds its old Raft votes.
     EmptyDataOnly,
@@ -35,7 +35,7 @@ pub(super) enum Rule {
     DeadConfirmedByAll,
     /// A dead voter is replaced only after the `--replace-failed` timeout.
     ReplaceTimeout,
-    /// If the voter count is even, a dead voter is removed even without a replacement.
+    /// If the number of voters is even, a dead voter is removed without waiting for a replacement server.
     ShrinkEvenCount,
     /// With learners and an odd voter count, a dead voter is removed only once a learner has caught up.
     LearnerBeforeRemoval,

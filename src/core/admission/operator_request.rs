@@ -77,14 +77,14 @@ pub enum Note {
         /// Number of voters after the step.
         voters: usize,
     },
-    /// The step takes the voter count above `--voters`.
+    /// The planned change raises the number of voters above the `--voters` limit.
     Beyond {
         /// The maximum number of voters.
         most: usize,
     },
-    /// The cluster has no quorum from adding the named server until that server is running.
+    /// After the named server is added as a voter, the cluster has no quorum until that server is running.
     NoQuorumUntilUp(String),
-    /// The promotion is delayed until this condition clears.
+    /// The new server joins as a learner, but cannot be promoted to voter yet, for the given reason.
     VoteAfter(MembershipWaitReason),
     /// No gossip encryption key is set, so the operator must run `voters add` for the named server afterwards.
     AddAfterwards(String),

@@ -18,8 +18,9 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// The agents' responses to a query for the highest assigned ordinal (integer member id). They must be collected after
-/// reading the member list, and used for one change only.
+/// The highest ordinal (integer member id, such as ZooKeeper's `myid`) that each agent has stored on disk. The leader's
+/// agent collects these values so that it never assigns an ordinal twice. They must be collected after reading the
+/// member list, and used for one membership change only.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PersistedOrdinals {
     /// Highest ordinal (integer member id) that each agent, including the local one, has **persisted** in its reports

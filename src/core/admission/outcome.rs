@@ -23,12 +23,14 @@ pub struct PolicyOutcome {
 }
 
 impl PolicyEvaluator<'_> {
-    /// Returns the first change that the rules allow, and the reasons of the agents that must wait.
+    /// Picks the most preferred membership change that the rules allow. The result also says why each other pending
+    /// join, promotion or removal must wait.
     pub(super) fn outcome(&self) -> PolicyOutcome {
         self.outcome_for(self.allowed_steps().into_iter().next())
     }
 
-    /// Returns `step` together with the wait reasons of the agents that it does not affect.
+    /// Builds the result in which `step` is the membership change to apply now. For every other agent whose server is
+    /// waiting to be added, promoted or removed, the result says why it must wait.
     pub(super) fn outcome_for(&self, step: Option<Step>) -> PolicyOutcome {
         let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
         let waits = agents
@@ -125,7 +127,7 @@ impl PolicyEvaluator<'_> {
         }
     }
 
-    /// Returns the wait reason for a member that is not up: it has not started yet, is confirmed dead, or is
+    /// Explains why a member that is down blocks a membership change: it has not started yet, is confirmed dead, or is
     /// unreachable.
     pub(super) fn absence_reason(&self, id: &ServerId, voter: &ClusterMemberEntry) -> MembershipWaitReason {
         if self.timers.not_up_since(id).is_some() {

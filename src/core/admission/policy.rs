@@ -55,7 +55,8 @@ impl<'a> PolicyEvaluator<'a> {
         changes.into_iter().map(|change| self.conditional_step(change)).collect()
     }
 
-    /// Wraps a change in a step that is conditional on the observed configuration version.
+    /// Attaches a precondition to a membership change: the server must apply it only if the cluster's configuration
+    /// version is still the one that was observed.
     pub(super) fn conditional_step(&self, change: Change) -> Step {
         let on_version = self.observation.list.version.filter(|_| self.rules.has(Rule::Version));
         Step { change, on_version }
@@ -66,8 +67,8 @@ impl<'a> PolicyEvaluator<'a> {
         tally.has_quorum() || !self.rules.has(Rule::Majority)
     }
 
-    /// Returns a voter other than `except` that is down, which blocks changes while the voter count is odd. Prefers a
-    /// voter that is confirmed dead to one that is only unreachable.
+    /// Returns a voter that is down, ignoring `except`. If there are several, one that is confirmed dead is preferred
+    /// to one that is only unreachable. Callers use it to name the voter that blocks a membership change.
     pub(super) fn first_down(
         &self,
         except: Option<&ServerId>,
@@ -111,8 +112,8 @@ impl<'a> PolicyEvaluator<'a> {
             .map_or(Ok(()), |numbers| numbers.may_remove(&self.observation.list, member))
     }
 
-    /// Returns an address update for each member whose agent advertises an address that differs from the member list. A
-    /// wrong address cannot cost the quorum, because the update requires a quorum without that member.
+    /// Returns a change that updates the peer address of each member whose agent now advertises a different one. A
+    /// voter is updated only if the other voters form a quorum, so a wrong address cannot make the cluster unavailable.
     fn address_updates(&self) -> Vec<Change> {
         let wanted = |(id, member): (&ServerId, &ClusterMemberEntry)| {
             let agent =
@@ -127,8 +128,8 @@ impl<'a> PolicyEvaluator<'a> {
         self.observation.list.members.iter().filter_map(wanted).collect()
     }
 
-    /// Returns removals for added voters that did not start in time, and for learners that have been down for longer
-    /// than the same startup timeout.
+    /// Returns changes that remove the members that have been down for `STARTUP_TIMEOUT`: newly added voters that never
+    /// started, and unreachable learners.
     fn startup_timeout_removals(&self) -> Vec<Change> {
         let is_late = |id: &ServerId, member: &ClusterMemberEntry| {
             let since = self.timers.not_up_since(id).filter(|_| !member.is_up());
@@ -142,8 +143,9 @@ impl<'a> PolicyEvaluator<'a> {
             .collect()
     }
 
-    /// Returns true if the cluster keeps its quorum without this member, and the remaining voters have persisted the
-    /// highest ordinal (integer member id).
+    /// Returns true if this member can be removed safely. The remaining voters must have a quorum. If members have
+    /// ordinals (integer ids), a majority of those voters must also have stored the highest one, so that it is never
+    /// reused.
     fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         let rest = if member.is_voter { self.tally.without_voter(member.is_up()) } else { self.tally };
         self.has_quorum(rest) && self.check_ordinal_persisted(id).is_ok()
@@ -267,7 +269,8 @@ impl<'a> PolicyEvaluator<'a> {
         self.check_ordinal_persisted(id)
     }
 
-    /// Returns the wait reason for an added member that is not up yet, with the time left until it is removed.
+    /// Builds the explanation that a newly added member is not running yet, with the time left before it is removed
+    /// again.
     pub(super) fn not_started_reason(
         &self,
         id: &ServerId,
@@ -389,8 +392,8 @@ impl<'a> PolicyEvaluator<'a> {
         }
     }
 
-    /// Returns the wait reason for an unreachable voter. If the voter is confirmed dead, it includes the time until
-    /// replacement.
+    /// Builds the explanation that a membership change is blocked by an unreachable voter. If that voter is confirmed
+    /// dead, the explanation includes the time left until it is replaced.
     pub(super) fn voter_down_reason(
         &self,
         id: &ServerId,

@@ -41,8 +41,8 @@ pub struct Agent {
     pub role: Role,
     /// State of the agent's local server, according to its latest status report.
     pub server: AgentServerState,
-    /// True if the agent has this cluster's name, uses the gossip encryption key, and has answered a challenge since it
-    /// last started or rejoined.
+    /// True if the agent has proved that it belongs to this cluster: it uses the same cluster name and gossip
+    /// encryption key, and has answered a challenge since it last started or rejoined.
     pub is_proven: bool,
     /// True if the agent has announced, in a statement signed with its own key, that it is leaving permanently
     /// (`leave --for-good`).
@@ -56,13 +56,15 @@ pub struct Agent {
 pub enum AgentLiveness {
     /// The local agent sees it as alive or suspect.
     Alive,
-    /// The local agent sees it as absent, but some other live voter's agent disagrees or was not asked.
+    /// This node sees the agent as failed or departed, but the agent of at least one live voter disagrees or was not
+    /// asked.
     AwayForSome(AbsenceReason),
     /// The agents of all live voters see this agent as absent.
     AwayForAll(AbsenceReason),
 }
 
-/// Reason why an agent is absent. All reasons are treated alike, because autoscaling shuts hosts down gracefully.
+/// Reason why an agent is no longer an active gossip member. Its server may be replaced whatever the reason: even a
+/// graceful leave can be permanent, as when autoscaling shuts a host down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AbsenceReason {
     /// The agent was declared failed.

@@ -131,8 +131,8 @@ impl<'a> Planner<'a> {
         Ok(self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes))
     }
 
-    /// Checks whether an operator may remove a member. A running voter is subject to the rules for leaving permanently.
-    /// A voter that is down may be removed if the remaining voters have a quorum.
+    /// Checks whether an operator may remove a member. A running voter must pass the same checks as one that leaves
+    /// with `leave --for-good`. A voter that is down may be removed if the remaining voters have a quorum.
     fn check_can_remove(
         &self,
         id: &ServerId,
@@ -191,8 +191,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Plans a replacement in which the new server joins as a learner. The learner is added before the old voter is
-    /// removed, unless that voter is down and the server therefore rejects new learners.
+    /// Plans how to replace a voter with a new server that first joins as a learner. Normally the learner is added
+    /// before the old voter is removed. The order is reversed if the old voter is down and the cluster accepts no
+    /// learners while a voter is down, as with etcd.
     fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
         if let Some((learner_id, learner)) = self.policy.observation.learners().next() {
             return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(learner_id, learner)));

@@ -12,14 +12,15 @@ use super::{
 };
 use crate::bootstrap::ServerId;
 
-/// Health check failures and replication status, which can hold back a membership change that a [`ClusterObservation`]
-/// alone would allow. The default holds back nothing.
+/// Extra conditions that can delay a membership change: members whose health could not be checked, and replication that
+/// has not finished. The default value delays nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
     /// Members that could not be checked, each with the error. The observation lists them as [`ObservedHealth::Down`].
     pub unknown: BTreeMap<ServerId, String>,
-    /// Describes a missing replica, or the failure to check for one. `None` if replication is complete.
+    /// Describes why the servers' data is not known to be fully replicated: a replica is missing, or the check failed.
+    /// `None` if replication is complete.
     pub replication_pending: Option<String>,
 }
 
@@ -27,7 +28,7 @@ pub struct Safeguards {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hold {
-    /// The outcome depends on a member whose state is unknown.
+    /// Whether the membership change is safe depends on a member whose health could not be checked.
     MemberUnknown {
         /// The member whose state is unknown.
         member: NamedMember,
@@ -39,7 +40,8 @@ pub enum Hold {
 }
 
 impl Safeguards {
-    /// Returns `observation` as it would be if every unknown member were up.
+    /// Returns a copy of `observation` in which every member whose health could not be checked is marked as up and
+    /// caught up.
     pub fn assume_up(&self, observation: &ClusterObservation) -> ClusterObservation {
         let mut observation = observation.clone();
         for (_, member) in observation.list.members.iter_mut().filter(|(id, _)| self.unknown.contains_key(id))

@@ -59,7 +59,8 @@ pub enum MembershipWaitReason {
     NotUpYet {
         /// The member that is not up.
         member: NamedMember,
-        /// Time until the member is removed, or `None` if it may have run before.
+        /// Time until the member is removed automatically for not starting. `None` if it may have run before, in which
+        /// case that timeout does not apply.
         left: Option<Duration>,
     },
     /// The cluster has one voter and does not support learners, so adding a second would suspend the quorum until that
@@ -69,7 +70,8 @@ pub enum MembershipWaitReason {
     LastVoter,
     /// Another membership change comes first.
     InLine,
-    /// Too few voters' agents have reported the highest assigned ordinal (integer member id).
+    /// Too few voters' agents have reported the highest ordinal (integer member id) assigned so far. Adding or removing
+    /// a member now could lead to an ordinal being reused.
     NumberUnknown {
         /// Number of voters whose agents responded.
         answered: usize,

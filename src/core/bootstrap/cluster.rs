@@ -123,7 +123,8 @@ impl Cluster {
         self.founding.as_ref().is_some_and(|initial_config| initial_config.founder(id).is_some())
     }
 
-    /// Returns true if the node `id` is a founder or a voter, and is therefore trusted on membership.
+    /// Returns true if the node `id` is a founder or a current voter. Only such nodes are trusted to say who the
+    /// cluster's members are.
     pub fn has_say(&self, id: NodeId) -> bool {
         self.has_founder(id) || self.has_voter(id)
     }

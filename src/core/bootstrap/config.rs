@@ -31,8 +31,8 @@ pub struct Config {
     pub entry: ServerJoinMethod,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
-    /// Whether operators' orders, such as `forget`, apply only at this agent or cluster-wide. Those from other nodes
-    /// are trusted only with a gossip encryption key.
+    /// Whether operator commands such as `forget` apply only at this agent or cluster-wide. Commands issued at other
+    /// nodes are trusted only if gossip is encrypted.
     pub words: DirectiveScope,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
@@ -63,7 +63,7 @@ pub enum ServerJoinMethod {
 /// The policy for seed addresses that do not answer before a bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedGate {
-    /// Proceed without a seed once it has been unresponsive for the `patience` timeout.
+    /// Bootstrap without an unresponsive seed after a timeout (`BallotTiming::patience`, ten seconds on a LAN).
     Patient,
     /// Wait until every seed has answered.
     Strict,
@@ -79,13 +79,14 @@ pub struct BallotTiming {
     /// Time for which the set of eligible servers must be stable before a ballot. It must exceed the time that gossip
     /// takes to discover all servers that start together.
     pub settle: Duration,
-    /// Timeout for an unresponsive founder, after which any quorum may complete the ballot.
+    /// How long to wait for an unresponsive founder or seed. A Paxos ballot first requires the vote of every proposed
+    /// founder; after this timeout, any quorum is enough.
     pub patience: Duration,
     /// Interval between resends of an unanswered request, which must exceed the response time. It is also how long a
     /// ballot waits for further promises once it has a quorum.
     pub retry: Duration,
-    /// Minimum backoff before any ballot but the first. It exceeds the duration of a ballot, so that a running one is
-    /// not pre-empted.
+    /// Minimum random delay before a node starts a Paxos ballot, except for the very first attempt. It is longer than a
+    /// ballot takes, so that a new ballot does not interrupt one that is in progress.
     pub wait_min: Duration,
     /// Maximum backoff before a ballot.
     pub wait_max: Duration,

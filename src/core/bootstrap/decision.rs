@@ -34,7 +34,8 @@ use reason::{
     list_format::{DisplayList, Founders, UnmatchedVoters},
 };
 
-/// The decision for the local server, with other results computed from the same inputs.
+/// The instruction for the local server (such as wait, bootstrap or join), together with the cluster that it refers to
+/// and any warnings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DecisionOutcome {
     pub(super) decision: Decision,
@@ -42,7 +43,7 @@ pub(super) struct DecisionOutcome {
     pub(super) cluster: Option<Cluster>,
     /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub(super) warnings: Vec<Reason>,
-    /// The agent of each server that holds data of the selected cluster.
+    /// Maps the id of each server that holds data of this node's cluster to the node id of that server's agent.
     pub(super) holders: BTreeMap<ServerId, NodeId>,
 }
 
@@ -167,8 +168,8 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Returns a reason why the local server must wait even though a cluster is selected, such as foreign or outdated
-    /// data.
+    /// Returns a reason why the local server must not start although its cluster is known. For example, its data
+    /// belongs to another cluster, or was restored from an old backup.
     fn blocking_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
         let Self { saved, inputs, active } = self;
         let server = inputs.server();
@@ -222,8 +223,9 @@ impl DecisionContext<'_> {
         None
     }
 
-    /// Returns another live agent that already reports the same server id in this cluster. Returns `None` if this node
-    /// is itself a founder or a voter.
+    /// Returns another live agent whose server uses the same server id in this cluster, which suggests that a data
+    /// directory was copied. Always returns `None` if this node is a founder or a voter, because the other agent must
+    /// then give way.
     fn other_holder(&self, cluster: &Cluster, server_id: &ServerId, group: &Group) -> Option<NodeId> {
         let me = self.saved.node_id();
         if group.me.founder || group.voters.iter().any(|voter| voter.id == Some(me)) {
@@ -300,9 +302,11 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Returns the reason why a non-voter must not start, if the leader's agent has not confirmed that it is a member.
-    /// With `is_held_back` the server waits for that confirmation; otherwise it waits only if it has data and is
-    /// reported as removed.
+    /// Returns the reason why the local server, which is not a voter, must not start yet. Returns `None` once the
+    /// leader's agent confirms that the server is a cluster member.
+    ///
+    /// If `is_held_back` is true, the server needs that confirmation to start. If it is false, the server waits only if
+    /// it has data and the leader's agent reports that it was removed.
     fn admission_wait_reason(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
         let status = self.inputs.admission_status(id);
         let wait = status.and_then(|status| status.wait.as_ref());
@@ -316,8 +320,8 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Returns the reason why a founder without data cannot initialise if its endpoints now differ from those in the
-    /// initial configuration.
+    /// Returns a reason to wait if this founder's endpoints have changed since the initial configuration was agreed.
+    /// Its server must not initialise with addresses that differ from those that the other founders expect.
     fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
         let me = self.inputs.own_entry();
         let founded = group.founders.iter().find(|founder| founder.id == me.id)?;

@@ -38,7 +38,8 @@ impl fmt::Display for PeerProtocolMismatch {
     }
 }
 
-/// The addresses that prevent a bootstrap because of their protocol.
+/// The peer addresses that block a bootstrap because their agent's protocol version is incompatible or has not been
+/// checked yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ProtocolCheckResults {
     /// Peers that have shown that they are incompatible.
@@ -48,8 +49,9 @@ pub(crate) struct ProtocolCheckResults {
 }
 
 impl ProtocolCheckResults {
-    /// Returns true if this agent must not vote because a peer's protocol is incompatible or unchecked. An address that
-    /// an operator has declared gone is not in `electorate` and is ignored.
+    /// Returns true if this agent must not vote in a bootstrap, because a peer's protocol version is incompatible or
+    /// has not been checked yet. Such a peer may belong to a running cluster. Addresses that are not in `electorate`,
+    /// such as those that an operator has declared gone, are ignored.
     pub(super) fn forbid_voting(&self, electorate: &Electorate) -> bool {
         self.incompatible.keys().chain(&self.unchecked).any(|addr| electorate.silent.contains(addr))
     }

@@ -33,7 +33,8 @@ use super::{
 use crate::node::NodeId;
 
 impl Bootstrap {
-    /// Stores the results of the protocol checks. They take effect with the next input.
+    /// Stores which peers have an incompatible or still unchecked protocol version. This takes effect when the state
+    /// machine handles its next input.
     pub(crate) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
         self.inputs.set_protocols(protocols);
     }
@@ -79,8 +80,8 @@ impl Bootstrap {
         Ok(id)
     }
 
-    /// Handles the local server's report. If no cluster is known, and the server reports data with a cluster id, that
-    /// cluster becomes known.
+    /// Handles the local server's report of its id and whether it has data. If the agent knows no cluster yet and the
+    /// report names the cluster that the data belongs to, the agent adopts that cluster.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         // A one-off report comes from a launcher that is waiting to start the server.
         if report.once && !report.has_state {
@@ -94,9 +95,11 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Like [`Self::server_attests`], but treats a periodic report from a server without data as a request for its
-    /// decision, so that a `bootstrap` answer is recorded. Skips this once the check that no founder has data has
-    /// passed, because a request would use up that result.
+    /// Handles the local server's status report, like [`Self::server_attests`].
+    ///
+    /// A server without data that reports periodically may act on a `bootstrap` decision without asking for it, so its
+    /// report is also recorded as a request for the decision. This is skipped once all founders are confirmed to have
+    /// no data, because that confirmation is valid for only one request.
     pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
@@ -123,9 +126,11 @@ impl Bootstrap {
         }
     }
 
-    /// Merges a peer's response to a state request. Only a host that received the request can know its random number.
-    /// The author of a change has already broadcast it, so this node forwards it only to peers that still lack it after
-    /// a delay.
+    /// Merges a peer's response to this node's request for its replicated state. The response is ignored unless it
+    /// echoes the request's random number, which a spoofing host cannot know.
+    ///
+    /// New entries are not forwarded at once, because their author has already broadcast them. Peers that still lack
+    /// them get them in a later anti-entropy round.
     pub(super) fn handle_state_response(
         &mut self,
         from: NodeId,
@@ -213,8 +218,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Handles an admission status for the local server. It is accepted only from the agent of one of the cluster's
-    /// founders or voters.
+    /// Handles a message that says whether the local server has been added to the cluster. It is accepted only from the
+    /// agent of one of the cluster's founders or voters.
     pub fn hear_admittance(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
         let is_of = |cluster: &&Cluster| cluster.id == status.cluster_id;
         let named = self.outcome.cluster.as_ref().filter(is_of);
@@ -225,11 +230,12 @@ impl Bootstrap {
         }
     }
 
-    /// Makes the local server the cluster's only voter, on an operator's command. Earlier voter lists are superseded,
-    /// and the decision tells the server to recover alone until it reports the cluster again.
+    /// Makes the local server the cluster's only voter, on an operator's command to recover from lost quorum. All
+    /// earlier voter lists are superseded. The server is told to restart as a single-member cluster until it next
+    /// reports its voters.
     ///
     /// # Errors
-    /// Fails if this node has no authority over the voter list, or if it belongs to a different cluster.
+    /// Fails if this node is not trusted to report the cluster's voters, or if it belongs to a different cluster.
     pub fn recover(&mut self, cluster_id: ClusterId, now: Instant) -> Result<(), ReportRefused> {
         let report = EstablishedReport {
             cluster_id,
@@ -279,7 +285,8 @@ impl Bootstrap {
         self.decide();
     }
 
-    /// Checks the local server's state and replies to the overrides that name this node as a founder.
+    /// Accepts or refuses each operator override (a hand-picked founder list) that names this node, depending on the
+    /// local server's state. Changed replies are broadcast to the peers.
     fn evaluate_overrides(&mut self, now: Instant) {
         let server = self.inputs.server_data_state(now);
         if self.inputs.fault().is_none() && self.paxos.evaluate_overrides(server) {
@@ -287,8 +294,8 @@ impl Bootstrap {
         }
     }
 
-    /// Advances the check with peers that the local server's data was not rolled back, then records the local server's
-    /// report.
+    /// Publishes and persists what the local server last reported about its data. Before that, it advances the check in
+    /// which peers confirm that this data was not rolled back to a snapshot.
     fn record_server_state(&mut self, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
@@ -307,9 +314,9 @@ impl Bootstrap {
         }
     }
 
-    /// Recounts the servers after a ballot was refused because there were too many, leaving out seeds that no longer
-    /// count, such as agents of another cluster. The next ballot asks the acceptors again, and they refuse it if they
-    /// still count too many.
+    /// Lets this node try again after a ballot failed because too many servers were known. Seed addresses that turned
+    /// out not to count, such as agents of another cluster, are removed from the total. This is safe because acceptors
+    /// refuse the next ballot too if they still count too many servers.
     fn recheck_server_limit(&mut self) {
         // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
         // is new.
@@ -321,8 +328,9 @@ impl Bootstrap {
         self.paxos.recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
     }
 
-    /// Runs the check that no founder has data. It is needed while the local server has no data despite an earlier
-    /// start, and the cluster is not established.
+    /// Starts, continues or stops asking the other founders whether their servers have no data. This is needed if the
+    /// local server may have lost its data before the cluster was first reported as running: it may initialise again
+    /// only if all founders are empty.
     fn drive_empty_data_check(&mut self, now: Instant) {
         match self.empty_data_check_target(now) {
             Some((cluster_id, founders)) => {
@@ -365,8 +373,8 @@ impl Bootstrap {
         is_needed.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
-    /// Responds to another founder's no-data check, and holds back the local server if that check may be about to
-    /// succeed.
+    /// Tells another founder whether the local server has no data and is waiting to start. If that founder is about to
+    /// confirm that all founders are empty, the local server's start is delayed briefly so that the answer stays true.
     pub(super) fn handle_empty_data_request(&mut self, from: NodeId, probe: EmptyDataProbe, now: Instant) {
         let Some(cluster) = &self.outcome.cluster else { return };
         let is_ours = probe.cluster_id == cluster.id && !cluster.established;
@@ -378,8 +386,8 @@ impl Bootstrap {
         self.outbox.push(from, if is_empty { Body::Blank(answer) } else { Body::NotBlank(answer) });
     }
 
-    /// Records a response to this node's no-data check. If the responder is running its own check, holds back the local
-    /// server.
+    /// Records another founder's answer to whether its server has no data. If that founder is running the same check,
+    /// the local server's start is delayed briefly so that both checks can succeed.
     pub(super) fn handle_empty_data_response(
         &mut self,
         from: NodeId,
@@ -395,12 +403,12 @@ impl Bootstrap {
         self.empty_data_check.record_response(from, probe.number, is_empty);
     }
 
-    /// Records that the local server has been started in this cluster. It is assumed to have data until it reports
-    /// otherwise.
+    /// Records that the local server has been started in this cluster. From now on it is assumed to have data, until it
+    /// reports otherwise.
     ///
-    /// The exception is a server that joins a cluster known only from reports (`joins_claim`), which must first report
-    /// data itself. Otherwise, empty servers that joined because of a wrong report would keep that cluster active for
-    /// each other.
+    /// That assumption is not made if `joins_claim` is true, which means that the server joins a cluster known only
+    /// from other nodes' reports. If those reports were wrong, the empty servers that joined would otherwise vouch for
+    /// the nonexistent cluster to each other.
     pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
         self.rollback_guard.waive(cluster_id);
         let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);

@@ -60,8 +60,8 @@ pub enum Body {
     /// Refuses a `Prepare` or an `Accept`.
     #[n(4)]
     Nack(#[n(0)] Nack),
-    /// An unsolicited push of the sender's replicated state. The sender could be spoofed, so the receiver follows up
-    /// with `Ask` instead of merging it.
+    /// An unsolicited push of the sender's replicated state. The sender could be spoofed, so the receiver does not
+    /// merge it. If it contains anything new, the receiver requests the state with `Ask`.
     #[n(7)]
     Known(#[n(0)] Box<ReplicatedState>),
     /// Asks a founder whether its server currently has no data and is waiting to start.
@@ -111,7 +111,8 @@ pub struct EmptyDataProbe {
     /// The number that matches a response to its request, chosen by the requester.
     #[n(1)]
     pub number: u64,
-    /// True if the sender's own check may be about to succeed. The receiver must not start its server meanwhile.
+    /// True if the sender may be about to confirm that all founders have no data. The receiver must briefly delay
+    /// starting its server, so that this stays true.
     #[n(2)]
     pub holds: bool,
 }
@@ -141,7 +142,7 @@ pub struct Promise {
     /// The configuration that the sender last accepted, and its ballot.
     #[n(1)]
     pub accepted: Option<AcceptedBefore>,
-    /// The sender's entry for an initial configuration.
+    /// The sender's id, name and addresses, to be listed in the initial configuration if it is chosen as a founder.
     #[n(2)]
     pub founder: Founder,
     /// Zone of the sender, such as a data centre; founders are spread over zones.
@@ -192,7 +193,8 @@ pub struct Nack {
     /// The reason why the ballot is refused.
     #[n(2)]
     pub refusal: Refusal,
-    /// The servers that the sender counts, if it refused because of the server count.
+    /// The servers that the sender knows as possible Paxos participants. Set only if it refused because there are too
+    /// many of them, or because the proposer's list omits some.
     #[n(3)]
     pub counted: Option<Electorate>,
 }
@@ -229,7 +231,8 @@ pub enum Refusal {
     /// The proposer's list of possible Paxos participants omits the sender, or a server on the sender's own list.
     #[n(8)]
     NotCounted,
-    /// The ballot's round is implausibly far above the sender's last promise.
+    /// The ballot's round number is implausibly far above the last one that the refusing node promised. Accepting it
+    /// could exhaust the round numbers.
     #[n(9)]
     TooFar,
 }

@@ -115,8 +115,8 @@ pub(super) struct LocalServerDataState {
     pub(super) is_empty_and_waiting: bool,
 }
 
-/// Returns this node's reply to an override that names it as a founder. Without a gossip key an attacker could have
-/// sent the override, so it is refused unless it was issued at this agent.
+/// Decides whether this node accepts an operator override (a hand-picked founder list) that names it. Without gossip
+/// encryption an attacker could have sent the override, so it is then accepted only if it was issued at this agent.
 pub(super) fn reply_to_override(
     record: &BootstrapRecord,
     initial_config: &InitialConfig,
@@ -164,9 +164,11 @@ fn evaluate_trusted_override(
     if has_begun || server.holds_data { OverrideReply::Begun } else { OverrideReply::Accepted }
 }
 
-/// Builds an override with exactly these founders, signed by this node. Its cluster id covers the list of clusters that
-/// it replaces. If an identical override was issued at another founder and this node can accept it, returns that one
-/// instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
+/// Builds and signs an operator override: a new cluster with exactly these founders, which replaces the clusters known
+/// to this node. The new cluster id is a hash that includes the ids of the replaced clusters.
+///
+/// If the operator already issued an identical override at another founder, and this node can accept it, that one is
+/// returned instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
 ///
 /// # Errors
 /// Fails if a founder is unknown, a cluster is established, or the local server is a named founder and has been

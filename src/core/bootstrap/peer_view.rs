@@ -33,8 +33,9 @@ pub struct PeerView {
 }
 
 impl PeerView {
-    /// Adds to `electorate` the forgotten nodes that still count, and removes those that are declared gone or are in
-    /// `settled`, meaning that their votes no longer matter.
+    /// Applies operator commands to `electorate`, the set of servers that may vote in a bootstrap. Nodes removed with
+    /// `forget` are added back if they may have voted. Nodes declared permanently gone are dropped, and so are those in
+    /// `settled`, which are departed founders of clusters that no longer exist.
     pub(super) fn adjust_electorate(
         &self,
         electorate: &mut Electorate,
@@ -75,7 +76,7 @@ pub struct SeedListing {
 /// Another node, as gossip knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerViewEntry {
-    /// The peer's entry for an initial configuration.
+    /// The peer's id, name and addresses, as they would be listed if it became a founder.
     pub founder: Founder,
     /// Its zone, such as a data centre.
     pub zone: Option<String>,

@@ -52,8 +52,8 @@ pub struct EstablishedReport {
     pub voters: Vec<VoterReport>,
     /// The highest member number in use, including learners; `None` if the server does not number its members.
     pub highest_number: Option<u16>,
-    /// True to adopt a cluster that the agents did not bootstrap, even if the local server has not reported having
-    /// data. For a known cluster, it makes this voter list supersede all earlier ones.
+    /// True if an operator vouches for this report. An unknown cluster is then accepted even if the local server has
+    /// not reported having data. For a known cluster, this voter list supersedes all earlier ones.
     pub adopt: bool,
 }
 
@@ -113,7 +113,7 @@ pub enum ReportRefused {
          again with \"adopt\":true"
     )]
     Unknown(ClusterId),
-    /// This agent has no authority over the voter list, because its server is neither a founder nor a voter.
+    /// This agent is not trusted to report the cluster's voters, because its server is neither a founder nor a voter.
     #[error(
         "this agent's server is not a founder or voter of cluster {0}, so it cannot report the voters: send the \
          report to one of the agents that `chronik-agent bootstrap` lists"

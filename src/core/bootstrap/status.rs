@@ -20,7 +20,8 @@ pub struct Status {
     pub decision: Decision,
     /// This node's cluster, according to the state saved on disk.
     pub cluster: Option<Cluster>,
-    /// The certificate for the cluster's initial configuration; `None` if it has none, as for an adopted cluster.
+    /// The signed votes that prove how the cluster was bootstrapped. `None` if there are none, for example because the
+    /// cluster existed before its agents.
     pub certificate: Option<Arc<Certificate>>,
     /// The local server, if it has reported itself.
     pub server: Option<Server>,
@@ -30,12 +31,13 @@ pub struct Status {
     pub remarks: Vec<Reason>,
     /// The known operator overrides, each with the founders that have not accepted it.
     pub offers: Vec<OverrideProposal>,
-    /// Operators' orders to keep or abandon a cluster, and their declarations that a node or address is gone, unless it
-    /// is responding now.
+    /// The operator commands that keep or abandon a cluster, or that declare a node or address permanently gone. A
+    /// declaration is omitted if its node or address is responding again.
     pub words: Vec<DirectiveSummary>,
-    /// The agent of each server that holds data of the cluster.
+    /// Maps the id of each server that holds data of the cluster to the node id of that server's agent.
     pub holders: BTreeMap<ServerId, NodeId>,
-    /// The leader's agent, if it has recently sent an admission status for the local server.
+    /// The agent that runs beside the cluster's leader, if it has recently told this agent whether the local server has
+    /// been added to the cluster.
     pub admits: Option<NodeId>,
 }
 

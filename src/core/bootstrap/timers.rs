@@ -16,12 +16,12 @@ use crate::node::NodeId;
 
 /// Maximum number of peers to contact in one batch, because each message needs its own signature.
 pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
-/// Base number of peers to synchronise with per anti-entropy round. After any change, nearly all peers appear to differ
-/// until their new digests have spread. Contacting all of them would delay the gossip that carries those digests, while
-/// a fan-out of four spreads the change like a rumour.
+/// Base number of peers to synchronise with per anti-entropy round. It is small because, right after a change, nearly
+/// all peers seem out of date until gossip has spread their new state digests. Contacting them all would delay that
+/// gossip, and four peers per round are enough to spread the change epidemically.
 const MIN_SYNC_FANOUT: usize = 4;
-/// Number of rounds within which every differing peer is contacted, for up to about a thousand peers. This keeps peers
-/// that differ permanently from starving the others.
+/// Number of anti-entropy rounds within which every peer whose state differs from this node's is contacted. Peers that
+/// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
 
 /// The set of eligible founders, and the time since which it has been unchanged.
@@ -46,8 +46,8 @@ pub(super) struct BootstrapTimers {
     highest_round: u64,
     /// For each server with an outstanding request, the time of the first unanswered one.
     unanswered_since: BTreeMap<NodeId, Instant>,
-    /// For each founder in the accepted configuration that is not in direct contact, the time at which contact was
-    /// lost.
+    /// For each founder that this node has voted for but has not recently heard from directly, the time at which
+    /// contact was lost.
     absent_since: BTreeMap<NodeId, Instant>,
     ballot_ended_at: Option<Instant>,
     resend_at: Option<Instant>,
@@ -129,8 +129,8 @@ impl BootstrapTimers {
         }
     }
 
-    /// Returns the time at which the set of `eligible` founders will have been stable for the settle time. A changed
-    /// set restarts the timer.
+    /// Returns the time at which the set of `eligible` founders will have been unchanged for long enough to start a
+    /// ballot (`BallotTiming::settle`). The wait restarts if the set differs from the previous call.
     pub(super) fn settles_at(&mut self, eligible: &BTreeSet<NodeId>, now: Instant) -> Instant {
         let since = match &self.settled {
             Some(settled) if settled.eligible == *eligible => settled.since,
@@ -143,7 +143,8 @@ impl BootstrapTimers {
         since + self.timing.settle
     }
 
-    /// Resets the settle timer because a precondition for a ballot is unmet.
+    /// Restarts the quiet period that must pass before this node starts a Paxos ballot, and cancels any scheduled
+    /// ballot. Called while a precondition for a ballot is unmet.
     pub(super) fn reset_settle_timer(&mut self) {
         self.settled = None;
         self.attempt_at = None;
@@ -166,8 +167,9 @@ impl BootstrapTimers {
         u32::try_from(eligible.filter(|id| **id < self.me).count()).unwrap_or(u32::MAX)
     }
 
-    /// Schedules the next ballot after a random backoff. The range grows with this node's rank and doubles with each
-    /// failure, so that competing proposers rarely collide.
+    /// Schedules this node's next Paxos ballot after a random backoff, so that competing proposers rarely collide. The
+    /// maximum backoff grows with the number of eligible servers that have a lower node id, and doubles with each
+    /// failed ballot.
     fn postpone(&mut self, now: Instant) -> Instant {
         let BallotTiming { wait_min, wait_max, .. } = self.timing;
         let steps = self.rank().saturating_add(2).saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
@@ -177,8 +179,8 @@ impl BootstrapTimers {
         at
     }
 
-    /// Resets the timers for a new ballot of this node. Unanswered requests from a ballot that ended long ago are
-    /// discarded as stale.
+    /// Resets the timers when this node starts a Paxos ballot. Response timeouts normally carry over from the previous
+    /// ballot, but are cleared if that ballot ended long ago.
     pub(super) fn on_ballot_started(&mut self, round: u64, now: Instant) {
         self.highest_round = round;
         let long_ago = |ended: Instant| ended + self.timing.patience < now;
@@ -202,21 +204,23 @@ impl BootstrapTimers {
         self.unanswered_since.entry(id).or_insert(now);
     }
 
-    /// Sets the founders that are currently out of direct contact. Their timeouts persist across ballots, because
-    /// proposers keep pre-empting each other while they wait for a dead founder.
+    /// Records which proposed founders this node has not recently heard from, and starts a timeout for each new one.
+    /// These timeouts are not reset by a new ballot. Otherwise they might never expire, because proposers keep
+    /// interrupting each other's ballots while they wait for a dead founder.
     pub(super) fn set_absent_founders(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
         self.absent_since.retain(|id, _| absent.contains(id));
         absent.iter().for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));
     }
 
-    /// Returns the time at which the server `id` will have been unresponsive for the `patience` timeout.
+    /// Returns the time at which to stop waiting for the unresponsive server `id`, or `None` if this node is not
+    /// waiting for it.
     pub(super) fn response_deadline(&self, id: NodeId) -> Option<Instant> {
         let since = [self.unanswered_since.get(&id), self.absent_since.get(&id)].into_iter().flatten().min();
         since.map(|since| *since + self.timing.patience)
     }
 
-    /// Returns the deadline for further promises once a quorum has promised. The first call in a ballot starts the
-    /// timer.
+    /// Returns how long the proposer waits for the remaining Paxos promises after a quorum has promised, as a deadline.
+    /// The first call in a ballot starts the timer.
     pub(super) fn gather_until(&mut self, now: Instant) -> Instant {
         *self.gather_until.get_or_insert(now + self.timing.retry)
     }

@@ -19,11 +19,12 @@ use crate::{
 
 /// Minimum time for which a member counts as in direct contact after a message from it.
 const MIN_DIRECT_CONTACT_WINDOW: Duration = Duration::from_secs(5);
-/// Largest cluster in which direct contact is re-evaluated after every input. In larger clusters it is re-evaluated
-/// once a second.
+/// Largest number of members for which the agent checks after every event whether it has newly heard from a member
+/// directly, which can unblock a bootstrap. In larger clusters it checks once a second.
 const MAX_EAGERLY_CHECKED_MEMBERS: usize = 64;
-/// Maximum number of unresponsive seeds that are dialled at once before a bootstrap: half the limit on open streams.
-/// Longer lists are left to the join loop.
+/// Maximum number of unresponsive seeds for which the agent opens a TCP connection to each before it bootstraps. It is
+/// half the limit on open streams. With more seeds these extra connections are skipped, and only the regular join
+/// attempts contact them.
 const MAX_CHECKED_SEEDS: usize = 32;
 
 /// The seed addresses returned by discovery providers, each with its providers and the time it was first listed.
@@ -68,10 +69,10 @@ pub(super) struct SeedWaitPolicy {
 }
 
 impl SeedWaitPolicy {
-    /// Returns the unresponsive seeds that must be dialled before a bootstrap, each with the earliest completion time
-    /// at which a dial counts.
+    /// Returns the unresponsive seeds that must be tried over TCP before a bootstrap. Each comes with a time: only a
+    /// connection attempt that finishes after it counts.
     ///
-    /// Each seed is dialled when it is first listed, and again after 70 % of the seed timeout in case its agent was
+    /// Each seed is tried when it is first listed, and again after 70 % of the seed timeout in case its agent was
     /// restarting. The remaining 30 % covers a connection timeout, so a dead seed does not delay the bootstrap further.
     pub(super) fn due_checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
         if silent.len() > MAX_CHECKED_SEEDS {
@@ -128,8 +129,9 @@ impl PeerViewBuilder<'_> {
         }
     }
 
-    /// Returns true if the contact level of any member, or the set of unresponsive seeds, differs from what `bootstrap`
-    /// last saw. Both can change through the passage of time alone.
+    /// Returns true if `bootstrap`'s view of the peers is out of date: a member's state (heard directly, known
+    /// second-hand, or gone) or the set of unresponsive seeds has changed. Both can change with time alone, without any
+    /// membership event.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let seen = bootstrap.peer_view();
         let me = self.gossip.me().id;
@@ -140,8 +142,8 @@ impl PeerViewBuilder<'_> {
         !self.membership.members.values().all(same) || self.unresponsive_seeds() != seen.unanswered_seeds
     }
 
-    /// Returns true if this node is waiting to bootstrap and now has direct contact with a member that `bootstrap`
-    /// knows only second-hand. That contact may be the last missing precondition.
+    /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
+    /// knows only through other nodes. Founders must be in direct contact, so this may allow the bootstrap to begin.
     pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
         let is_newly_direct = |member: &Member| {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Interval at which ages (last contact, server heartbeat) are re-evaluated.
+/// Interval at which the agent rechecks how long ago it last heard from each member and from the local server.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dirty flags and timestamps that decide what to recompute after a batch of input.
@@ -10,7 +10,7 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct RefreshTracker {
     /// Version of the membership last passed to bootstrap. `None` forces it to be passed again.
     seen_index: Option<u64>,
-    /// Time at which the ages of the last contacts and the server's heartbeat were last evaluated.
+    /// Time at which the agent last checked how long each member and the local server have been silent.
     aged_at: Instant,
     /// Set if the views for API readers must be recomputed at the end of the current batch of input.
     outdated: bool,
@@ -21,7 +21,7 @@ pub(super) struct RefreshTracker {
 pub(super) enum RefreshReason {
     /// The membership has changed, or a re-evaluation was requested.
     Changed,
-    /// The membership is unchanged, but time-dependent values such as the age of the last contact are due for a check.
+    /// The membership is unchanged, but it is time for the periodic check of how long each member has been silent.
     Aged,
     /// No re-evaluation is needed.
     NotDue,
@@ -43,8 +43,8 @@ impl RefreshTracker {
         self.seen_index = None;
     }
 
-    /// Returns whether and why the membership at version `index` needs re-evaluating now. This is also due
-    /// periodically, because the last contact with a member ages without any version change.
+    /// Returns whether the membership, now at version `index`, must be re-evaluated, and why. That is needed when the
+    /// version changes. It is also needed periodically, because a member can fall silent without any change in version.
     pub(super) fn poll_refresh(&mut self, index: u64, now: Instant) -> RefreshReason {
         let is_fresh =
             self.seen_index == Some(index) && now.duration_since(self.aged_at) < AGE_CHECK_INTERVAL;

@@ -7,8 +7,8 @@ use crate::bootstrap::{Server, ServerReport};
 /// How long the local server counts as running after a heartbeat: three times the documented heartbeat interval of ten
 /// seconds.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Initial and maximum interval between recordings of a running server's progress counter. Each recording is written to
-/// disk and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
+/// Initial and maximum interval at which a running server's progress counter (such as its log index) is saved to disk
+/// and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
 /// maximum.
 const PROGRESS_RECORD_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
@@ -22,24 +22,25 @@ pub(super) struct LocalServerTracker {
 
 #[derive(Debug)]
 struct Heartbeat {
-    /// The latest report, with its progress counter (`starts`) held at the last recorded value.
+    /// The local server's latest report, except that its progress counter (`starts`) is the last one that was saved.
+    /// The counter is saved only periodically, to limit disk writes.
     report: ServerReport,
     at: Instant,
     /// Set once this server has sent the same report twice. Only repeated reports count as heartbeats.
     is_repeated: bool,
     /// The latest progress counter that the server reported, which may not have been recorded yet.
     latest_progress: Option<u64>,
-    /// Time at which the progress counter is next recorded, and the interval that follows.
+    /// When the server's progress counter (such as its log index) is next saved, and how long to wait for the save
+    /// after that.
     next_record: (Instant, Duration),
 }
 
 impl LocalServerTracker {
-    /// Handles a report from the local server. Returns an optional earlier report to record first, and the report to
-    /// record now.
+    /// Handles a report from the local server, and returns the reports that the caller must store, in order. The second
+    /// is this report. Its progress counter (such as the log index) is updated only periodically, to limit disk writes.
     ///
-    /// A steadily growing progress counter is recorded only periodically. If the report does not continue the server's
-    /// previous run, the highest counter seen so far is recorded first, because the server's data may have been
-    /// restored from a backup.
+    /// The first is set if the server has restarted, been replaced or gone backwards while its previous counter was
+    /// still unsaved. It carries that counter, so that a restore from backup can be detected.
     pub(super) fn record_report(
         &mut self,
         report: ServerReport,

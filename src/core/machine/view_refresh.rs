@@ -21,7 +21,8 @@ impl Machine {
         self.server.mark_unknown();
     }
 
-    /// Passes the current members and seeds to bootstrap, and starts the protocol checks that it must wait for.
+    /// Passes the current members and seeds to bootstrap. Also starts checking whether unresponsive seeds run an agent
+    /// with an incompatible protocol version, which bootstrap must rule out before it votes.
     pub(super) fn update_peer_view(&mut self, now: Instant) {
         let mut peer_view = self.peer_view_builder().build(now);
         let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();

@@ -74,10 +74,11 @@ pub struct AgentStatusReport {
     /// Highest assigned ordinal (integer member id) that the agent has persisted, or `None` if it knows of no cluster.
     #[n(2)]
     pub number: Option<u16>,
-    /// The requested nodes that are not active in the agent's gossip view.
+    /// Of the nodes that the request asked about, those that the responding agent does not see as alive in gossip.
     #[n(3)]
     pub(super) inactive: Vec<CborNodeId>,
-    /// Probe results for the requested nodes that are active in the agent's gossip view.
+    /// For each node that the request asked about and that is alive in gossip, how the responding agent last reached
+    /// it.
     #[n(4)]
     pub ways: Vec<ProbedPath>,
 }
@@ -194,8 +195,8 @@ pub struct ChangeResponse {
 }
 
 impl ChangeResponse {
-    /// Builds the response to a request submitted directly at the leader's agent. Confirmation tokens (tickets) are not
-    /// checked in that case, so a plan gets a placeholder.
+    /// Builds the response to a membership change request that an operator submitted directly at the leader's agent.
+    /// Only forwarded requests need a token to confirm a plan, so a plan in this response carries a placeholder token.
     pub fn here(ChangeResult { verdict, text, newcomer: joiner }: ChangeResult) -> Self {
         Self {
             request_id: 0,

@@ -63,9 +63,10 @@ impl FounderExpectation {
         }
     }
 
-    /// Returns the number of promises, and of accepts, that completes a ballot when a founder is unresponsive.
+    /// Returns how many servers must vote in each Paxos phase once a ballot has stopped waiting for an unresponsive
+    /// founder.
     ///
-    /// With named founders, any two quorums overlap. With a count, they overlap as long as at most
+    /// With `--founders`, any two such quorums overlap. With `--bootstrap-expect`, they overlap as long as at most
     /// [`FounderExpectation::most_servers`] servers take part.
     pub fn quorum(&self) -> usize {
         match self {

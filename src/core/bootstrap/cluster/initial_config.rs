@@ -32,8 +32,8 @@ impl From<[u8; 16]> for ClusterId {
 }
 
 impl ClusterId {
-    /// Derives the id for adopting an existing cluster. Every node that adopts it with the same voters gets the same
-    /// id.
+    /// Derives a cluster id for a cluster that was running before its agents were installed, from its name and its
+    /// voters. Every node that passes the same values gets the same id.
     pub fn adopted(name: &ClusterName, voters: &BTreeSet<NodeId>) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"chronik-adopted-1");
@@ -43,8 +43,9 @@ impl ClusterId {
         id_hash::truncate_digest(hash).into()
     }
 
-    /// Derives the id for adopting an existing cluster from the server `kind` and the servers' own name for the cluster
-    /// (`group`). Every node that adopts it gets the same id.
+    /// Derives a cluster id for a cluster that was running before its agents were installed. `kind` is the type of
+    /// server, and `group` is the servers' own name for their cluster. Every node that passes the same values gets the
+    /// same id.
     pub fn adopted_group(name: &ClusterName, kind: &str, group: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"chronik-adopted-group-1");
@@ -179,13 +180,14 @@ impl InitialConfig {
         Self { id, ballot, founders, operator }
     }
 
-    /// Returns true if this configuration was proposed before nodes had keys.
+    /// Returns true if this configuration was created by an old agent version, in which node ids were not yet derived
+    /// from signing keys.
     pub fn is_legacy(&self) -> bool {
         self.ballot.node.is_legacy()
     }
 
-    /// Replaces the founders' ids. The cluster id and the founders' member numbers are kept, so the result no longer
-    /// matches its digest.
+    /// Replaces each founder's node id with the result of `rename`. The cluster id and the founders' member numbers
+    /// stay the same, so the cluster id is no longer the hash of the returned configuration.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
         self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
         self

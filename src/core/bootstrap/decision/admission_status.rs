@@ -12,14 +12,17 @@ use crate::{
     node::NodeId,
 };
 
-/// Lifetime of an admission status. The leader's agent polls every two seconds, and a poll takes up to three.
+/// How long a message from the leader's agent about the local server's membership stays valid. That agent polls its
+/// server every two seconds, and a poll takes up to three, so a newer message normally arrives in time.
 const STATUS_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of members in a status, the same as the limit on voters in a report.
+/// Maximum number of cluster members listed in an `AdmissionStatus`. It equals the limit on voters in a server's
+/// report.
 const MAX_MEMBERS: usize = 64;
 /// Maximum length in bytes of a text field.
 const MAX_TEXT_BYTES: usize = 512;
 
-/// One server's admission status, as sent by the leader's agent.
+/// A message from the leader's agent that tells another agent whether its server has been added to the cluster, and if
+/// not, why.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AdmissionStatus {
@@ -74,7 +77,8 @@ impl AdmissionStatus {
 }
 
 impl AdmissionDelay {
-    /// Converts this to the reason that is shown in the server's decision.
+    /// Converts the leader's explanation for the delay into the wait reason that is shown to the local server and the
+    /// operator.
     pub(crate) fn reason(&self, cluster_id: ClusterId) -> Reason {
         match self.clone() {
             Self::VoterToReplace(voter) => Reason::VoterToReplace { voter },
@@ -98,7 +102,7 @@ impl AdmissionStatusCache {
         *self = Self(Some((status, now)), Some(from));
     }
 
-    /// Returns the sender of the status, unless the status has expired.
+    /// Returns the agent that sent the cached admission status, or `None` if there is no status or it has expired.
     pub(crate) fn sender(&self) -> Option<NodeId> {
         self.1.filter(|_| self.0.is_some())
     }

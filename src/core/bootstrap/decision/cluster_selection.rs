@@ -26,9 +26,9 @@ pub(crate) fn select_own_cluster(
     DecisionContext { saved, inputs, active }.select_cluster()
 }
 
-/// Returns true if this agent may only join, and an operator names only join-only servers as `founders`, although
-/// another live server may bootstrap or is a voter. Such an override would create a second cluster next to that
-/// server's.
+/// Returns true if an operator's hand-picked list of `founders` must be refused because it would create a second
+/// cluster. That is the case if all of these hold: this agent may only join clusters, none of `founders` may bootstrap
+/// or is a voter, and some other live server may bootstrap or is a voter.
 pub(crate) fn bypasses_founders(
     founders: &BTreeSet<NodeId>,
     inputs: &DecisionInputs,
@@ -44,9 +44,10 @@ pub(crate) fn bypasses_founders(
 }
 
 impl DecisionContext<'_> {
-    /// Selects this node's cluster. With `--cluster-id`, only that cluster qualifies. Otherwise the order of preference
-    /// is the local server's own cluster, the only active cluster, and a cluster with this node as a founder whose
-    /// rivals can be ignored.
+    /// Selects the cluster that this node belongs to. With `--cluster-id`, only that cluster qualifies. Otherwise the
+    /// first choice is the cluster that the local server is already part of, and the second is the only active cluster.
+    /// The last choice is a cluster with this node as a founder, if the competing clusters were never started and
+    /// consist only of join-only servers.
     pub(crate) fn select_cluster(&self) -> Option<ClusterId> {
         let clusters = &self.active.clusters;
         if let Some(pinned) = self.inputs.pinned_cluster() {
@@ -56,9 +57,11 @@ impl DecisionContext<'_> {
         self.local_server_cluster().or_else(only).or_else(|| self.unchallenged_cluster())
     }
 
-    /// Returns the cluster of which this node is a founder, if every other cluster of the same name comes from an
-    /// operator override whose founders are all live, join-only and not yet started. Older agents accept such
-    /// overrides.
+    /// Returns the cluster that has this node as a founder, if all competing clusters of the same name can be ignored.
+    ///
+    /// A competing cluster is ignored if an operator created it with `bootstrap override`, no server has reported it,
+    /// and all its founders are live join-only agents. Current agents refuse such an override, but older versions
+    /// accept it.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
         let Self { saved, inputs, active } = self;
         let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
@@ -89,15 +92,15 @@ impl DecisionContext<'_> {
         !(has_joined || holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local))
     }
 
-    /// Returns the active cluster that the local server belongs to. A rival cluster never displaces it.
+    /// Returns the active cluster that the local server belongs to, even if other clusters have the same name.
     ///
-    /// Clusters with a known initial configuration come first, in this order:
+    /// The candidates are tried in this order, and only if their initial configuration is known:
     ///
-    /// 1. This node has accepted the override that creates the cluster.
-    /// 2. The local server holds its data, was told to bootstrap it, or has reported it.
-    /// 3. The cluster is established and this node is one of its founders.
+    /// 1. A cluster created by an operator override that this node has accepted.
+    /// 2. A cluster that the local server holds data of, was told to bootstrap, or has reported.
+    /// 3. A running cluster that has this node as a founder.
     ///
-    /// Otherwise the result is the cluster that the local server has reported.
+    /// If none matches, the result is the cluster that the local server has reported.
     fn local_server_cluster(&self) -> Option<ClusterId> {
         let Self { saved, inputs, active } = self;
         let held = inputs.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);
@@ -149,8 +152,11 @@ impl DecisionContext<'_> {
             || saved.start_history(cluster.id).is_some_and(StartHistory::may_have_started)
     }
 
-    /// Returns the address of a live agent that was migrated from a copy of this node's state file. Without a gossip
-    /// key any host can claim that, so it does not hold back a server that has data.
+    /// Returns the address of another live agent that had the same node id as this one before both were upgraded to
+    /// key-based ids. That means that a state file was copied.
+    ///
+    /// Without gossip encryption, any host could make that claim. The result is then `None` if the local server has
+    /// data, so that a false claim cannot keep it from starting.
     pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
         let Self { saved, inputs, .. } = self;
         let applies = saved.words == DirectiveScope::Everywhere || !inputs.server_holds_data();

@@ -12,28 +12,30 @@ use crate::{bootstrap::cluster::initial_config::ClusterId, node::NodeId};
 pub(crate) const SERVER_WAITING_TTL: Duration = Duration::from_secs(3);
 /// Interval between requests to the other founders.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(300);
-/// Time for which the local server is held back after a message from another founder's check, so that concurrent checks
-/// succeed together.
+/// How long the local server's start is delayed after hearing that another founder is checking that all founders have
+/// no data. Starting earlier would make that check fail, whereas the delay lets concurrent checks all succeed.
 const START_HOLD_DURATION: Duration = Duration::from_millis(1_500);
 
-/// The state of the check that no founder's server has data. It is valid only for the local server's current wait.
+/// The state of the check that no founder's server has data. A founder that may have lost its data must pass this check
+/// before it initialises again. The result is discarded as soon as the local server stops waiting to start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EmptyDataCheck {
     /// The cluster and the founders to check; `None` while no check is needed.
     target: Option<(ClusterId, BTreeSet<NodeId>)>,
-    /// The number that identifies the current round's requests.
+    /// The id of the current round of requests that ask the founders whether they have data. Responses with another id
+    /// are ignored.
     number: u64,
     /// Founders that have confirmed in this round that they have no data.
     confirmed: BTreeSet<NodeId>,
-    /// Number of consecutive rounds in which all founders had no data. Two are needed, to prove that all had none at
-    /// one moment between the rounds.
+    /// Number of consecutive polling rounds in which every founder answered that it has no data. Founders answer at
+    /// different times, so two rounds are needed to prove that all were empty at the same moment.
     rounds: u8,
     requested_at: Option<Instant>,
     /// Time of the last message from another founder that is running its own check.
     peer_check_at: Option<Instant>,
 }
 
-/// The requests of the no-data check that are due to be sent.
+/// The requests to send now, which ask other founders whether their servers have no data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EmptyDataRequests {
     pub(crate) number: u64,
@@ -42,8 +44,8 @@ pub(crate) struct EmptyDataRequests {
 }
 
 impl EmptyDataCheck {
-    /// Starts checking these founders, unless the same check is already running. Request numbers start at a random
-    /// value, so that late responses to an earlier check or process are ignored.
+    /// Starts asking these founders whether their servers have no data, unless the same check is already running.
+    /// Request numbers start at a random value, so that late responses to an earlier check or process are ignored.
     pub(crate) fn start(
         &mut self,
         cluster_id: ClusterId,
@@ -85,14 +87,16 @@ impl EmptyDataCheck {
         Some(EmptyDataRequests { number: self.number, holds: self.rounds > 0, to: self.unconfirmed() })
     }
 
-    /// Returns the time of the next request or of the end of the hold on the local server, whichever is earlier.
+    /// Returns the next time at which this check needs attention: when a request must be resent, or when the local
+    /// server's start stops being delayed for another founder's check.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let next = self.requested_at.filter(|_| self.is_running()).map(|asked| asked + REQUEST_INTERVAL);
         let free = self.peer_check_at.map(|at| at + START_HOLD_DURATION).filter(|free| *free > now);
         [next, free].into_iter().flatten().min()
     }
 
-    /// Records a founder's response. A negative response restarts the check from the first round.
+    /// Records a founder's answer to whether its server has no data. If `is_empty` is false, all earlier answers are
+    /// discarded and the check starts over.
     pub(crate) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
         let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
         if number != self.number || !is_asked || self.has_passed() {
@@ -127,12 +131,14 @@ impl EmptyDataCheck {
         self.target.is_some() && !self.has_passed()
     }
 
-    /// Records that another founder's check may be about to succeed, which briefly holds back the local server.
+    /// Records that another founder is about to confirm that all founders have no data. The local server's start is
+    /// delayed briefly, so that it does not make that check fail.
     pub(crate) fn record_peer_check(&mut self, now: Instant) {
         self.peer_check_at = Some(now);
     }
 
-    /// Returns true while the local server must not start because another founder is running its check.
+    /// Returns true while the local server's start is delayed because another founder is checking that all founders
+    /// have no data.
     pub(crate) fn is_start_held(&self, now: Instant) -> bool {
         self.peer_check_at.is_some_and(|at| now < at + START_HOLD_DURATION)
     }

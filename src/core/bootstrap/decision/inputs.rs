@@ -65,7 +65,8 @@ pub(crate) struct DecisionInputs {
 /// Progress of the check that no founder's server has data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EmptyDataCheckStatus {
-    /// True if all founders had no data at the same moment during the local server's current wait.
+    /// True if all founders' servers were confirmed to have no data at the same moment, since the local server began
+    /// waiting to start.
     pub(crate) has_passed: bool,
     /// True while another founder is running the check. The local server is not started meanwhile.
     pub(crate) is_start_held: bool,
@@ -110,7 +111,7 @@ impl DecisionInputs {
         self.config.zone = zone;
     }
 
-    /// Returns this node's entry for an initial configuration.
+    /// Returns this node's id, name and addresses, as they would be listed if it became a founder of a new cluster.
     pub(crate) fn own_entry(&self) -> &Founder {
         &self.own_entry
     }
@@ -127,7 +128,8 @@ impl DecisionInputs {
         self.protocols = protocols;
     }
 
-    /// Replaces the view of peers and seeds. This node is removed from the peers and added to the counted servers.
+    /// Replaces the view of peers and seed addresses, and resets the set of possible Paxos participants from it. This
+    /// node always counts as a participant, and never as a peer.
     pub(crate) fn set_peer_view(&mut self, peer_view: PeerView) {
         self.peer_view = peer_view;
         self.peer_view.nodes.remove(&self.own_entry.id);
@@ -135,8 +137,9 @@ impl DecisionInputs {
         self.electorate.ids.insert(self.own_entry.id, self.own_entry.addr);
     }
 
-    /// Adjusts the set of possible Paxos participants: forgotten nodes still count, while nodes declared gone and those
-    /// in `settled` (whose votes no longer matter) do not.
+    /// Applies operator commands to the set of servers that may vote in a bootstrap. Nodes removed with `forget` stay
+    /// in the set if they may have voted. Nodes declared permanently gone are dropped, and so are those in `settled`,
+    /// which are departed founders of clusters that no longer exist.
     pub(crate) fn adjust_electorate(
         &mut self,
         effects: &DirectiveEffects,
@@ -166,7 +169,8 @@ impl DecisionInputs {
         addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_successor)
     }
 
-    /// Returns true if a node declared gone is alive, or if a live node uses an address declared gone.
+    /// Returns true if a node or address that an operator declared permanently gone is in fact alive according to
+    /// gossip.
     pub(crate) fn is_responding(&self, gone: GoneTarget) -> bool {
         match gone {
             GoneTarget::Id(id) => self.is_in_view(id),
@@ -218,7 +222,8 @@ impl DecisionInputs {
         self.server_list = list;
     }
 
-    /// Returns the local server's admission status in this cluster, if one was received recently.
+    /// Returns the latest message from the leader's agent on whether the local server has been added to the cluster
+    /// `id`, unless it has expired.
     pub(crate) fn admission_status(&self, id: ClusterId) -> Option<&AdmissionStatus> {
         self.admission_status.for_cluster(id)
     }
@@ -243,7 +248,8 @@ impl DecisionInputs {
         self.recovering_cluster = cluster_id;
     }
 
-    /// Returns the agent that sent the current admission status.
+    /// Returns the agent that last reported whether the local server has been added to the cluster, unless that report
+    /// has expired.
     pub(crate) fn admission_sender(&self) -> Option<NodeId> {
         self.admission_status.sender()
     }
@@ -265,8 +271,9 @@ impl DecisionInputs {
         self.is_starting = is_starting;
     }
 
-    /// Returns true if the server is repeating the start request that is already recorded. The first response was then
-    /// lost, and nothing was started.
+    /// Returns true if the local server's request to start is a retry of one that was already granted: it has the same
+    /// server id and start counter as in `history`. This means that the first response was lost and the server never
+    /// started.
     pub(crate) fn is_repeated_start_request(&self, history: &StartHistory) -> bool {
         let start = self.server.as_ref().and_then(|server| Some((&server.server_id, server.starts?)));
         self.is_starting && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
@@ -288,7 +295,8 @@ impl DecisionInputs {
         waits && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
-    /// Returns the local server's state as needed to accept or refuse an operator override.
+    /// Returns whether the local server has data and whether it is waiting to start. These facts decide whether this
+    /// node may accept a founder list that an operator set by hand.
     pub(crate) fn server_data_state(&self, now: Instant) -> LocalServerDataState {
         LocalServerDataState {
             holds_data: self.server_holds_data(),
@@ -387,12 +395,14 @@ impl DecisionInputs {
         }
     }
 
-    /// Returns the maximum number of servers for which quorums still overlap, or `None` if there is no limit.
+    /// Returns the largest number of servers that may take part in the bootstrap vote while any two quorums still
+    /// overlap: 2N - 1 for `--bootstrap-expect N`. Returns `None` if there is no limit.
     fn server_limit(&self) -> Option<usize> {
         self.config.terms.as_ref()?.most_servers()
     }
 
-    /// Returns the maximum number of servers for which bootstrap quorums overlap, if more servers than that may vote.
+    /// Returns the limit on servers in the bootstrap vote if it is exceeded, and `None` otherwise. Above that limit,
+    /// two disjoint quorums could each bootstrap a cluster.
     pub(crate) fn exceeded_server_limit(&self) -> Option<usize> {
         self.server_limit().filter(|max| self.electorate.len() > *max)
     }

@@ -62,8 +62,8 @@ pub struct Group {
     /// True if an operator has ordered the server to recover the cluster as its only member. Writes that only other
     /// servers acknowledged are lost.
     pub recovers: bool,
-    /// All members as the leader lists them, including this server and learners. Empty unless the leader's agent has
-    /// confirmed that this server is a member, and cleared once it is a voter with data.
+    /// All cluster members, including learners and this server, as listed by the leader. This is filled in only while
+    /// the server is joining: from when the leader's agent confirms its membership until it is a voter with data.
     pub members: Vec<Voter>,
 }
 

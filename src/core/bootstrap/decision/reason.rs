@@ -77,9 +77,10 @@ reasons! {
         "{expect} founders are expected here, but {others}",
         "set the same --bootstrap-expect everywhere";
 
-    /// This node accepted an initial configuration under different `--bootstrap-expect` or `--founders` settings.
+    /// This node has already voted for a set of founders, but `--bootstrap-expect` or `--founders` has changed since
+    /// that vote.
     TermsChanged {
-        /// Number of founders expected then.
+        /// Number of founders that this node expected when it cast its earlier vote.
         accepted: usize,
         /// Number of founders expected now.
         expect: usize,
@@ -105,7 +106,8 @@ reasons! {
         known: usize,
         /// Maximum number of servers for which any two quorums overlap.
         most: usize,
-        /// The counted servers, and the seed addresses that have not answered.
+        /// The servers and unresponsive seed addresses that were counted as possible participants in the bootstrap
+        /// vote.
         who: ElectorateSummary,
     } = "too_many_servers",
         "{known} servers are known, and with more than {most} two separate clusters could be bootstrapped (split \
@@ -136,8 +138,8 @@ reasons! {
         "a cluster may already exist at these addresses; wait for their agents or start them; if an address is permanently \
          gone, remove it from the provider or run `chronik-agent bootstrap vouch --gone ADDR`";
 
-    /// The set of eligible servers changed recently, and must be stable for the settle time before a Paxos ballot
-    /// starts.
+    /// The set of servers that could become founders changed recently. The bootstrap vote starts only after that set
+    /// has been stable for a short time.
     Settling = "settling",
         "the set of known servers has just changed",
         "nothing to do";
@@ -217,8 +219,9 @@ reasons! {
         "start it with its data, or have the other voters replace it (if their agents have --server, run \
          `chronik-agent voters replace` with its name); never initialise it again";
 
-    /// The local server has no data although it may have been started before, and not all other founders are confirmed
-    /// to have no data. They may depend on writes that it has lost.
+    /// The local server has no data although it may have been started before, so it may have lost writes. It must not
+    /// initialise again until all other founders are confirmed to have no data, because they could depend on those
+    /// writes.
     StateLostUnseen {
         /// The cluster.
         cluster_id: ClusterId,
@@ -261,7 +264,8 @@ reasons! {
         "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
          with PUT /v1/server, or move the data away so that the server joins as a new member";
 
-    /// The cluster is known only from reports, and none of the reporting nodes is alive.
+    /// This agent knows of the cluster only because other nodes reported it, and none of those nodes is alive to
+    /// confirm it.
     ClaimUnconfirmed {
         /// The cluster.
         cluster_id: ClusterId,
@@ -295,12 +299,12 @@ reasons! {
          other voters replace this server with the new one; if all servers were restored at once, delete \
          .chronik-server-starts in each data directory";
 
-    /// The server's data was restored from a backup, and a driver manages the cluster's membership, so the agents can
-    /// replace it.
+    /// The local server's data is older than was recorded earlier, so it was restored from a backup. Used when the
+    /// agents manage the cluster's membership and can therefore replace this server.
     ServerBehind {
         /// The last log index or start counter in the server's data.
         shows: u64,
-        /// The highest value recorded for the server.
+        /// The highest log index or start counter that was recorded earlier for this server.
         known: u64,
     } = "server_state_old",
         "the server's data ends at log index or start counter {shows}, but had reached {known} before: it is from a \
@@ -344,8 +348,9 @@ reasons! {
         "the cluster already has {voters} voters, and the target is {most}",
         "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
 
-    /// Other agents have not cleared the server to start: the leader's agent has not admitted it, peers have not yet
-    /// confirmed that its data was not rolled back, or a peer speaks an incompatible protocol.
+    /// The local server must wait for other agents, for a reason given as free text. For example, the leader's agent
+    /// has not added it yet, peers have not yet confirmed that its data was not rolled back, or a peer speaks an
+    /// incompatible protocol.
     NotAdmitted {
         /// The reason why the server may not start yet.
         why: String,
@@ -355,7 +360,8 @@ reasons! {
         "{why}",
         "{remedy}";
 
-    /// The local server is waiting to be admitted, and the leader's agent has sent no admission status for it.
+    /// The local server is waiting to be added to the cluster, but has heard nothing from the leader's agent, which
+    /// adds new members.
     NobodyAdmits = "not_admitted",
         "the server is not among the members yet, and the leader's agent has not reported why",
         "start a majority of the voters, each with --server set on its agent; if their agents do not use --server, \
@@ -465,9 +471,9 @@ reasons! {
         ours: ClusterId,
         /// The rival cluster.
         rival: ClusterId,
-        /// The founders and reporters of this server's cluster.
+        /// The nodes that founded this server's cluster, or that report it as theirs.
         behind_ours: DisplayList<String>,
-        /// The founders and reporters of the rival cluster.
+        /// The nodes that founded the other cluster of the same name, or that report it as theirs.
         behind_rival: DisplayList<String>,
     } = "two_clusters",
         "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",

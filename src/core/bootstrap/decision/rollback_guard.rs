@@ -21,22 +21,27 @@ use crate::{
     node::NodeId,
 };
 
-/// Limit on remembered responders. Voters that were dropped to stay within it are asked again.
+/// Maximum number of agents remembered as having answered the check for rolled-back data. At this limit the set is
+/// cleared, and the voters' agents are asked again.
 const MAX_ANSWERED: usize = 1_024;
-/// Limit on the backoff between requests, in retry intervals: about five seconds on a LAN.
+/// Maximum backoff between requests of the check for rolled-back data, as a multiple of the retry interval. It comes to
+/// about five seconds on a LAN.
 const MAX_RETRY_FACTOR: u32 = 16;
 
-/// Progress of the rollback check since the agent started.
+/// State of the startup check that this host was not reverted to a disk snapshot. The local server may not start until
+/// peers have reported how far they remember its data to have progressed.
 #[derive(Debug)]
 pub(crate) struct RollbackGuard {
     /// Agents that have answered a rollback check request since this agent started.
     answered: BTreeSet<NodeId>,
-    /// Clusters for which the check is complete. Later failures and membership changes do not restart it.
+    /// Clusters for which the check for rolled-back data has finished. Later failures and membership changes do not
+    /// restart it.
     checked: BTreeSet<ClusterId>,
-    /// Checked clusters for which the peers' responses are also saved to disk, so that the decision reflects them and
-    /// the server may start.
+    /// Clusters in which the local server may start: the check for rolled-back data has finished, and what the peers
+    /// reported has been saved to disk. Saving comes first because the start decision is computed from the saved state.
     open: BTreeSet<ClusterId>,
-    /// The initial configuration that this node had accepted, according to its persistent state at startup.
+    /// The id of the cluster that this node had already voted to create when the agent started. A cluster that it votes
+    /// for later is new, so its data cannot have been rolled back.
     accepted_at_start: Option<ClusterId>,
     /// The server's progress counter (start count or log index) in the persistent state at startup.
     progress_at_start: Option<u64>,
@@ -49,7 +54,7 @@ pub(crate) struct RollbackGuard {
 /// The voters whose agents have not answered the rollback check yet.
 struct UnansweredVoters<'a> {
     voters: Vec<&'a Voter>,
-    /// Number of those voters whose agents must answer.
+    /// How many more of these voters' agents must answer before a rollback of the local data can be ruled out.
     need: usize,
 }
 
@@ -74,12 +79,14 @@ impl RollbackGuard {
         self.answered.insert(from);
     }
 
-    /// Ends the rollback check without answers: the server is already running, or an operator has chosen its data.
+    /// Skips the check for rolled-back data in this cluster. Used when the server is already running, or when an
+    /// operator has chosen to continue with its data.
     pub(crate) fn waive(&mut self, cluster_id: ClusterId) {
         self.checked.insert(cluster_id);
     }
 
-    /// Records that everything learned so far is on disk.
+    /// Records that the peers' answers so far are saved on disk. The local server may then start in every cluster for
+    /// which the rollback check has finished.
     pub(crate) fn mark_durable(&mut self) {
         self.open.clone_from(&self.checked);
     }
@@ -180,9 +187,11 @@ impl RollbackGuard {
         })
     }
 
-    /// Returns the responses that the rollback check still needs. It needs a majority of the voters' agents, including
-    /// this one. Since that majority may itself be out of date, it also needs every live voter's agent. Equal state
-    /// digests are no substitute, because a rolled-back agent reuses report numbers.
+    /// Returns the voters whose agents must still answer before a rollback of the local data can be ruled out.
+    ///
+    /// A majority of the voters' agents must answer, counting this one. That majority may itself be out of date, so
+    /// every live voter's agent must answer too. A peer that advertises the same state digest must still be asked: a
+    /// rolled-back agent reuses report sequence numbers, so equal digests do not prove equal state.
     fn missing<'a>(
         &self,
         cluster: &'a Cluster,
@@ -203,8 +212,8 @@ impl RollbackGuard {
     }
 }
 
-/// Returns the agent that answers for a voter: its own, or a live one that has taken over its endpoints. Returns `None`
-/// if it has no agent.
+/// Returns the agent to ask about a voter. This is the voter's own agent or, if that one is not alive, a live agent
+/// that now advertises the voter's endpoints. Returns `None` if the voter has no agent.
 pub(crate) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs) -> Option<NodeId> {
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
     let successor = || {
@@ -220,8 +229,8 @@ pub(crate) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs
     voter.id.filter(|id| inputs.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
 }
 
-/// Returns true if the rollback guard applies, meaning that peers' responses could show that the local server must not
-/// start.
+/// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if
+/// no answer from a peer could prevent the start.
 fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
     match inputs.server() {
         None => recorded_progress(record).is_some(),

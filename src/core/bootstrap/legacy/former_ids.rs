@@ -18,7 +18,8 @@ use crate::{
     node::NodeId,
 };
 
-/// The mapping between pre-migration and current node ids, as one node sees it.
+/// Translates between the node ids of old agent versions and the key-based ids that replaced them on upgrade, according
+/// to the reports that this node has received.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FormerIds<'a> {
     pub knowledge: &'a ReplicatedState,
@@ -32,8 +33,11 @@ impl<'a> FormerIds<'a> {
         MigrationOrigin::of(self.knowledge.reports.get(&self.me)?)
     }
 
-    /// Returns a node's pre-migration id; an id that is already one is returned unchanged. Without a gossip key any
-    /// host can claim a former id, so `forget` withdraws the claim.
+    /// Returns the id that a node had before it was upgraded to a key-based id. If `id` is already such an old id, it
+    /// is returned unchanged.
+    ///
+    /// Without gossip encryption any host can claim an old id, so the result is `None` once an operator has run
+    /// `forget` on that old id.
     pub(crate) fn former(self, id: NodeId) -> Option<NodeId> {
         let former = if id.is_legacy() {
             id
@@ -45,14 +49,15 @@ impl<'a> FormerIds<'a> {
         (!is_withdrawn).then_some(former)
     }
 
-    /// Returns the nodes that claim the given pre-migration node id. There are several if a state directory was copied,
-    /// or restored and migrated again.
+    /// Returns the nodes that claim to have had the id `former` before their upgrade to key-based ids. There are
+    /// several if a state directory was copied, or was restored and upgraded again.
     pub(crate) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
         self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
     }
 
-    /// Returns the current node id for a pre-migration (former) one. Any other id is returned unchanged, as is a former
-    /// id that no node or several nodes claim. This node's own former id always maps to this node.
+    /// Translates a node id from before the upgrade to key-based ids into that node's current id. `id` is returned
+    /// unchanged if it is already current, or if not exactly one node claims it. This node's own old id always maps to
+    /// this node.
     pub(crate) fn successor(self, id: NodeId) -> NodeId {
         if !id.is_legacy() {
             return id;
@@ -67,8 +72,8 @@ impl<'a> FormerIds<'a> {
         if let [only] = claimants[..] { only } else { id }
     }
 
-    /// Returns the node that an entry in a voter list refers to. This node's pre-migration id always maps to this node,
-    /// even if another node claims it too.
+    /// Translates an id in a voter list, which may predate the upgrade to key-based ids, into a current node id. This
+    /// node's own old id always maps to this node, even if another node claims it too.
     pub(crate) fn voter(self, id: NodeId) -> NodeId {
         let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
         if is_mine { self.me } else { self.successor(id) }
@@ -95,8 +100,9 @@ impl<'a> FormerIds<'a> {
         }
     }
 
-    /// Returns the initial configurations that migrated nodes knew and that have no certificate, with the new ids of
-    /// their founders. Like a certified one, such a configuration remains in effect after its reporter is gone.
+    /// Returns the initial configurations that nodes carried over from an old agent version, with the founders' ids
+    /// translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
+    /// effect even after the node that reported it is gone.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
         let ReplicatedState { reports, foundings: certified, .. } = self.knowledge;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);

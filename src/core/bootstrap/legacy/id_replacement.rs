@@ -18,9 +18,10 @@ use crate::{
     node::{NodeId, Role},
 };
 
-/// Replaces the pre-migration node ids in `--founders` with current ones, where those are known. A new ballot needs
-/// every named founder, so none starts before all are known, and by then their reports have revealed any cluster that
-/// they created earlier.
+/// Replaces old node ids in `--founders` with the key-based ids that those nodes got on upgrade, where they are known.
+///
+/// This cannot cause a second bootstrap. A new ballot needs every named founder, so it waits until all have reported
+/// their new ids, and those reports also reveal any cluster that they created earlier.
 pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
     let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
     let ids = record.authority().former_ids();
@@ -31,8 +32,8 @@ pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record:
     }
 }
 
-/// Adds a reason that names the founders that have not migrated. Until they have, nodes' founder lists differ even if
-/// they are configured correctly.
+/// Adds a reason to wait that names the `--founders` entries whose agents have not been upgraded to key-based node ids
+/// yet. It replaces the reasons about mismatched founder lists, because such a mismatch is expected during the upgrade.
 pub(in crate::bootstrap) fn explain_unmigrated_founders(
     mut preconditions: BallotPreconditions,
     inputs: &DecisionInputs,
@@ -69,8 +70,8 @@ pub(in crate::bootstrap) fn rename_voters(
     report
 }
 
-/// Keeps a migrated node's previous voter list if its server reports an empty one. There may be no other copy of that
-/// list.
+/// Returns `group`, but with the previously reported voters if the server's new list is empty. This applies only to
+/// nodes upgraded from the old state format, where the previous list may be the only copy.
 pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRecord) -> GroupReport {
     let before = record.own_report().and_then(|own| own.group.as_ref());
     match before.filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some()) {
@@ -81,10 +82,11 @@ pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRe
     }
 }
 
-/// Updates this node's report after the migration to key-based node ids, and returns true if it has changed.
+/// Updates the voter list in this node's report as peers are upgraded to key-based node ids. Returns true if the report
+/// has changed.
 ///
-/// A list is published again with new ids, for agents that cannot translate. A list that is not replicated cannot be
-/// refuted, so it is dropped once another node has reported one.
+/// Old ids in the list are replaced with new ones, for agents that cannot translate them. An upgraded observer keeps
+/// its list locally, where no peer can correct it, so it drops that list once another node has reported one.
 pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &DecisionInputs) -> bool {
     let record = paxos.record();
     let ids = record.authority().former_ids();
@@ -105,7 +107,7 @@ pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &De
     true
 }
 
-/// Removes from this node's report the second cluster of the same name that it knew before its state was migrated.
+/// Stops reporting a competing cluster of the same name that this node carried over from the old state format.
 pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
     let record = paxos.record();
     let has_rival = record.authority().former_ids().own().is_some_and(|origin| origin.rival.is_some());

@@ -24,7 +24,7 @@ use crate::{
     signing::NodeKey,
 };
 
-/// A node's persistent state in the `record 1` format.
+/// A node's persistent state in the old file format (`record 1`), from before node ids were derived from signing keys.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LegacyRecord {
@@ -70,7 +70,7 @@ struct StoredOverride {
     overrides: BTreeSet<ClusterId>,
 }
 
-/// The server that was told to initialise.
+/// The local server that the agent told to initialise a new cluster, as stored in the old state format.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Claim {
@@ -84,8 +84,8 @@ impl LegacyRecord {
         self.founding.node_id
     }
 
-    /// Converts the record for a node with a new, random `key`. The other arguments are the node's configuration, which
-    /// the format did not store.
+    /// Converts this old-format state to the current format, giving the node the new, random signing `key`. The other
+    /// arguments come from the node's configuration, because the old format did not store them.
     pub fn migrate(self, key: NodeKey, name: &ClusterName, role: Role, endpoints: &Endpoints) -> NodeRecord {
         let State { node_id: former_id, promised, accepted, cluster, rival, claim } = self.founding;
         let cluster = cluster.map(Cluster::from);
@@ -147,8 +147,8 @@ fn to_group_report(cluster: &Cluster) -> GroupReport {
     }
 }
 
-/// Builds the local server's start history. The old format did not record whether the server was started, so it counts
-/// as started if the record suggests it.
+/// Builds the local server's start history from old-format state, which did not record whether the server was started.
+/// The server counts as started if `exec` launched it, or if it is a voter of a running cluster.
 fn to_start_history(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> StartHistory {
     let server_id = claim.filter(|claim| claim.cluster_id == cluster.id).map(|claim| claim.server_id);
     // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.

@@ -21,26 +21,29 @@ const ORIGIN_KEY: u8 = 16;
 /// CBOR map key of the initial configuration in a migrated node's report. It is the second entry of the map.
 const INITIAL_CONFIG_KEY: u8 = 17;
 
-/// The identity that a node had before the migration, and the clusters that it knew.
+/// What a node knew before it was upgraded to a key-based id: its old id and its clusters. It is embedded in the node's
+/// signed report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct MigrationOrigin {
     #[cbor(n(0), with = "cbor::node_id")]
     pub former_id: NodeId,
-    /// The node's cluster before the migration; `None` if the rest of the report already describes that cluster fully.
+    /// The cluster that the node belonged to before its upgrade to a key-based id. `None` if there was none, or if the
+    /// report's voter list already says all that is known about it.
     #[n(1)]
     pub cluster_id: Option<ClusterId>,
     /// A second cluster with the same name.
     #[n(2)]
     pub rival: Option<ClusterId>,
-    /// True if the report is not replicated. There may be more observers than there is room for reports.
+    /// True if this node keeps its report to itself instead of replicating it. Upgraded observers do so, because there
+    /// may be more of them than the replicated state has room for.
     #[n(3)]
     pub is_local: bool,
 }
 
 impl MigrationOrigin {
-    /// Extracts the migration details from a report, if it has any. A node cannot claim a former id that is derived
-    /// from a key.
+    /// Returns the node's old id and clusters from its report, if it was upgraded from the old state format. Returns
+    /// `None` if the claimed old id is a key-based one, so that a node cannot impersonate a current node.
     pub(crate) fn of(report: &Signed<Report>) -> Option<Self> {
         let origin: Self = decoder_at_origin(report)?.decode().ok()?;
         origin.former_id.is_legacy().then_some(origin)
@@ -51,7 +54,8 @@ impl MigrationOrigin {
         self.cluster_id.into_iter().chain(self.rival)
     }
 
-    /// Signs a report together with this origin and the initial configuration of its cluster.
+    /// Signs `report` with two extra fields from before the node's upgrade: its old identity (`self`), and its
+    /// cluster's initial configuration.
     pub(crate) fn sign(
         self,
         initial_config: Option<&InitialConfig>,

@@ -80,9 +80,11 @@ struct RawCertificate<'b> {
 }
 
 impl Message {
-    /// Decodes a message, keeping only the replicated state that is missing from `record`. An unsolicited push is read
-    /// only if `can_ask` says that the sender can be sent a request. A response is read only if `is_awaited` recognises
-    /// its request number.
+    /// Decodes a peer's message. If it carries replicated state, only the entries that are missing from the local
+    /// `record` are verified and kept, because signature checks are expensive.
+    ///
+    /// The state is dropped unread in two cases: it was pushed by a sender that this node cannot send requests to
+    /// (`can_ask` is false), or it answers a request number that `is_awaited` does not recognise.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid message.
@@ -166,8 +168,9 @@ fn verify_new_entries(
     Ok(unseen)
 }
 
-/// Verifies and returns the signed statements in `list` whose unverified content passes `wanted`. Each one uses up one
-/// unit of the budget `left`; the rest are skipped.
+/// Decodes the signed statements in the CBOR array `list`, and returns those that `wanted` selects, with their
+/// signatures verified. `left` is the number of signature checks still allowed. Each check decrements it, and once it
+/// is zero the remaining statements are skipped.
 fn verify_statements<T: Statement>(
     list: &[u8],
     left: &mut usize,

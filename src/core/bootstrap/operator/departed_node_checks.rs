@@ -18,7 +18,8 @@ use crate::{
 /// Builds the operator's order that declares a node or address permanently gone.
 ///
 /// # Errors
-/// Fails if the node is alive, or if the node or address does not count towards the server limit.
+/// Fails if the node is alive, or if the node or address is not counted as a possible participant in the bootstrap
+/// vote.
 pub(crate) fn build_gone_directive(
     gone: GoneTarget,
     inputs: &DecisionInputs,
@@ -64,8 +65,9 @@ pub(crate) fn build_tombstone(
     Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
 }
 
-/// Withdraws `forget` for nodes that are alive again. Does nothing if operators' orders are replicated, because such a
-/// node then cancels the order itself by publishing a new report.
+/// Undoes an operator's `forget` command for nodes that are alive again. This is needed only without gossip encryption,
+/// where such commands stay local. With encryption the command reaches the forgotten node, which cancels it by
+/// publishing a new report.
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
     if inputs.config().words == DirectiveScope::Here {
         let forgotten = paxos.replicated_state().tombstones_by_node();

@@ -11,8 +11,8 @@ use crate::{
     node::{Epoch, NodeId},
 };
 
-/// A tombstone for a node that an operator has forgotten. A restart or rejoin of the node, or a report with a different
-/// sequence number, shows that the node is back.
+/// Records that an operator ran `forget` on a node, and how that node was last seen. The tombstone stops applying if
+/// the node comes back: it restarts, rejoins, or publishes a report with a different sequence number.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -22,8 +22,8 @@ pub struct NodeTombstone {
     /// Id of the forgotten node.
     #[cbor(n(0), with = "cbor::node_id")]
     pub id: NodeId,
-    /// The node's last generation (run of its agent, or rejoin within a run); `None` if it was not a gossip member and
-    /// was known only from the replicated state.
+    /// Identifies the last known run of the forgotten node's agent, so that a restart or rejoin can be recognised.
+    /// `None` if the node was not a gossip member and was known only from the replicated state.
     #[n(1)]
     pub last: Option<LastNodeGeneration>,
     /// Sequence number of the node's last report; 0 if it made none.

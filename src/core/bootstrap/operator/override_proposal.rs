@@ -53,9 +53,10 @@ pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = Ov
     })
 }
 
-/// Returns the overrides that this node has accepted and that are still current. An override is not current if an
-/// operator has given it up, or if it is replaced by another override that this node, or all of that override's
-/// founders, accepted.
+/// Returns the operator overrides (hand-picked founder lists) that this node has accepted and that still apply.
+///
+/// An override stops applying when an operator abandons its cluster, or when a later override replaces it. The later
+/// override counts once this node, or every one of its founders, has accepted it.
 pub(crate) fn accepted_overrides<'a>(
     state: &'a ReplicatedState,
     me: NodeId,

@@ -14,7 +14,8 @@ pub enum OverrideReply {
     /// The founder has accepted the override. This is irrevocable.
     #[n(0)]
     Accepted,
-    /// Refused: the founder knows these clusters, which the override does not replace.
+    /// Refused: the founder knows of these clusters, and the operator's override does not list them among those that it
+    /// replaces. Accepting could cause a split brain.
     #[n(1)]
     Unnamed(#[n(0)] BTreeSet<ClusterId>),
     /// Refused: this cluster is already running.

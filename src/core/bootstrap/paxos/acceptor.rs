@@ -21,7 +21,7 @@ pub(crate) struct Participation<'a> {
     pub(crate) cluster_name: &'a ClusterName,
     /// This node's bootstrap settings, or the reason why it currently refuses all ballots.
     pub(crate) terms: Result<&'a FounderExpectation, Refusal>,
-    /// This node's entry for an initial configuration.
+    /// This node's id, name and addresses, as they would be listed if it became a founder.
     pub(crate) founder: &'a Founder,
     /// This node's zone, such as a data centre.
     pub(crate) zone: Option<&'a str>,
@@ -83,8 +83,11 @@ impl BootstrapRecord {
         )
     }
 
-    /// Returns the configuration that this node last accepted, unless its cluster is retired, which voids the vote.
-    /// This assumes that no cluster is active, so that any certified configuration belongs to a retired cluster.
+    /// Returns this node's last Paxos accept, if it must still be reported in promises. The accept is void if the
+    /// cluster that it voted for has since been abandoned, or if an upgrade to key-based node ids made it obsolete.
+    ///
+    /// Call this only while no cluster is active. It assumes that any configuration with a certificate belongs to an
+    /// abandoned cluster.
     pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
         let ReplicatedState { foundings: certificates, retired, .. } = &self.knowledge;
         let is_retired = |initial_config: &InitialConfig| {
@@ -96,9 +99,11 @@ impl BootstrapRecord {
             .filter(|accepted| !is_retired(&accepted.founding) && !self.is_superseded(accepted))
     }
 
-    /// Returns true if a Paxos vote cast before the migration to key-based node ids no longer binds this node: either
-    /// its outcome is known, or the founders were named and all have migrated. In the second case the ballot can never
-    /// complete, and any founder that saw it succeed would have reported that.
+    /// Returns true if a Paxos accept from before the upgrade to key-based node ids can be ignored. There are two
+    /// cases. In the first, the accepted configuration is already known to have been chosen.
+    ///
+    /// In the second, the founders were set with `--founders` and all have been upgraded. The old ballot can then never
+    /// complete, and any founder that had seen it succeed would have reported the cluster.
     fn is_superseded(
         &self,
         AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,
@@ -110,8 +115,9 @@ impl BootstrapRecord {
                 || matches!(expectation, FounderExpectation::Named(_)) && have_migrated())
     }
 
-    /// Checks the conditions common to both Paxos phases: this node takes part, the bootstrap settings match, no higher
-    /// ballot was promised, and the servers counted by proposer and acceptor together are within the server limit.
+    /// Checks whether this acceptor may vote in a ballot, in either Paxos phase. This node must be taking part, have
+    /// the same bootstrap settings as the proposer, and not have promised a higher ballot. The servers known to the two
+    /// nodes together must also be few enough that any two quorums overlap.
     fn check_ballot(
         &self,
         ballot: Ballot,

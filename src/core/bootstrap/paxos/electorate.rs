@@ -10,7 +10,8 @@ use minicbor::{Decode, Encode};
 
 use crate::{bootstrap::cbor, node::NodeId};
 
-/// Maximum number of entries decoded per list from a peer. It is far above any server limit.
+/// Maximum number of server ids, and of seed addresses, decoded from a peer's list of Paxos participants. It is far
+/// above the number of servers that may take part in a bootstrap.
 const MAX_ENTRIES: u64 = 4_096;
 
 /// The servers that may cast, or may have cast, a Paxos vote.

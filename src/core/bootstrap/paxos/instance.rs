@@ -44,8 +44,8 @@ use crate::{
 pub(crate) struct PaxosInstance {
     record: BootstrapRecord,
     round: Option<PaxosRound>,
-    /// The possible participants, if there were too many for quorums to overlap and the last ballot ended for that
-    /// reason.
+    /// Set if this node's last ballot was abandoned because so many servers could vote that two quorums might not
+    /// overlap. Holds those servers.
     oversized_electorate: Option<Electorate>,
 }
 
@@ -75,13 +75,15 @@ impl PaxosInstance {
         &self.record.knowledge
     }
 
-    /// Returns the possible participants if the last ballot ended because there were too many for quorums to overlap.
+    /// Returns the servers that could have voted in this node's last ballot, if it was abandoned because there were so
+    /// many that two quorums might not overlap.
     pub(crate) fn oversized_electorate(&self) -> Option<&Electorate> {
         self.oversized_electorate.as_ref()
     }
 
-    /// Clears the last too-many-servers refusal if it depended on addresses among `seeds` that this node no longer
-    /// counts.
+    /// Allows a new ballot after one was abandoned because too many servers could vote. Addresses in `seeds` that this
+    /// node no longer counts as possible servers are subtracted, and the block is lifted if the rest are within the
+    /// limit.
     pub(crate) fn recheck_server_limit(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
         self.oversized_electorate.take_if(|refused| {
             refused.silent.retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
@@ -142,8 +144,9 @@ impl PaxosInstance {
         }
     }
 
-    /// Adds the servers listed in a `Nack` to the ballot's participant set. The ballot ends if the set exceeds the
-    /// server limit; otherwise the request is retried with the larger set.
+    /// Handles a refusal (`Nack`) that lists the servers known to the acceptor, by adding them to this ballot's
+    /// possible participants. If there are now too many for quorums to overlap, the ballot is abandoned. Otherwise the
+    /// request is retried with the larger set.
     fn extend_electorate_from_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
         let is_of_it = self.round.as_ref().is_some_and(|round| round.ballot() == nack.ballot);
         if let Some(electorate) = nack.counted.as_ref().filter(|_| is_of_it) {
@@ -228,7 +231,8 @@ impl PaxosInstance {
         self.drop_round_if_preempted();
     }
 
-    /// Replaces this node's report, and applies `change` to the migration details in it.
+    /// Signs and stores `report` as this node's report about its server. If the node was upgraded from the old state
+    /// format, `change` can edit the details about its old identity that the report carries.
     pub(crate) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut MigrationOrigin)) {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
@@ -244,8 +248,8 @@ impl PaxosInstance {
         change(self.record.start_history_mut(cluster_id));
     }
 
-    /// Records in the start history that this node is a voter of `cluster`, by the initial configuration or a reported
-    /// list. Does nothing for `None`.
+    /// Persistently notes that this node has been listed as a voter of `cluster`, so that a later removal from the
+    /// voters can be recognised. Does nothing for `None`.
     pub(crate) fn record_listed_as_voter(&mut self, cluster: Option<&Cluster>) {
         if let Some(cluster) = cluster {
             let history = self.record.start_history_mut(cluster.id);
@@ -254,8 +258,9 @@ impl PaxosInstance {
         }
     }
 
-    /// Evaluates the overrides that name this node as a founder and that it has not accepted yet, given the local
-    /// `server`'s state. Returns true if any reply has changed.
+    /// Accepts or refuses each operator override (a hand-picked founder list) that names this node and that it has not
+    /// accepted yet. The replies depend on the local `server`'s state, and are stored in this node's report. Returns
+    /// true if any reply has changed.
     pub(crate) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
         let offers: Vec<OverrideProposal> =
             override_proposal::list_proposals(self.replicated_state()).collect();

@@ -23,11 +23,13 @@ use crate::{
 /// The result of checking the preconditions for a ballot.
 #[derive(Debug)]
 pub(crate) struct BallotPreconditions {
-    /// The unmet preconditions. This node may propose once the list has been empty for the settle time.
+    /// The reasons why this node may not start a Paxos ballot yet. It may start one once this list has stayed empty for
+    /// a short time (`BallotTiming::settle`).
     pub(crate) reasons: Vec<Reason>,
     /// The servers that are currently eligible as founders, including this one.
     pub(crate) eligible: BTreeSet<NodeId>,
-    /// The earliest time at which one of the reasons expires.
+    /// The next time at which bootstrap stops waiting for one of the unresponsive seeds, so that the preconditions must
+    /// be checked again. `None` if no such timeout is running.
     pub(crate) next_deadline: Option<Instant>,
 }
 

@@ -26,7 +26,8 @@ use crate::{
     node::NodeId,
 };
 
-/// The state that the proposer borrows to advance a ballot during one input.
+/// The Paxos proposer. It is a short-lived view that borrows the bootstrap state in order to start or advance this
+/// node's ballot.
 pub(crate) struct Proposer<'a> {
     pub(crate) inputs: &'a DecisionInputs,
     pub(crate) paxos: &'a mut PaxosInstance,
@@ -77,7 +78,8 @@ impl Proposer<'_> {
         reasons
     }
 
-    /// Starts the timeout for each founder in the accepted configuration that is not in direct contact.
+    /// Starts a timeout for each founder that this node has voted for but has not recently heard from directly. When
+    /// such a timeout expires, a ballot stops requiring that founder's vote and needs only a quorum.
     fn track_absent_founders(&mut self) {
         let listed =
             self.paxos.record().binding_accept().into_iter().flat_map(|accepted| accepted.founding.ids());
@@ -131,7 +133,8 @@ impl Proposer<'_> {
         }
     }
 
-    /// Returns true if a founder whose vote the ballot still requires has been unresponsive for the `patience` timeout.
+    /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed founder.
+    /// The caller then lets any quorum complete the ballot.
     fn has_founder_timed_out(&mut self) -> bool {
         let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
             return false;
@@ -168,9 +171,11 @@ impl Proposer<'_> {
     }
 }
 
-/// Chooses the founders for a new configuration. With `--bootstrap-expect`, picks from the servers that promised,
-/// spread across zones and oldest first. With `--founders`, takes every named server, using gossip data for any that
-/// has not promised (which only happens once the ballot no longer requires every founder).
+/// Chooses the founders of a new cluster after Paxos phase 1.
+///
+/// With `--bootstrap-expect`, they are picked from the servers that sent a promise, spread across zones and oldest
+/// first. With `--founders`, every named server is taken. If one of those sent no promise, its name and addresses come
+/// from gossip; that configuration is proposed only after the ballot has stopped waiting for that server.
 fn choose_founders(
     expectation: &FounderExpectation,
     promises: &Promises,

@@ -55,7 +55,8 @@ impl PaxosRound {
         }
     }
 
-    /// Adds servers to the ballot's participant set, which later requests carry, and returns the merged set.
+    /// Adds servers to the set of possible participants in this ballot, and returns the merged set. Later requests
+    /// include the set, so that acceptors can check that it is small enough for quorums to overlap.
     pub(crate) fn extend_electorate(&mut self, electorate: &Electorate) -> &Electorate {
         self.electorate.merge(electorate);
         &self.electorate
@@ -159,8 +160,11 @@ impl PaxosRound {
         targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
     }
 
-    /// Returns the founders that have not responded and that the ballot needs while it requires every founder. Empty
-    /// until a quorum has promised, because dropping that requirement would not help before then.
+    /// Returns the proposed founders that have not responded in the current Paxos phase. A ballot waits for all of them
+    /// until a timeout, after which any quorum is enough.
+    ///
+    /// The result is empty until a quorum has promised, because until then the ballot could not proceed even without
+    /// them.
     pub(crate) fn missing_founders(&self, expectation: &FounderExpectation) -> BTreeSet<NodeId> {
         let needed: BTreeSet<NodeId> = match &self.phase {
             BallotPhase::Preparing(_) if !self.can_propose(expectation) => BTreeSet::new(),
@@ -210,8 +214,8 @@ impl PaxosRound {
         true
     }
 
-    /// Returns true if the server `id` should be sent an `Accept`. While the ballot requires every founder, only the
-    /// founders are asked.
+    /// Returns true if the server `id` should be sent the Paxos phase 2 request. At first only the proposed founders
+    /// are asked. Once the ballot has stopped waiting for an unresponsive founder, every server is.
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,

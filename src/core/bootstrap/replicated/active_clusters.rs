@@ -29,7 +29,8 @@ use crate::{
     node::NodeId,
 };
 
-/// The active clusters with this agent's cluster name. More than one means a split brain.
+/// The clusters with this agent's cluster name that currently exist, meaning that they have not been abandoned or
+/// replaced. More than one means a split brain.
 #[derive(Debug)]
 pub(crate) struct ActiveClusters<'a> {
     pub(crate) authority: ReportAuthority<'a>,
@@ -102,8 +103,9 @@ impl ReplicatedState {
 }
 
 impl<'a> ActiveClusters<'a> {
-    /// Computes the active clusters. `held` is the local server's own cluster, which an override cannot replace unless
-    /// this node has accepted it.
+    /// Computes which clusters currently exist, leaving out those that were abandoned or replaced by an operator
+    /// override. `held` is the cluster that the local server belongs to. No override removes that one here; the caller
+    /// passes `None` once this node has accepted its replacement.
     pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
         let state = authority.knowledge;
         let effects = DirectiveEffects::compute(&state.words);
@@ -138,8 +140,9 @@ impl<'a> ActiveClusters<'a> {
         Self { authority, clusters, directives: effects }
     }
 
-    /// Returns the retired or forgotten founders of clusters that are no longer active. Their votes no longer matter,
-    /// whereas any other node could vote again.
+    /// Returns the nodes that no longer need to be counted as possible participants in a bootstrap vote. These are the
+    /// founders of abandoned or replaced clusters that have since been reset or removed with `forget`. Any other node
+    /// could vote again and must still be counted.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
         let certificates = self.authority.knowledge.foundings.values();
         let over = certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
@@ -180,8 +183,8 @@ impl<'a> ActiveClusters<'a> {
         Some([list.group.voters.clone(), differs.group.voters.clone()])
     }
 
-    /// Returns the generation (a counter that advances each time an operator sets the voters) of the voter list in
-    /// effect, if that list includes `node`.
+    /// Returns the generation of the cluster's current voter list, or `None` if `node` is not in that list. The
+    /// generation advances each time an operator sets the voters by hand.
     pub(crate) fn generation(
         &self,
         id: ClusterId,
@@ -200,15 +203,17 @@ impl<'a> ActiveClusters<'a> {
         is_named.then_some(list.group.generation)
     }
 
-    /// Returns a reference to the report that supplied the voter list in effect.
+    /// Returns the author and sequence number of the report from which the cluster's current voter list was taken.
     pub(crate) fn voter_list_source(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<ReportRef> {
         let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
         self.authority.select_voter_list(id, initial_config, is_alive).list.map(|list| list.source)
     }
 
-    /// Maps each server that holds data of this cluster to its agent. If several agents claim one server, prefers a
-    /// live one, then one with authority in the cluster, then this node. Without a gossip key, a server with a
-    /// remaining tie is omitted.
+    /// Maps each server that holds data of this cluster to its agent.
+    ///
+    /// If several agents claim the same server id, a live agent is preferred, then one that is trusted to report the
+    /// cluster's voters, then this node. If there is still a tie and gossip is not encrypted, the server is omitted,
+    /// because a claim could be forged.
     pub(crate) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
         let ReportAuthority { knowledge: state, me, scope } = self.authority;
         let initial_config = self.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
@@ -229,7 +234,8 @@ impl<'a> ActiveClusters<'a> {
         claimants.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
     }
 
-    /// Returns the founder that `node` represents: itself, or a dead founder whose server's data it has taken over.
+    /// Returns the founder whose place `node` holds in the cluster. That is `node` itself if it is a founder, or a dead
+    /// founder whose server data `node` now has, for example after the agent got a new id.
     pub(crate) fn represented_founder(
         &self,
         id: ClusterId,
@@ -241,8 +247,8 @@ impl<'a> ActiveClusters<'a> {
     }
 }
 
-/// Returns true if every voter in the cluster's latest voter list is retired or forgotten. Lists reported by those
-/// nodes are still used for this check.
+/// Returns true if every voter in the cluster's latest voter list has been reset or removed with `forget`, which means
+/// that the cluster no longer exists. The latest list is used even if the node that reported it is itself gone.
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
     let named = authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
     let lists = named.iter().filter(|report| !report.group.voters.is_empty());
@@ -253,11 +259,12 @@ fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialC
     }
 }
 
-/// Returns true if an override that all its founders accepted replaces this cluster. An override replaces the clusters
-/// that it names, and any cluster chosen by Paxos that is not established yet.
+/// Returns true if an operator has replaced the cluster `id` with an override (a hand-picked founder list) that all the
+/// new founders have accepted. An override replaces the clusters that it names, and any cluster chosen by Paxos that no
+/// server has reported as running.
 ///
-/// Without a gossip key an attacker could pose as an operator, so the override must also have been accepted by this
-/// node or by a majority of the cluster's own founders.
+/// Without gossip encryption an attacker could pose as an operator. The override then counts only if this node, or a
+/// majority of the replaced cluster's founders, has accepted it too.
 fn is_overridden(
     authority: ReportAuthority<'_>,
     id: ClusterId,

@@ -23,7 +23,8 @@ use crate::{
 /// A predicate that returns true if a node is alive.
 pub(crate) type IsAlive<'a> = &'a dyn Fn(NodeId) -> bool;
 
-/// The replicated state as interpreted by one node.
+/// A view of the replicated state that decides, from one node's perspective, whose reports about a cluster to trust,
+/// and derives the voter list from them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportAuthority<'a> {
     pub(crate) knowledge: &'a ReplicatedState,
@@ -33,7 +34,8 @@ pub(crate) struct ReportAuthority<'a> {
     pub(crate) scope: DirectiveScope,
 }
 
-/// An authoritative report about a cluster, with its reporter and sequence number.
+/// A report about a cluster from a node that is trusted to list its voters, such as a founder or a voter. Includes the
+/// report's author and sequence number.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AuthoritativeReport<'a> {
     pub(crate) source: ReportRef,
@@ -56,7 +58,8 @@ impl<'a> ReportAuthority<'a> {
         FormerIds { knowledge: self.knowledge, me: self.me, words: self.scope }
     }
 
-    /// Returns the initial configuration of a cluster, certified or migrated.
+    /// Returns a cluster's initial configuration, either from its certificate or as carried over from an old agent
+    /// version that had no certificates.
     fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
         match self.knowledge.foundings.get(&id) {
             Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
@@ -64,14 +67,16 @@ impl<'a> ReportAuthority<'a> {
         }
     }
 
-    /// Returns the nodes whose reports about a cluster are authoritative, or `None` if all are. For a cluster that the
-    /// agents bootstrapped, these are the founders, the voters that they list (transitively), and any agent that has
-    /// taken over the data of one of those servers. A node cannot gain authority through its own report.
+    /// Returns the nodes that are trusted to report a cluster's voters, or `None` if every node is.
     ///
-    /// Without a gossip key, an agent that has taken over data gains authority only once none of the others is alive.
-    /// Also without a key, authority in an adopted cluster starts from this node, once its server has listed the
-    /// voters. A migrated cluster is treated likewise, because all its founders may have been replaced before they had
-    /// keys.
+    /// For a cluster that the agents bootstrapped, trust starts with the founders. It extends to every voter that a
+    /// trusted node lists, and to any agent that has taken over a trusted node's server data. A node cannot become
+    /// trusted through its own report.
+    ///
+    /// Without gossip encryption, two further rules apply. An agent that has taken over data is trusted only once no
+    /// other trusted node is alive. In a cluster that existed before its agents, trust starts with this node, once its
+    /// server has listed the voters. The same holds for a cluster bootstrapped before node ids were key-based, because
+    /// all its founders may have been replaced before they had keys.
     pub(crate) fn authoritative_nodes(
         self,
         id: ClusterId,
@@ -121,7 +126,8 @@ impl<'a> ReportAuthority<'a> {
         self.knowledge.reports.iter().filter(move |(reporter, _)| is_named(reporter))
     }
 
-    /// Returns the reports about a cluster from the nodes that have authority in it.
+    /// Returns the reports about a cluster from the nodes that are trusted to list its voters, such as its founders and
+    /// voters.
     pub(crate) fn authoritative_reports(
         self,
         id: ClusterId,
@@ -139,8 +145,9 @@ impl<'a> ReportAuthority<'a> {
         of_it.collect()
     }
 
-    /// Returns the authoritative reports about a cluster that are still valid. Excludes those from retired or forgotten
-    /// nodes, and those that predate the latest voter list set by an operator.
+    /// Returns the reports from which a cluster's voter list may be taken: those of trusted nodes, such as founders and
+    /// voters. Reports are left out if their author was reset or removed with `forget`, or if an operator has set the
+    /// voters by hand since.
     fn valid_reports(
         self,
         id: ClusterId,
@@ -154,8 +161,8 @@ impl<'a> ReportAuthority<'a> {
         reports
     }
 
-    /// Returns the other nodes that report the same server's data in this cluster as `node`, or that claim the same
-    /// former id.
+    /// Returns the other agents that appear to run the same server as `node`. Either they report the same server id in
+    /// this cluster, or they claim the same node id from before the upgrade to key-based ids.
     fn agents_of_same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
         let reports = &self.knowledge.reports;
         let holding =
@@ -170,8 +177,8 @@ impl<'a> ReportAuthority<'a> {
         others.map(|(other, _)| *other)
     }
 
-    /// Determines a cluster's voters: the list with the highest version among the valid reports, skipping refuted
-    /// lists.
+    /// Determines a cluster's current voters by picking the highest-versioned list that a trusted node has reported. A
+    /// list is skipped if a majority of its own voters contradict it, because it then cannot have been committed.
     pub(crate) fn select_voter_list(
         self,
         id: ClusterId,
@@ -209,8 +216,9 @@ impl<'a> ReportAuthority<'a> {
         successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
-    /// Returns the reports from which this cluster's counters and member numbers are taken, including those of retired
-    /// and forgotten nodes. Untrusted peers are excluded so that they cannot exhaust a counter's range.
+    /// Returns the reports used to find this cluster's highest counter values, such as member numbers and voter list
+    /// versions. Reports of departed nodes are included, so that a value is never reused. Without gossip encryption
+    /// only trusted nodes are included, so that an attacker cannot exhaust a counter by reporting a huge value.
     fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
         let named = if self.scope == DirectiveScope::Here { named() } else { None };
@@ -244,14 +252,15 @@ impl<'a> ReportAuthority<'a> {
         self.cluster_reports(id).map(|group| group.generation).max().unwrap_or_default()
     }
 
-    /// Returns the next version for a voter list whose server supplies none: one above the highest that any agent has
-    /// assigned.
+    /// Returns a version number for a new voter list, for servers that do not version their membership themselves. It
+    /// is one above the highest version that any agent has assigned.
     pub(crate) fn next_agent_assigned_index(self, id: ClusterId) -> u64 {
         let own = self.cluster_reports(id).filter(|group| !group.index.is_given);
         own.map(|group| group.index.value).max().unwrap_or(0) + 1
     }
 
-    /// Returns true if this node's reports about the cluster are authoritative.
+    /// Returns true if this node is trusted to report the cluster's voters, for example because it is a founder or a
+    /// voter.
     pub(crate) fn may_report(self, id: ClusterId, is_alive: IsAlive<'_>) -> bool {
         self.authoritative_nodes(id, self.initial_config(id).as_deref(), is_alive)
             .is_none_or(|named| named.contains(&self.me))
@@ -259,8 +268,9 @@ impl<'a> ReportAuthority<'a> {
 }
 
 impl AuthoritativeReport<'_> {
-    /// Returns true if a majority of the voters in this list are alive and, having seen it, report a different list
-    /// with a lower version. Such a list cannot have been committed, because a majority of its voters would know it.
+    /// Returns true if this report's voter list is contradicted by a majority of the voters in it. A voter contradicts
+    /// the list if it is alive and, after seeing this report, still reports a different list with a lower version. A
+    /// committed list would be known to a majority of its voters, so this one was never committed.
     fn is_refuted(
         &self,
         reports: &[AuthoritativeReport<'_>],

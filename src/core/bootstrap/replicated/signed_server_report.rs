@@ -18,7 +18,8 @@ use crate::{
 
 /// Upper bound on sequence numbers in a report, so that no message can exhaust their range.
 const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
-/// Maximum number of replies to operator overrides, equal to the limit on stored initial configurations.
+/// Maximum number of replies to operator overrides (hand-picked founder lists) in one report. Each override is stored
+/// as an initial configuration, so this equals the limit on those.
 const MAX_OVERRIDE_REPLIES: usize = 16;
 /// Maximum number of voters in a list.
 const MAX_VOTERS: usize = 64;
@@ -83,11 +84,12 @@ pub struct GroupReport {
     /// The voters, without duplicates; empty if the server did not list them.
     #[n(2)]
     pub voters: Vec<Voter>,
-    /// The peer's report whose voter list was in effect at this agent when its server reported. Used to detect voter
-    /// lists that were never committed.
+    /// Identifies the peer's report from which this agent took its voter list at the time of this report. If the local
+    /// server lists older voters despite that, it is evidence that the peer's list was never committed.
     #[n(3)]
     pub heard: Option<ReportRef>,
-    /// The latest operator-set voter list that this report builds on.
+    /// Identifies the last time that an operator set the voters by hand, as far as the reporter knows. Reports from
+    /// before the latest such command are ignored.
     #[n(4)]
     #[serde(default)]
     pub generation: VoterListGeneration,
@@ -175,7 +177,8 @@ impl Report {
             && self.group.as_ref().is_none_or(fits)
     }
 
-    /// Returns the clusters that exist according to this report.
+    /// Returns the ids of the clusters that this report mentions: the one whose data the server holds, and the one that
+    /// it reports as running.
     pub(crate) fn claimed_clusters(&self) -> impl Iterator<Item = ClusterId> {
         let held = self.holds.as_ref().map(|holding| holding.cluster_id);
         let group = self.group.as_ref().map(|group| group.cluster_id);

@@ -136,8 +136,8 @@ impl ReplicatedState {
         !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
     }
 
-    /// Returns true if the node is a founder, or a voter in a founder's report. Such nodes are exempt from the size
-    /// limits, so other peers cannot crowd them out.
+    /// Returns true if the node is a founder, or if a founder's report lists it as a voter. Entries from such nodes are
+    /// stored even when the replicated state is full, so that other peers cannot crowd them out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
         let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
         let mut founders = self.foundings.values().flat_map(|certificate| certificate.ids());

@@ -9,7 +9,8 @@ use crate::bootstrap::{
     server_report::ServerReport,
 };
 
-/// Fills in the cluster of a server that had no data, was told to join, and now reports data without a cluster id.
+/// Fills in a missing cluster id in the local server's report. If the server had no data, was told to join a cluster,
+/// and now reports data, that data is taken to belong to the joined cluster.
 pub(crate) fn infer_cluster_id(
     mut report: ServerReport,
     inputs: &DecisionInputs,
@@ -25,10 +26,11 @@ pub(crate) fn infer_cluster_id(
     report
 }
 
-/// Updates the record from the local server's last report. Returns true if this agent's own report has changed.
+/// Copies what the local server last reported about its data (its cluster and progress counter) into the agent's
+/// persistent state. Returns true if the report that this agent publishes to peers has changed.
 ///
-/// While peers have yet to confirm that the data was not rolled back (`is_guarded`), published progress is not
-/// replaced: a new report could overwrite the peers' evidence of a rollback.
+/// `is_guarded` is true while peers have yet to confirm that the data was not rolled back. The published progress is
+/// then left alone, because a new report could overwrite the peers' evidence of a rollback.
 pub(crate) fn record_server_data(
     paxos: &mut PaxosInstance,
     inputs: &mut DecisionInputs,

@@ -35,14 +35,16 @@ struct HeldBootstrapMessage {
     outgoing: Outgoing,
 }
 
-/// A queue that releases each message once the record version that produced it is on disk.
+/// A queue that holds each outgoing bootstrap message until the state that produced it is on disk, so that a crash
+/// cannot undo a vote that a peer has seen.
 ///
-/// `PaxosInstance` owns the record. The outbox tracks up to three versions of it: the saved one, the one last handed
-/// out for saving, and the next one if the record has changed since.
+/// `PaxosInstance` owns the persistent state. The outbox tracks up to three versions of it: the saved one, the one last
+/// handed out for saving, and the next one if the state has changed since.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     cluster_name: ClusterName,
-    /// Messages produced by the current input, during which the persistent state may still change.
+    /// Messages produced while handling the current event. They are not yet tied to a version of the persistent state,
+    /// because the event may still change it.
     uncommitted: Vec<Outgoing>,
     held: VecDeque<HeldBootstrapMessage>,
     /// The persistent state as last handed out for saving, or as loaded at startup.
@@ -70,7 +72,7 @@ impl Outbox {
         }
     }
 
-    /// Queues a message produced by the current input.
+    /// Queues a message to the node `to`. It is sent only after the current state has been committed and saved.
     pub(crate) fn push(&mut self, to: NodeId, body: Body) {
         let message = Message { cluster_name: self.cluster_name.clone(), body };
         self.uncommitted.push(Outgoing { to, message });
@@ -80,7 +82,8 @@ impl Outbox {
         all.into_iter().for_each(|to| self.push(to, body.clone()));
     }
 
-    /// Finishes the current input. Its messages are held until this version of `record` is saved.
+    /// Marks the end of handling one event. The messages queued during it are held until `record`, the resulting
+    /// persistent state, has been written to disk.
     pub(crate) fn commit(&mut self, record: &BootstrapRecord) {
         self.has_changed |= *record != *self.submitted;
         let version = self.submitted_version + u64::from(self.has_changed);
@@ -89,7 +92,7 @@ impl Outbox {
         self.held.drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
     }
 
-    /// Returns the next version to save, if the committed `record` has changed.
+    /// Returns the persistent state to write to disk, or `None` if it has not changed since it was last handed out.
     pub(crate) fn poll_save(&mut self, record: &BootstrapRecord) -> Option<UnsavedRecord> {
         if !std::mem::take(&mut self.has_changed) {
             return None;

@@ -45,7 +45,8 @@ pub struct BootstrapRecord {
     pub accepted: Option<AcceptedProposal>,
     /// The replicated state about clusters with this name. Each entry is signed by its author.
     pub knowledge: ReplicatedState,
-    /// The local server's start history.
+    /// What this agent remembers about starting its local server. It is used to tell a new server from one that has
+    /// lost its data.
     pub notes: Option<StartHistory>,
     /// State set aside from earlier runs with a different `--cluster` name.
     pub shelved: BTreeMap<ClusterName, PerClusterNameState>,
@@ -126,8 +127,9 @@ impl BootstrapRecord {
         }
     }
 
-    /// Returns the record after a reset: a new identity with no votes. If `by` names the operator, it includes a signed
-    /// retirement of the old id. Callers pass `None` while another process uses that id, so that it is not retired.
+    /// Returns the persistent state after `bootstrap reset`: a new node identity with no votes. If `by` names an
+    /// operator, the state includes a signed statement that the old node id is permanently retired. Callers pass `None`
+    /// if another process is using the old id, which must then stay valid.
     pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
         let mut next = Self { cluster_name: self.cluster_name.clone(), ..Self::blank(key) };
         next.knowledge.retired.clone_from(&self.knowledge.retired);
@@ -139,8 +141,9 @@ impl BootstrapRecord {
         next
     }
 
-    /// Returns this record under a new key, keeping the state learned from peers. Returns `None` if the old identity
-    /// matters: it has voted, has reported something, or is listed as a founder or voter.
+    /// Returns a copy of this state with a new key, and therefore a new node id, keeping what was learned from peers.
+    /// Returns `None` if the old id cannot be dropped safely: the node has voted, has reported something, or is listed
+    /// as a founder or voter.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
         let shelf = PerClusterNameState {
@@ -209,7 +212,8 @@ impl BootstrapRecord {
         self.notes.get_or_insert_with(|| StartHistory::new(cluster_id))
     }
 
-    /// Returns a view that interprets the replicated state from this node's perspective.
+    /// Returns a view of the replicated state that decides whose reports this node trusts, and derives voter lists from
+    /// them.
     pub(crate) fn authority(&self) -> ReportAuthority<'_> {
         ReportAuthority { knowledge: &self.knowledge, me: self.node_id(), scope: self.words }
     }
@@ -219,8 +223,8 @@ impl BootstrapRecord {
         ActiveClusters::compute(self.authority(), self.local_server_cluster())
     }
 
-    /// Returns true if this initial configuration is new and may be stored. The size limit does not apply to the one
-    /// that this node accepted.
+    /// Returns true if the initial configuration `id` is not stored yet and there is room for it. The configuration
+    /// that this node voted for is always stored, even beyond the limit on their number.
     pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
         let is_accepted = self.accepted_id() == Some(id);
         self.knowledge.wants_initial_config(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
@@ -255,8 +259,8 @@ impl BootstrapRecord {
         !self.active_clusters().clusters.is_empty()
     }
 
-    /// Returns the cluster that the local server belongs to, unless it was replaced by a completed override that this
-    /// node accepted.
+    /// Returns the cluster that the local server was started in or has reported. Returns `None` if an operator has
+    /// replaced that cluster with a new one that this node and all the new founders have accepted.
     fn local_server_cluster(&self) -> Option<ClusterId> {
         let recorded = self
             .notes
@@ -294,15 +298,16 @@ impl BootstrapRecord {
         self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
     }
 
-    /// Returns true if this record does not account for a report signed with its key, which means that it was rolled
-    /// back. The sequence numbers may be equal, because a rolled-back agent reuses them.
+    /// Returns true if `report`, which this node once signed and a peer sent back, proves that the local state was
+    /// rolled back. That is the case if it differs from the stored report and its sequence number is at least as high.
+    /// Equal numbers count because a rolled-back agent reuses them.
     pub(crate) fn is_behind_own_report(&self, report: &Report) -> bool {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
-    /// Restores to this agent's rolled-back state what a peer remembers about the local server. Returns the data
-    /// description to publish, which keeps the higher progress counter so that a second rollback to the same snapshot
-    /// is detected too.
+    /// Repairs this agent's state after a rollback, using a peer's copy (`remembered`) of what this agent once reported
+    /// about its server's data. Returns what to report from now on. The result keeps the higher of the two progress
+    /// counters, so that a second rollback to the same snapshot is detected too.
     pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
         let history = self.start_history_mut(remembered.cluster_id);
         history.begun = true;
@@ -333,8 +338,8 @@ impl BootstrapRecord {
         }
     }
 
-    /// Signs and stores this node's report. A migrated node's migration details are carried over, after applying
-    /// `change` to them.
+    /// Signs and stores this node's report about its server. If the node was upgraded from the old state format, the
+    /// details about its old identity are copied from the previous report and edited with `change`.
     pub(crate) fn store_report(
         &mut self,
         name: &ClusterName,

@@ -8,18 +8,19 @@ use crate::bootstrap::{
     server_report::ServerReport,
 };
 
-/// The placeholder server id that is stored when a request without a server id was answered with `bootstrap`. It is an
-/// id and not a variant of [`BootstrapRecipient`] so that earlier versions can read the record; they treat it as
-/// another server and wait.
+/// The placeholder server id that is stored when a caller that gave no server id was told to bootstrap. A placeholder
+/// is used instead of a new [`BootstrapRecipient`] variant so that older agent versions can still read the state file.
+/// They take it for another server's id, and make their server wait.
 const ANONYMOUS: &str = "(anonymous request)";
 
-/// The local server's start history in one cluster.
+/// What an agent remembers about starting its local server in one cluster. It is used to tell a new server from one
+/// that has lost its data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartHistory {
     /// The cluster.
     pub cluster_id: ClusterId,
-    /// The server that was told to initialise.
+    /// Which local server, if any, this agent has told to initialise the cluster.
     pub told: BootstrapRecipient,
     /// True once the server has been started or has reported data.
     pub begun: bool,
@@ -28,8 +29,9 @@ pub struct StartHistory {
     pub number: Option<u16>,
     /// True once a voter list has included this node.
     pub named: bool,
-    /// True from the first start of a server that adds itself to the cluster until it appears in a voter list. If that
-    /// start is interrupted, the server has data but is unlisted, and must not be mistaken for a removed voter.
+    /// True if the server joins the cluster by itself and has been started, but has not appeared in a voter list yet.
+    /// An interrupted join leaves a server with data that is not a voter, and this flag keeps it from being mistaken
+    /// for a removed voter.
     #[serde(default)]
     pub newcomer: bool,
     /// The server's last known progress counter.
@@ -47,7 +49,8 @@ pub struct LastStart {
     pub number: u64,
 }
 
-/// The server that was told to initialise.
+/// Which local server, if any, this agent has told to initialise a new cluster. Servers are identified by the id stored
+/// with their data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BootstrapRecipient {
@@ -56,18 +59,20 @@ pub enum BootstrapRecipient {
     Nobody,
     /// Only the server with this id has been told to initialise.
     Server(ServerId),
-    /// Several servers with different ids, so any server may have been told to initialise. Earlier versions also
-    /// recorded an anonymous request this way.
+    /// Several servers with different ids were told to initialise, so any server is assumed to be one of them. Older
+    /// agent versions also stored this value for a request without a server id.
     Anybody,
 }
 
 impl BootstrapRecipient {
-    /// Returns the placeholder for an anonymous request, made before any server had reported itself.
+    /// Returns the value that records a `bootstrap` decision given to a caller of unknown identity: the request had no
+    /// server id, and no server had reported one before.
     pub(crate) fn anonymous() -> Self {
         Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
     }
 
-    /// Returns true if no identified server has been told to initialise.
+    /// Returns true if no server with a known id has been told to initialise the cluster. A caller that gave no server
+    /// id does not count.
     fn is_unclaimed(&self) -> bool {
         *self == Self::Nobody || *self == Self::anonymous()
     }
@@ -109,18 +114,19 @@ impl StartHistory {
         self.number = self.number.max(number);
     }
 
-    /// Returns true if `number` is higher than the member number of every earlier local start, and there was such a
-    /// start. Numbers are never reused, so the server was admitted again as a new member and is expected to have no
-    /// data.
+    /// Returns true if the local server was removed and then added again as a new member, in which case it is expected
+    /// to have no data. Member numbers are never reused, so that is the case if its current `number` is higher than any
+    /// that it was started with before. Returns false if it was never started with a number.
     pub(crate) fn is_readmitted(&self, number: Option<u16>) -> bool {
         self.number.is_some() && self.number < number
     }
 
-    /// Records that a server is told to initialise; `None` is an anonymous request.
+    /// Records that the agent has told `server` to initialise the cluster. `None` means that the caller gave no server
+    /// id.
     ///
-    /// An anonymous request may come from a person or a monitor, so it is no evidence that a later server has lost
-    /// data. It is still recorded, because a server that never reports itself may start on it, and an override must not
-    /// displace that server.
+    /// Such a caller may be just a person or a monitoring tool, so a server that later shows up without data is still
+    /// treated as new. But the caller may also be a real server that now starts without ever reporting. The answer is
+    /// therefore recorded, which keeps an operator's `bootstrap override` from replacing a cluster that may be running.
     pub(crate) fn record_recipient(&mut self, server: Option<&ServerId>) {
         self.told = match (&self.told, server) {
             (BootstrapRecipient::Nobody, None) => BootstrapRecipient::anonymous(),

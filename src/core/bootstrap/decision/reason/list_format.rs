@@ -85,8 +85,8 @@ impl fmt::Display for SilentAddr {
 const MAX_SERVERS_SHOWN: usize = 18;
 
 impl fmt::Display for ElectorateSummary {
-    /// Writes up to `MAX_SERVERS_SHOWN` entries. The limit is high because the operator needs to see each one to fix
-    /// the problem.
+    /// Writes up to `MAX_SERVERS_SHOWN` of the counted servers and seed addresses. More are shown than in other lists,
+    /// because the operator must see them to decide which ones to declare gone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut items: Vec<String> =
             self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
