@@ -346,11 +346,12 @@ struct StartupState {
     node: NodeRecord,
     /// The node's start counter (epoch) at the previous start, if one was recorded.
     previous_epoch: Option<Epoch>,
-    /// The reason why the stored state is unusable, if it is. The node then does not vote in bootstrap.
+    /// The error that made the state on disk unusable, if any. A node with such an error does not vote in bootstrap.
     fault: Option<StateError>,
 }
 
-/// Creates the handle of `event_loop`, which also reads the agent state that is published outside `Snapshot`.
+/// Creates the `Handle` through which other tasks query and control `event_loop`. Also connects it to the data that is
+/// published separately from `Snapshot`: server health, agent versions and data loss.
 fn connect_handle(
     event_loop: &EventLoop,
     snapshots: watch::Receiver<Arc<Snapshot>>,

@@ -49,18 +49,20 @@ pub enum Command {
         /// The reply, sent once the report is processed and, if necessary, persisted.
         reply: Reply<()>,
     },
-    /// Get the decision for the local server. A `bootstrap` decision is recorded on disk before it is returned.
+    /// Get the decision on how the local server should start: wait, bootstrap a new cluster, join or resume. A decision
+    /// to bootstrap is recorded on disk before it is returned.
     Ask {
         /// The server's id, if it provides one.
         server_id: Option<ServerId>,
-        /// The decision, sent once the request is recorded on disk.
+        /// The decision on how the server should start, sent once the request is recorded on disk.
         reply: Reply<Decision>,
     },
     /// Record that the local server is about to be started.
     Begin {
         /// The local server's current status report.
         report: ServerReport,
-        /// The decision under which the server starts, sent once the start is recorded on disk.
+        /// The decision on how the server should start (such as bootstrap, join or resume), sent once the start is
+        /// recorded on disk.
         reply: Reply<Decision>,
     },
     /// Withdraw the local server's earlier report about its cluster.
@@ -74,14 +76,16 @@ pub enum Command {
         seen: Box<PolledServerStatus>,
         /// True if the server failed several polls in a row, or is in the wrong cluster.
         is_silent: bool,
-        /// The server's own voter list, if it keeps differing from the one that the agent has accepted.
+        /// The voter list that the local server reports, if it has persistently differed from the list that the agent
+        /// has on record.
         list: Option<EstablishedReport>,
     },
     /// A request about the membership of the server's cluster.
     Council(MembershipRpcCommand),
     /// A request caused by a configuration change.
     Configure(ConfigureCommand),
-    /// An operator's command to keep or retire (give up) one of the clusters that share this agent's cluster name.
+    /// An operator's command that resolves a split brain, in which several clusters have the same name. It either keeps
+    /// one cluster and gives up the others, or gives up that one.
     Resolve {
         /// The id of the cluster to keep or retire.
         cluster_id: ClusterId,
@@ -107,8 +111,8 @@ pub enum Command {
         id: NodeId,
         /// The operator's name, if given.
         by: Option<PersonName>,
-        /// The reply, sent once the removal is persisted or rejected: true if the member still counts as a server in
-        /// bootstrap.
+        /// The reply, sent once the removal is persisted or rejected. It is true if the removed member may have voted
+        /// in bootstrap, and therefore still counts towards the maximum number of servers.
         reply: Reply<bool, ForgetRefused>,
     },
     /// Record the local server's report that its cluster exists, and who its voters are.
@@ -118,7 +122,7 @@ pub enum Command {
         /// The reply, sent once the report is persisted or rejected.
         reply: Reply<(), ReportRefused>,
     },
-    /// An operator's command that forces a bootstrap with the given founders.
+    /// An operator's command that forces a new cluster to be bootstrapped, with the given nodes as its initial members.
     Override {
         /// The nodes that will bootstrap the new cluster.
         founders: BTreeSet<NodeId>,
@@ -184,7 +188,8 @@ pub struct JoinOutcome {
 pub struct Handle {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
-    /// The local server's health, updated before each [`Command::See`].
+    /// The local server's health. It is updated before each new observation of the server is submitted with
+    /// [`Command::See`].
     pub(crate) server_health: watch::Sender<ServerHealth>,
     /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
@@ -218,9 +223,11 @@ impl Handle {
         Ok(found.clone())
     }
 
-    /// Waits for a persisted decision for the local server; never returns [`Decision::Wait`]. Meanwhile,
-    /// [`Self::snapshot`] shows the reasons for waiting. Call this only on the server's behalf: a `bootstrap` decision
-    /// is recorded, so that a server that later loses its data does not bootstrap again.
+    /// Waits until the agents have decided how the local server should start, and that decision is on disk. Never
+    /// returns [`Decision::Wait`]; in the meantime, [`Self::snapshot`] shows what the agent is waiting for.
+    ///
+    /// Call this only on the server's behalf. A decision to bootstrap is recorded as delivered, so that a server that
+    /// later loses its data does not bootstrap again.
     ///
     /// Call it again after every restart: once [`Self::establish`] has reported the cluster, [`Decision::Bootstrap`]
     /// becomes [`Decision::Resume`].
@@ -262,7 +269,8 @@ impl Handle {
             .map(|_: Result<(), HandleError<Infallible>>| ())
     }
 
-    /// Returns the current decision, and records that it was given to the local server (under `server_id`, if set).
+    /// Returns the current decision on how the local server should start, and records that the server has been given
+    /// it. `server_id` is the server's own id, if it has one.
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails. The decision must then not be passed to the server.
@@ -273,7 +281,8 @@ impl Handle {
         self.send_command(|reply| Command::Ask { server_id, reply }).await?
     }
 
-    /// Records that the local server is about to start, and returns the decision under which it starts.
+    /// Records that the local server is about to start, and returns the decision on how it should start, such as
+    /// bootstrap, join or resume.
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails. The server must then not be started.
@@ -303,7 +312,8 @@ impl Handle {
         self.commands.send(command).await.map_err(|_| Stopped)
     }
 
-    /// Keeps a cluster and retires the others with the same name, or retires that cluster, according to `verdict`.
+    /// Resolves a split brain, in which several clusters have the same name. Depending on `verdict`, either keeps the
+    /// given cluster and gives up the others, or gives up the given cluster.
     ///
     /// # Errors
     /// Fails if the agent has stopped, no such cluster is active, or the disk write fails.
@@ -358,7 +368,8 @@ impl Handle {
             .await?
     }
 
-    /// Forces a bootstrap with exactly these founders, overriding the known state. Returns the new cluster's id.
+    /// Forces a new cluster to be bootstrapped with exactly these nodes as its initial members, overriding what the
+    /// agents have agreed so far. Returns the new cluster's id.
     ///
     /// # Errors
     /// Fails if the agent has stopped, the override is rejected, or the disk write fails.

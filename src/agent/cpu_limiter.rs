@@ -12,7 +12,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::os::quota::{QuotaUsage, source_key};
 
-/// Burst allowance of CPU time per source IP address. A join by a node that knows 10,000 members uses half of it.
+/// CPU time that requests from one IP address may use in a burst before they are rate-limited. Handling a join by a
+/// node that knows 10,000 members uses half of it.
 const BURST_ALLOWANCE: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
 /// Divisor that limits one source IP address to a quarter of the event loop's time in the long run.

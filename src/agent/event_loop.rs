@@ -45,16 +45,19 @@ use crate::{
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
 
-/// Maximum datagrams handled before timers must run; more than the socket buffer can hold after a pause.
+/// Maximum number of datagrams handled before timers get their turn. It is more than the socket buffer can hold, so
+/// that after a process pause all waiting acks are read before any probe times out.
 const MAX_DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
-/// Time after which a loop iteration takes no more commands or TCP frames, so that a flood cannot delay waiting
-/// clients. The largest frame may start just before this limit and take another 10 ms.
+/// Time that one event loop iteration may spend on commands and TCP frames, so that a flood of them cannot delay
+/// waiting clients. The limit is checked between inputs, so a very large frame can overrun it by 10 ms.
 const INPUT_TIME_PER_ITERATION: Duration = Duration::from_millis(2);
-/// Minimum and maximum time for datagrams per loop iteration. Within these, datagrams get as long as other input took
-/// in the previous iteration, so that TCP traffic leaves half of the time for failure detection.
+/// Minimum and maximum time that one event loop iteration may spend on UDP datagrams. Within these bounds, datagrams
+/// get as much time as all other input took in the previous iteration. Heavy TCP traffic thus leaves half of the time
+/// for failure detection.
 const DATAGRAM_TIME_PER_ITERATION: (Duration, Duration) =
     (Duration::from_millis(2), Duration::from_millis(10));
-/// Time per loop iteration for starting TCP requests. After a large frame, only one starts and the rest wait.
+/// Time that one event loop iteration may spend on starting outgoing TCP requests. At least one is always started; any
+/// that do not fit wait for the next iteration.
 const DIAL_TIME_PER_ITERATION: Duration = Duration::from_millis(3);
 /// Time allowed for announcing the leave. The rest of the shutdown time is for the API's last responses.
 const LEAVE_ANNOUNCE_TIMEOUT: Duration = LEAVE_WITHIN.saturating_sub(Duration::from_millis(1_500));
@@ -123,14 +126,16 @@ pub(super) struct EventLoop {
 #[derive(Default)]
 struct OutgoingDials {
     in_flight: JoinSet<CompletedDial>,
-    /// True if the last loop iteration ran out of time to start requests. Each may encode thousands of members.
+    /// True if outgoing TCP requests may still be waiting because the last event loop iteration ran out of time to
+    /// start them. Starting one can be slow, because it may have to encode thousands of members.
     has_backlog: bool,
 }
 
 /// The liveness signals that the event loop sends.
 #[derive(Default)]
 struct LivenessSignals {
-    /// Inactive if the agent is embedded in another program.
+    /// The client that reports the agent's status to systemd. It sends nothing if the agent is embedded in another
+    /// program.
     service_manager: ServiceManager,
     /// The heartbeat that the watchdog thread monitors.
     heartbeat: WatchdogHeartbeat,
@@ -322,7 +327,8 @@ impl EventLoop {
         self.publisher.refresh(now);
     }
 
-    /// Handles queued datagrams until this iteration has lasted `share`. Returns their count if time ran out.
+    /// Handles received datagrams until none are left or the time `share` has passed since `now`. Returns `None` if
+    /// none are left, and otherwise the number handled.
     fn handle_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
         let mut count = 0;
         while now.elapsed() < share {
@@ -384,9 +390,11 @@ impl EventLoop {
         }
     }
 
-    /// Starts persisting changed state. Waits only for a new epoch (the node's start counter), which must be on disk
-    /// before anything is sent. Bootstrap holds back its own messages that depend on unsaved state, so a slow disk does
-    /// not block gossip.
+    /// Starts writing any changed persistent state to disk.
+    ///
+    /// It waits for the write only if the node's epoch (start counter) has changed, because that must be on disk before
+    /// anything is sent. Otherwise a slow disk does not block gossip: the bootstrap protocol itself holds back the
+    /// messages that depend on unsaved state.
     async fn persist(&mut self, now: Instant) {
         while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
             if let Some(written) = self.persister.wait_for_write().await {
@@ -425,8 +433,9 @@ impl EventLoop {
         }
     }
 
-    /// Sends and publishes the state machine's output once the state it depends on is on disk, and replies to clients
-    /// last. Spends up to `dialling` on starting TCP requests, but always starts at least one.
+    /// Carries out the state machine's output: handles its events, sends its packets, publishes the agent's state, and
+    /// finally replies to clients. Any state that the output depends on must already be on disk. `dialling` limits the
+    /// time spent on starting TCP requests, but at least one is always started.
     fn flush_output(&mut self, dialling: Duration, now: Instant) {
         while let Some(event) = self.machine.poll_event() {
             self.handle_event(event, now);
@@ -483,8 +492,9 @@ impl EventLoop {
         }
     }
 
-    /// Restarts the agent with a new key and node id if its stored state is a copy or outdated, provided that nothing
-    /// depends on the current id.
+    /// Restarts the agent with a new key and node id, after another process was found to have used the current key.
+    /// That happens if the state directory was copied or restored. Does nothing if the bootstrap state depends on the
+    /// current id.
     fn renew_key(&mut self) {
         if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
             tracing::warn!(

@@ -82,8 +82,9 @@ impl PendingReplies {
         self.leaves.drain(..).for_each(|reply| send(reply, ()));
     }
 
-    /// Sends the replies deferred to the end of this loop iteration. Also sends those waiting for the disk, unless
-    /// `written` is `None` because a write is still in progress.
+    /// Sends the client replies that were deferred to the end of this event loop iteration. If `written` holds the
+    /// result of the disk writes, also sends the replies that were waiting for those. `None` means that a write is
+    /// still in progress.
     pub(super) fn flush(&mut self, written: Option<&Result<(), Unwritten>>) {
         self.deferred.drain(..).for_each(|answer| answer());
         if let Some(written) = written {

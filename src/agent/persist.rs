@@ -17,7 +17,8 @@ use crate::{
     storage::state_dir::StateDir,
 };
 
-/// Delay before a failed write is retried: short for an operator who has just freed space, but no load on the disk.
+/// Delay before a failed write of the state file is retried. It is short enough that the agent recovers soon after an
+/// operator frees disk space, and long enough not to load the disk.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A finished write of the node's persistent state, and its result.
@@ -54,7 +55,8 @@ pub(super) struct StatePersister {
     in_flight: JoinSet<CompletedWrite>,
     failed: Option<FailedWrite>,
     resets: Vec<PendingReset>,
-    /// True once a reset has put the new node's state on disk. This node's state must not overwrite it.
+    /// True once a reset has written a new node identity to the state file. Nothing more may be written after that,
+    /// because the old identity's state would overwrite it.
     is_reset: bool,
     /// Statistics on state file writes since the agent started.
     pub(super) writes: StateWriteStats,

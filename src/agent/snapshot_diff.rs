@@ -294,7 +294,8 @@ fn quorum_differs(one: &Quorum, other: &Quorum) -> bool {
     one.index != other.index && (one.status != other.status || names(one) != names(other))
 }
 
-/// Returns a notice if the decision for the local server changed, and one for each new conflict.
+/// Returns the operator notices for a change in the decision on how the local server should start: one if the kind of
+/// decision or its cluster changed, and one for each new conflict.
 fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
     if before == after {
         return Vec::new();
@@ -320,7 +321,8 @@ fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<No
     notices
 }
 
-/// Returns the decision's name and the id of the cluster that it refers to.
+/// Returns the name of a bootstrap decision, such as `wait` or `join`, and the id of the cluster that it refers to, if
+/// any.
 fn summarize_decision(decision: &Decision) -> (&'static str, Option<ClusterId>) {
     match decision {
         Decision::Wait { .. } => ("wait", None),

@@ -11,12 +11,12 @@ use crate::{
     snapshot::AgentStartupInfo,
 };
 
-/// Time for which a reason for the bootstrap decision, such as why the server must wait, has to persist before it is
-/// logged. A normal bootstrap finishes sooner.
+/// Time for which the same explanation of the bootstrap decision, such as why the local server cannot start yet, must
+/// hold before it is logged. A normal bootstrap finishes sooner and so logs none.
 const LOG_DELAY: Duration = Duration::from_secs(3);
 
-/// The current reasons for the bootstrap decision, keyed by reason code so that a change in a detail, such as a count,
-/// is not logged again.
+/// The explanations of the current bootstrap decision, such as why the local server cannot start yet, and whether each
+/// has been logged. They are keyed by reason code, so a change in a detail, such as a count, is not logged again.
 #[derive(Debug, Default)]
 pub(super) struct ReasonLog(BTreeMap<&'static str, TrackedReason>);
 
@@ -27,8 +27,8 @@ struct TrackedReason {
 }
 
 impl ReasonLog {
-    /// Logs each lasting reason for the bootstrap decision once: at info level if it is a normal reason to wait, or as
-    /// a warning if it accompanies a decision.
+    /// Logs each explanation of the bootstrap decision once, after it has held for `LOG_DELAY`. Reasons why the local
+    /// server cannot start yet are logged at info level, and any other remarks as warnings.
     pub(super) fn update(&mut self, bootstrap: &Status, about: &AgentStartupInfo, now: Instant) {
         let waits = match &bootstrap.decision {
             Decision::Wait { reasons } => reasons.as_slice(),

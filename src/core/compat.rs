@@ -52,23 +52,23 @@ pub(crate) mod bootstrap {
     pub use crate::bootstrap::{BallotTiming as Timing, BootstrapRecord as Record, PeerView as View};
     use crate::bootstrap::{ClusterId, ServerId};
 
-    /// A note that a server was told to initialise a cluster. Superseded by
+    /// A record that a server was told to initialise a new cluster. Superseded by
     /// [`StartHistory`](crate::bootstrap::StartHistory).
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub struct Claim {
-        /// The cluster.
+        /// The id of the cluster that the server was told to initialise.
         pub cluster_id: ClusterId,
-        /// The server.
+        /// The id of the server that was told to initialise the cluster.
         pub server_id: ServerId,
     }
 
     /// The former result of [`Bootstrap::reset`](crate::bootstrap::Bootstrap::reset), which now returns the new record.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Reset {
-        /// A second cluster of the same name was forgotten.
+        /// The node forgot a second cluster that had the same name as its own.
         RivalForgotten,
-        /// The node restarts from this record.
+        /// The node restarts with this new persistent state.
         StartOver(Box<Record>),
     }
 }
@@ -135,7 +135,7 @@ impl Bootstrap {
 }
 
 impl Conflict {
-    /// Returns the code and the text of each reason.
+    /// Returns the machine-readable code and the human-readable text of each entry in the `reasons` field.
     #[deprecated(note = "use the field `reasons`")]
     pub fn reasons(&self) -> Vec<(&'static str, String)> {
         self.reasons.iter().map(|reason| (reason.code(), reason.to_string())).collect()
@@ -216,7 +216,8 @@ impl Metadata {
 }
 
 impl NodeId {
-    /// Builds a version 7 UUID. No key belongs to it, so no agent can run under it.
+    /// Builds a time-based (version 7) UUID as a node id. No agent can run under such an id, because an agent's id is
+    /// derived from its signing key.
     #[deprecated(note = "a node's id is derived from its key: use `NodeKey::id`")]
     pub fn generate(unix_ms: u64, random: [u8; 10]) -> Self {
         let uuid = uuid::Builder::from_unix_timestamp_millis(unix_ms, &random).into_uuid();

@@ -52,12 +52,13 @@ counters! {
     foreign: "Refused packets and frames that came from another cluster.",
     /// Rejected packets and frames that no key could decrypt, or that were unencrypted although encryption is required.
     undecryptable: "Refused packets and frames that no gossip key of this agent could decrypt.",
-    /// Datagrams dropped as possible replays: already seen, or from an unknown process that is not an active member.
+    /// Datagrams dropped as possible replays: either they were seen before, or their sender is neither known to the
+    /// replay protection nor an active member.
     replayed: "Datagrams dropped as possible replays.",
     /// TCP requests that were challenged to prove that they are not replays.
     challenged: "TCP requests that were challenged to prove that they are not replays.",
-    /// Messages that were truncated or not sent because the destination address had not yet been validated by a
-    /// response.
+    /// Messages that were truncated or not sent because their destination address had never responded. This limit
+    /// prevents UDP amplification attacks.
     withheld: "Messages that were truncated or not sent because the destination address had not yet responded.",
     /// Times that this node rejoined the cluster because other members had declared it failed.
     renewals: "Times this agent rejoined with a new incarnation after being declared failed.",
@@ -65,6 +66,7 @@ counters! {
     stalls: "Times the process was paused or starved of CPU.",
     /// Suspicions that this node opened against other members.
     suspicions: "Times this agent suspected a member of having failed.",
-    /// Stale entries in the membership view that only a full audit found. A value above 0 indicates a bug in the agent.
+    /// Number of outdated member table entries that incremental updates missed and a periodic full comparison found. A
+    /// value above 0 indicates a bug in the agent.
     overlooked: "Stale member entries that only a full audit found; a value above 0 indicates a bug.",
 }

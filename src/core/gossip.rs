@@ -70,7 +70,8 @@ pub use crate::compat::gossip::*;
 /// Internally, each component owns its state, reads a shared context and emits actions. Input handling starts in
 /// `input_handlers`, and the dispatch loop in `dispatch` executes the resulting actions.
 pub struct Gossip {
-    /// The components, boxed because they are large and this struct is moved several times.
+    /// The parts of the state machine, such as the member table and the failure detector. They are boxed because they
+    /// are large and `Gossip` is moved several times.
     parts: Box<GossipComponents>,
 }
 
@@ -143,8 +144,8 @@ impl Gossip {
         );
     }
 
-    /// Removes a node from the membership, up to and including the given generation (one start or rejoin of its agent).
-    /// A process that still uses a removed generation is notified and rejoins in a new one.
+    /// Removes a node from the membership, unless it has restarted or rejoined since it had the identity `peer`. If the
+    /// node is in fact still running, it is told that it was removed and rejoins under a new identity.
     pub fn forget(&mut self, peer: Peer, now: Instant) {
         self.run_actions([Action::Forget(peer)], now);
     }
@@ -164,8 +165,8 @@ impl Gossip {
         self.parts.dispatch(now);
     }
 
-    /// Sets the voters of the bootstrapped cluster and the number that a quorum requires. `voters` is empty unless this
-    /// node sees a quorum.
+    /// Sets the voters of the servers' cluster and how many of them make a quorum. This is used to decide which side
+    /// rejoins the other after a network partition. `voters` is empty unless this node sees a quorum.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
         self.parts.partition.set_voters(voters, required);
     }
@@ -196,7 +197,8 @@ impl Gossip {
         self.parts.link.keyring()
     }
 
-    /// Returns the filter that decides from the first bytes of a large frame whether to read the rest.
+    /// Returns a filter that checks, from the first bytes of a large TCP frame, whether the sender has a gossip
+    /// encryption key. The rest of the frame is read only if the check passes.
     pub fn gate(&self) -> Gate {
         self.parts.link.wire().gate()
     }
@@ -256,8 +258,8 @@ impl Gossip {
         self.parts.members.heard(&id).map(|heard| heard.at)
     }
 
-    /// Returns true if the last direct contact with a node is more recent than the timeout after which this node
-    /// considers itself isolated.
+    /// Returns true if a message has recently arrived directly from the node `id`. "Recently" means within the
+    /// isolation timeout, the period of silence after which this node considers itself cut off.
     pub fn hears(&self, id: NodeId, now: Instant) -> bool {
         let timeout = self.parts.timing.isolation_timeout();
         self.last_heard(id).is_some_and(|at| now.saturating_duration_since(at) <= timeout)
@@ -268,7 +270,8 @@ impl Gossip {
         self.parts.joining.has_answered(addr)
     }
 
-    /// Dials the seeds in `due` that have not been dialled since the given time, and returns the results so far.
+    /// Checks whether the agents at seed addresses speak a compatible protocol version, and returns the results so far.
+    /// Each entry of `due` is a seed and a time; the seed is dialled unless a dial of it has ended since that time.
     pub(crate) fn check_protocols(
         &mut self,
         due: &[(SocketAddr, Instant)],
@@ -280,7 +283,8 @@ impl Gossip {
         protocols
     }
 
-    /// True if the results of [`Self::check_protocols`] have changed since this was last called.
+    /// Returns true if the results of checking the seeds' protocol versions ([`Self::check_protocols`]) have changed
+    /// since the last call.
     pub(crate) fn take_protocol_news(&mut self) -> bool {
         self.parts.joining.take_protocols_changed()
     }

@@ -26,7 +26,7 @@ pub enum QuorumStatus {
     Conflict,
 }
 
-/// The set of nodes over which the majority is counted.
+/// The set of nodes of which a majority makes a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Basis {
@@ -66,7 +66,8 @@ pub struct Quorum {
     pub expect: Option<NonZeroU16>,
     /// True if at least the expected number of servers is alive.
     pub expect_met: bool,
-    /// The set of nodes over which the majority is counted.
+    /// The set of nodes of which a majority makes a quorum: the expected servers before bootstrap, the voters
+    /// afterwards.
     pub basis: Basis,
     /// The voters that are not alive.
     pub missing: Vec<Missing>,
@@ -81,8 +82,8 @@ fn member_of<'a>(voter: &Voter, membership: &'a Membership) -> Option<&'a Member
     membership.members.values().find(|member| voter.is(member.id, &member.endpoints))
 }
 
-/// Returns when this member failed or left. Returns `None` if its agent is still active; [`Quorum::update`] then
-/// supplies the time.
+/// Returns when a voter's agent failed or left. Returns `None` if the agent is still active; if such a voter is
+/// unavailable anyway, [`Quorum::update`] fills in since when.
 fn gone_since(member: &Member) -> Option<Instant> {
     (!member.status.is_active()).then_some(member.since)
 }
@@ -99,9 +100,11 @@ impl Quorum {
         voters.filter_map(|voter| member_of(voter, membership)).map(|member| member.id).collect()
     }
 
-    /// Computes the current quorum status. `unheard` is `Some` if the view is stale, and lists the members without
-    /// recent contact, which count as missing whatever their status. `duplicate` is the address of another agent that
-    /// uses this node's id.
+    /// Computes the current quorum status.
+    ///
+    /// `unheard` is `Some` if this node was paused or cut off, so that its member list may be outdated. It holds the
+    /// members not heard from recently, which then count as missing. `duplicate` is the address of another agent that
+    /// uses this node's id, if there is one.
     pub fn assess(
         membership: &Membership,
         bootstrap: &Status,
@@ -146,9 +149,9 @@ impl Quorum {
         quorum
     }
 
-    /// Computes the quorum after bootstrap as a majority of the last known voters, so that a cluster that restarts with
-    /// a dead voter is quorate immediately. A voter counts if its agent is active and its server is not reported as
-    /// down.
+    /// Computes the quorum status of a bootstrapped cluster. A quorum is a majority of the last known voters, so a
+    /// cluster that restarts without one of its voters need not wait for it. A voter counts as alive if its agent is
+    /// active and its server is not reported as down.
     fn after_bootstrap(
         membership: &Membership,
         cluster: &Cluster,

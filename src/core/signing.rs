@@ -36,13 +36,13 @@ pub enum Domain {
     Report,
     /// An operator's order, such as `forget`, signed by the node that received it from the operator.
     Word,
-    /// A node's permanent retirement of its own id.
+    /// A node's declaration that its id will never be used again.
     Retirement,
-    /// A Paxos acceptance of an initial configuration in a ballot.
+    /// A node's Paxos vote that accepts a proposed initial cluster configuration.
     Acceptance,
     /// A challenge that asks the process at an address to prove that it holds a node's key.
     Challenge,
-    /// The response to such a key-ownership challenge.
+    /// The response with which a process proves that it holds a node's key.
     Proof,
 }
 

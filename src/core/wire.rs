@@ -41,10 +41,11 @@ pub use crate::compat::wire::*;
 pub(crate) struct Wire {
     cluster: ClusterName,
     sealer: Option<Sealer>,
-    /// Id of the latest response from each address. The next request to that address quotes it as proof of freshness.
+    /// The packet id of the latest response from each address. The next request to that address includes this id, to
+    /// prove that the request is not a replay.
     proofs: BTreeMap<SocketAddr, PacketId>,
-    /// Peers whose last packet used a key other than our primary. Replies to them use that key, so that a peer that
-    /// missed a rotation can still take part while we hold its key.
+    /// Peers whose last packet was encrypted with a key other than this node's primary key, and that key's id. Packets
+    /// to them use the same key, so that a peer that missed a key rotation can still communicate.
     other_keys: BTreeMap<SocketAddr, KeyId>,
 }
 
@@ -125,7 +126,8 @@ impl Wire {
         }
     }
 
-    /// Wraps a request to the agent at `to`. Also returns the packet id, to which the response will be bound.
+    /// Builds the packet for a TCP request to the agent at `to`. With encryption, also returns its packet id, which is
+    /// needed to authenticate the response.
     pub(crate) fn seal_request(
         &mut self,
         to: SocketAddr,
@@ -141,14 +143,15 @@ impl Wire {
         (packet, Some(id))
     }
 
-    /// Wraps a query for the peer's cluster name, which any holder of `key` can decrypt. Returns its id too.
+    /// Builds a packet that asks a peer for its cluster name, and returns it with its packet id. Unlike other packets,
+    /// it can be decrypted by any agent that has `key`, even one in another cluster.
     pub(crate) fn seal_name_query(&mut self, key: KeyId) -> (Bytes, Option<PacketId>) {
         let Some(sealer) = &mut self.sealer else { return (seal(&self.cluster, Kind::Refusal, &[]), None) };
         let SealedPacket { packet, id } = sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
         (packet, Some(id))
     }
 
-    /// Wraps this cluster's name as the response to a query.
+    /// Builds the packet that answers a peer's query for this agent's cluster name.
     pub(crate) fn seal_name(&mut self, query: PacketOrigin) -> Bytes {
         let name = self.cluster.clone();
         self.seal_reply(Kind::Refusal, name.as_str().as_bytes(), Some(query))
@@ -209,8 +212,9 @@ impl Wire {
         }
     }
 
-    /// Records a response from `from`, which proves that its sender is currently running. Keeps its packet id as the
-    /// freshness proof for the next request.
+    /// Updates replay protection after a response from `from`, which proves that the sender is running now. The
+    /// response's packet id is saved and included in the next request to that address, to show that the request is not
+    /// a replay.
     pub(crate) fn record_response(&mut self, from: SocketAddr, origin: Option<PacketOrigin>) {
         let Some(PacketOrigin { packet, .. }) = origin else { return };
         self.admit(origin);
@@ -221,15 +225,19 @@ impl Wire {
         self.proofs.insert(from, packet);
     }
 
-    /// Starts replay tracking for a sender that is known to be running. All its earlier packets count as replays.
+    /// Starts replay protection for the sender of a packet that is known not to be a replay. All packets that it sent
+    /// before this one count as replays from now on.
     pub(crate) fn admit(&mut self, origin: Option<PacketOrigin>) {
         if let (Some(sealer), Some(origin)) = (&mut self.sealer, origin) {
             sealer.admit(origin.packet);
         }
     }
 
-    /// Checks that a request is not a replay. It must quote the id of a packet sent by this process. If its sender is
-    /// unknown, that packet must have been sent after the last eviction of a sender from the replay table.
+    /// Checks that a TCP request is not a replay. The request must include the id of a packet that this process has
+    /// sent, and must not have been seen before.
+    ///
+    /// If the sender is not in the replay table, its entry may have been evicted. The included id must then be newer
+    /// than the last eviction, so that an old request cannot be accepted twice.
     pub(crate) fn admit_request<'a>(&mut self, opened: &'a OpenedPacket<'_>) -> ReplayCheck<'a> {
         match (&mut self.sealer, opened.origin) {
             (Some(sealer), Some(origin)) => sealer.admit_request(origin.packet, &opened.payload),

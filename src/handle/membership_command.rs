@@ -18,7 +18,8 @@ pub enum MembershipRpcCommand {
     Survey {
         /// The nodes to ask about.
         about: BTreeSet<NodeId>,
-        /// True to query the nodes in `about` themselves; false to query the agents of all servers.
+        /// True to send the query to the nodes in `about` themselves; false to send it to all agents that run next to a
+        /// server.
         among: bool,
         /// The status reports received within about a second, plus this agent's own.
         reply: oneshot::Sender<BTreeMap<NodeId, AgentStatusReport>>,
@@ -33,7 +34,8 @@ pub enum MembershipRpcCommand {
         verb: ChangeOperation,
         /// The agent or member to change, by id or name.
         node: String,
-        /// The one-time number returned with an earlier plan, to execute that plan. `None` requests a plan only.
+        /// The one-time number that confirms a change. A request with `None` is a dry run, which returns the planned
+        /// change and such a number. Repeating the request with that number carries out the plan.
         ticket: Option<u64>,
         /// The channel for the request's outcome.
         reply: oneshot::Sender<ChangeResponse>,

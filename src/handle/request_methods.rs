@@ -68,8 +68,9 @@ impl Handle {
         self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
     }
 
-    /// Forwards an operator's membership change request to the leader's agent. `ticket` is the one-time number of an
-    /// earlier plan to execute; without it, only a plan is requested.
+    /// Forwards an operator's request to add, remove or replace a cluster member to the agent of the leader. Without
+    /// `ticket` it is a dry run, which returns the planned change and a one-time number. Passing that number as
+    /// `ticket` carries out the plan.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.

@@ -144,8 +144,8 @@ pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr 
 }
 
 /// Returns a new address to advertise if the current one, `now`, has disappeared from this host or is a loopback
-/// address. `bound` is `--bind`. A missing address is kept until a replacement appears, because the link may be down
-/// only briefly.
+/// address. Returns `None` if there is no better address yet, because the link may be down only briefly. `bound` is the
+/// value of `--bind`.
 pub fn moved(
     asked: Option<&Advertise>,
     bound: SocketAddr,

@@ -45,14 +45,15 @@ const MAX_ACCEPTED_PER_SOURCE: usize = 24;
 /// Divisor that limits incoming connections to a quarter of the file descriptor limit, leaving the rest for the API and
 /// the state directory.
 const FD_LIMIT_DIVISOR: u64 = 4;
-/// Memory quota in bytes for all incoming requests and responses, excluding the first part of each frame. It fits one
-/// frame of maximum size, which is the per-source limit, plus the concurrent traffic of a cluster of thousands.
+/// Memory quota in bytes for all TCP frames being received from peers. The first few kilobytes of each frame do not
+/// count. One peer may use enough for one frame of maximum size; the remainder covers the concurrent traffic of a
+/// cluster of thousands.
 const FRAME_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
 /// Memory quota in bytes for responses that peers have not read yet. One source may use up to one frame of maximum
 /// size.
 const RESPONSE_QUOTA_BYTES: usize = 5 * MAX_FRAME / 4;
-/// Length of a frame's first part, which is exempt from the memory quotas. With encryption enabled, no more than this
-/// is read from a peer that has no valid key.
+/// Number of bytes at the start of each TCP frame that do not count against the memory quotas. With encryption, no more
+/// than this is read from a peer that has no valid key.
 const UNMETERED_BYTES: usize = LONG_FRAME;
 /// Chunk size for reading and writing the rest of a frame. The task yields after each chunk, because a fast peer would
 /// otherwise starve other tasks such as the API.
@@ -111,8 +112,8 @@ pub struct CompletedDial {
     pub(crate) reservation: Option<QuotaReservation>,
 }
 
-/// The quotas on peers' TCP connections and memory use, and the check that a large frame is encrypted with a known
-/// gossip key.
+/// The limits on what peers may consume over TCP: quotas on connections and memory, and a check that lets only holders
+/// of a gossip key send large frames.
 #[derive(Debug, Clone)]
 pub struct TransportQuotas {
     gate: Arc<watch::Sender<Gate>>,
@@ -304,9 +305,12 @@ async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>
     Ok(first)
 }
 
-/// Reads the rest of a frame of `length` bytes. `request` is set if the frame is a response. Memory is committed and
-/// charged to the source's quota chunk by chunk, so claiming a large length costs nothing. If a large frame fails the
-/// key check, only its first part is returned, which is enough to determine why it is rejected.
+/// Reads the rest of a TCP frame of `length` bytes, after its start, `first`. `request` is set if the frame is a
+/// response.
+///
+/// Memory is committed and charged to the sender's quota only as data arrives, so a false length ties up none. If the
+/// start of the frame shows that the sender lacks a gossip key, only the start is returned, which is enough to report
+/// why the frame is rejected.
 async fn read_rest(
     stream: &mut TcpStream,
     first: Vec<u8>,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// The shortest watchdog period that [`ServiceManager::tell`] supports. It needs two keep-alives per period, and the
-/// event loop sends one per second.
+/// The shortest systemd watchdog timeout that the agent supports. Two keep-alives must fit into the timeout, and the
+/// event loop sends one per second through [`ServiceManager::tell`].
 const MIN_WATCHDOG_PERIOD: Duration = Duration::from_secs(2);
 
 /// Sends the service manager a status text that says what startup is waiting for, and extends the startup timeout.

@@ -103,9 +103,10 @@ impl StateDir {
         if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
     }
 
-    /// Reads this node's persistent state. Returns `None` on the first start, or if the state file is in a legacy
-    /// format without node keys and holds nothing that must be kept. An agent migrates a file in the `record 1` format
-    /// before it calls this.
+    /// Reads this node's persistent state. Returns `None` on the first start.
+    ///
+    /// It also returns `None` for a file from an old version without node keys, provided that the file records no
+    /// bootstrap vote and no cluster. Files in the old `record 1` format are migrated before this is called.
     ///
     /// # Errors
     /// Fails if the file is unreadable, or is in a legacy format and holds a vote or a cluster. Neither case is ever
@@ -149,7 +150,8 @@ impl StateDir {
         self.store("peers", &peers)
     }
 
-    /// Returns the directory's current and recorded locations (machine and inode), which differ if it was copied.
+    /// Returns where the state directory is now (machine id and inode), and where it was when that was last recorded.
+    /// The two differ if the directory has been copied.
     pub(crate) fn locations(&self) -> DirLocations {
         let recorded = match self.load("home") {
             Ok(Some(DecodedRecordFile::Current(home))) => Some(home),
@@ -158,7 +160,8 @@ impl StateDir {
         DirLocations { recorded, current: DirFingerprint::of(&self.path) }
     }
 
-    /// Records the directory's current location. A failure is only logged, because it merely prevents detecting a copy.
+    /// Saves the state directory's current machine id and inode in it, so that a later start can detect that it was
+    /// copied. A failure is only logged, because nothing else depends on this.
     pub(crate) fn record_location(&self, DirLocations { recorded, current }: DirLocations) {
         let kept = match current {
             Ok(current) if recorded.as_ref() == Some(&current) => Ok(()),

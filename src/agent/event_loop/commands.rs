@@ -15,8 +15,8 @@ use crate::{
     snapshot::{Clock, LostVoters, MemberVersions},
 };
 
-/// Maximum number of concurrent join requests. At 64 addresses each, that many fill the agent's list of addresses to
-/// keep as seeds.
+/// Maximum number of concurrent join requests from API clients. A request has up to 64 addresses, so this many requests
+/// can fill the agent's list of 1,024 addresses to retry.
 const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
 const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
@@ -32,7 +32,7 @@ impl EventLoop {
         self.publisher.versions.clone()
     }
 
-    /// Returns the channel on which the voters whose servers are confirmed to have lost their data are published.
+    /// Returns the channel that publishes which voters are confirmed to have lost their server's data.
     pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
         self.publisher.data_loss.clone()
     }
@@ -134,8 +134,8 @@ impl EventLoop {
         }
     }
 
-    /// Maps the id that a member had before its state file was migrated to its current id. Other ids are returned
-    /// unchanged.
+    /// Translates an old node id, from before the migration to key-derived ids, into the member's current id. Any other
+    /// id is returned unchanged.
     fn current_id(&self, id: NodeId) -> NodeId {
         former_id::resolve(self.machine.membership(), id)
     }

@@ -20,7 +20,8 @@ use super::{
 };
 use crate::node::NodeId;
 
-/// A unit of work for the dispatch loop, `GossipComponents::dispatch`.
+/// A step that a gossip component asks to have carried out, such as sending a message or scheduling a timer.
+/// `GossipComponents::dispatch` executes these steps.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Starts the next probe immediately.
@@ -29,13 +30,15 @@ pub(super) enum Action {
     Apply(Vec<MemberState>, Dissemination),
     /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
     AddMember(MemberState),
-    /// Merges the members from another node's state, following the rules in `sync::merge`.
+    /// Merges a member list received from another node into the local one, following the rules in `sync::merge`.
     MergeMembers(Vec<MemberState>, Dissemination),
-    /// Suspects a member that another node's state lists as failed.
+    /// Starts suspecting a member because another node's member list shows it as failed.
     SuspectDeclared(MemberState),
-    /// Handles another node's view of this node, refuting it if necessary.
+    /// Handles the entry that another node's member list has for this node, and refutes it if it wrongly shows this
+    /// node as suspect or failed.
     HandleOwnEntry(MemberState),
-    /// Handles an identity statement for this node that another process has signed with the same key.
+    /// Handles a start time and address that were signed with this node's key, but by another process: an earlier run
+    /// or a copy of this node.
     HandleForeignGeneration(GenerationProof),
     /// Challenges the process at an address to prove that it holds this node's key.
     Challenge(SocketAddr),
@@ -43,7 +46,7 @@ pub(super) enum Action {
     RecordLeave(LeaveMessage),
     /// Records how long failed or departed members have been absent.
     RecordAbsence(Vec<(NodeId, Duration)>),
-    /// Removes a node from the membership, up to and including the given generation (one start or rejoin of its agent).
+    /// Removes a node from the membership, unless it has restarted or rejoined since it had this identity.
     Forget(Peer),
     /// Fires one of the SWIM engine's timers.
     RunTimer(SwimTimer),
@@ -53,8 +56,8 @@ pub(super) enum Action {
     Gossip,
     /// Makes the SWIM engine announce that this node is leaving.
     Leave,
-    /// Restarts the SWIM engine under a new identity so that this node can rejoin, with the currently active members
-    /// plus those in `there`.
+    /// Restarts the SWIM engine under a new identity, so that this node can rejoin after being declared failed. The new
+    /// engine starts with the members that are active now, plus those in `there`.
     Renew {
         /// This node's new identity.
         me: Peer,
@@ -86,7 +89,7 @@ pub(super) enum Action {
     SyncSoon,
     /// Suspects a member. If the SWIM engine accepts the suspicion, the failure detector starts tracking it.
     Suspect(SuspicionReport),
-    /// Makes the failure detector track a suspicion that has already been passed to the SWIM engine.
+    /// Makes the failure detector start the timeout for a member that the SWIM engine has already marked as suspect.
     TrackSuspicion(SuspicionReport),
     /// Declares a member failed because its suspicion has timed out.
     DeclareFailed {
@@ -94,12 +97,13 @@ pub(super) enum Action {
         accused: Peer,
         /// Incarnation at which the member was suspected.
         incarnation: u16,
-        /// This node's connectivity at the time of the declaration.
+        /// Whether this node was still hearing from other members when it declared the failure.
         judge: LocalConnectivity,
     },
-    /// Evaluates the failure declarations in a message, after the rest of that message has been processed.
+    /// Evaluates a message's claims that members have failed. This runs after the rest of the message has been
+    /// processed.
     HandleDeclarations {
-        /// Sender of the message. Its declarations are ignored unless it is an active member.
+        /// Sender of the message. Its claims that members have failed are ignored unless it is an active member.
         from: Peer,
         /// Members that the sender declares failed.
         verdicts: Vec<MemberState>,
@@ -124,7 +128,7 @@ impl Action {
     }
 }
 
-/// Dissemination mode of a membership update.
+/// Whether a membership update is gossiped to other nodes or only applied locally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dissemination {
     /// The update is gossiped as a rumour.
@@ -157,17 +161,18 @@ pub(super) struct SuspicionReport {
 pub(super) enum SuspicionSource {
     /// This node's own probe failed. Other members are asked to confirm.
     Probe,
-    /// A confirmation probe that another node requested failed. That node has already asked other members to confirm.
+    /// Another node asked this node to probe a member that it suspects, and that probe failed too. The other node has
+    /// already asked further members to probe, so this node does not.
     Check,
-    /// Another node declared the member failed, but this node accepts that only once its own suspicion times out. Other
-    /// members are asked to confirm.
+    /// Another node declared the member failed. Instead of trusting that claim, this node suspects the member, asks
+    /// other members to probe it, and waits for its own suspicion to time out.
     Declaration,
 }
 
 /// The purpose of an outbound connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DialPurpose {
-    /// A dial in an automatic join round.
+    /// A connection made by one of the automatic attempts to join the cluster.
     JoinRound,
     /// A join that an operator requested.
     OperatorJoin(JoinId),
@@ -189,7 +194,8 @@ pub(super) enum DialPurpose {
     DuplicateCheck,
 }
 
-/// A SWIM message built outside the engine, for features that the engine lacks. It must fit in one datagram.
+/// A SWIM message that the agent builds itself, for features that the SWIM library (foca) lacks. It must fit in one
+/// datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SwimMessage {
     pub(super) message: MessageType,
@@ -216,8 +222,8 @@ impl SwimMessage {
     }
 }
 
-/// A request to send over a connection. `State` and `Digest` are encoded at send time, and skipped if an equivalent
-/// request is pending.
+/// A request to send over TCP. `State` and `Digest` requests are encoded only when they are sent, and are skipped if an
+/// equivalent request is already pending.
 #[derive(Debug)]
 pub(super) enum OutboundRequest {
     /// A push/pull exchange of the full state.
@@ -228,7 +234,7 @@ pub(super) enum OutboundRequest {
     Swim(Peer, SwimMessage),
     /// An encoded SWIM message that was already sent as a datagram.
     EncodedSwim(Vec<u8>),
-    /// A complete request that needs no data from other components.
+    /// A request that is already fully built and is sent as it is.
     Ready(Request),
 }
 
@@ -255,7 +261,7 @@ impl ActionQueue {
         self.deferred.extend(actions);
     }
 
-    /// Defers `action` until the current input's rumours have been processed, but ahead of other deferred actions.
+    /// Queues `action` to run after the rumours in the message being handled, but before all other deferred actions.
     pub(super) fn defer_first(&mut self, action: Action) {
         self.deferred.push_front(action);
     }

@@ -17,8 +17,8 @@ pub(super) struct GossipContext<'a> {
     pub(super) timing: &'a Timing,
     pub(super) swim: &'a FocaAdapter,
     pub(super) members: &'a MemberTable,
-    /// True shortly after this node rejoined following a partition, while nodes on its former side may still consider
-    /// the other side failed.
+    /// True for a short time after this node has rejoined at the end of a network partition. During that time, nodes
+    /// that were on this node's side may still wrongly report the other side's members as failed.
     pub(super) is_settling: bool,
 }
 
@@ -38,7 +38,8 @@ impl GossipContext<'_> {
         self.size() - 1
     }
 
-    /// Returns how long this node has heard from no peer, if that exceeds the isolation timeout.
+    /// Returns the time since this node last heard from any peer, if that is long enough for the node to consider
+    /// itself cut off. Otherwise returns `None`.
     pub(super) fn isolated_for(&self) -> Option<Duration> {
         self.members.silence(self.now).filter(|silence| *silence > self.timing.isolation_timeout())
     }

@@ -17,19 +17,19 @@ use crate::{
     wire::MAX_PAYLOAD,
 };
 
-/// Fraction of the prediction error by which one sample adjusts the position and the error estimate; the paper's `c_c`
-/// and `c_e`.
+/// The Vivaldi algorithm's gain: the fraction of the prediction error by which one round-trip sample adjusts this
+/// node's position and error estimate. The Vivaldi paper calls it `c_c` and `c_e`.
 const GAIN: f64 = 0.25;
 /// Lower bound on any node's error estimate, whatever it reports. Real round-trip times vary by more than this.
 const MIN_ERROR: f64 = 0.02;
-/// Cap on a sample's relative error, as a multiple of this node's own error estimate. It keeps a lying peer from moving
-/// a converged node far. If the network really changes, every sample is off, and the error estimate grows until the
-/// node adapts.
+/// Cap on the relative error of one round-trip sample, as a multiple of this node's own error estimate. The cap keeps a
+/// lying peer from moving a stable coordinate far. A real change in the network still gets through: every sample is
+/// then off, so the error estimate grows, and the cap with it.
 const MAX_ERROR_FACTOR: f64 = 3.0;
 /// Minimum height (access link latency) in seconds, so that heights never reach zero and can grow again; as in Serf.
 const MIN_HEIGHT: f64 = 10e-6;
-/// Fraction by which each sample pulls the position towards the origin to prevent drift: a thousandth of the distance
-/// that a sample can move it.
+/// Fraction by which each round-trip sample pulls this node's coordinate towards the origin, so that the coordinates do
+/// not drift over time. The pull is tiny compared with the distance that a sample can move the coordinate.
 const GRAVITY: f64 = 1e-4;
 /// Longest round-trip time that is accepted. A longer one indicates a process pause, not network distance; as in Serf.
 const MAX_RTT: Duration = Duration::from_secs(10);
@@ -37,7 +37,8 @@ const MAX_RTT: Duration = Duration::from_secs(10);
 const MEDIAN_SAMPLES: usize = 3;
 /// Distance that this node's coordinate must move before it is sent to a peer again.
 const RESEND_DISTANCE: Duration = Duration::from_micros(250);
-/// Fraction of the round-trip time to the peer that is added to the `RESEND_DISTANCE` threshold.
+/// Makes coordinate updates to distant peers rarer. This node resends its coordinate to a peer once it has moved by
+/// `RESEND_DISTANCE` plus this fraction of the round-trip time to that peer.
 const RESEND_RTT_FRACTION: f64 = 0.05;
 /// Number of acks after which the coordinate is resent even if it has not moved, because datagrams can be lost.
 const RESEND_AFTER_ACKS: u8 = 16;
@@ -153,8 +154,8 @@ impl Coordinates {
         random.map(|axis| axis / length)
     }
 
-    /// Appends this node's coordinate to an ack if the peer needs an update. The item goes last, so that an agent that
-    /// does not support it has already processed all other items.
+    /// Appends this node's network coordinate to an outgoing ack if the recipient's copy is out of date. The coordinate
+    /// goes last in the message, so an agent that cannot parse it has already processed everything else.
     pub(super) fn append_to(&mut self, sent: &mut OutgoingMessage) {
         let fits = sent.bytes.len() + 2 + 1 + Coordinate::LEN <= MAX_PAYLOAD;
         if fits

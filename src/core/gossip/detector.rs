@@ -64,9 +64,11 @@ pub(super) struct Detector {
     open_suspicions: BTreeMap<NodeId, Suspicion>,
     confirm_probes: ConfirmProbes,
     confirmations: Confirmations,
-    /// Time of the last reminder sent to each suspect that is still sending messages but has not refuted.
+    /// For each suspected member, the time at which it was last reminded to refute the suspicion. Reminders go to
+    /// suspects that keep sending messages without refuting.
     reminded: BTreeMap<NodeId, Instant>,
-    /// Members that another node has declared failed, and for which a timer is running to apply that declaration.
+    /// Members that another node has declared failed and that still have time to refute. A timer is running for each,
+    /// after which this node accepts the failure.
     pending_declarations: BTreeSet<NodeId>,
     probes: Probes,
     one_way: OneWayDetector,
@@ -146,15 +148,17 @@ impl Detector {
         }
     }
 
-    /// Returns true if enough equivalent accusations against the member are known that another would be redundant.
+    /// Returns true if enough nodes are already known to suspect the member, on evidence at least as strong, that
+    /// gossiping `accusation` would add nothing.
     pub(super) fn is_redundant(&self, accusation: &Accusation) -> bool {
         self.confirmations.is_redundant(accusation)
     }
 
-    /// Handles another node's accusation, that is, its report that it suspects a member.
+    /// Handles an accusation: another node's report that it suspects a member.
     ///
-    /// This node refutes accusations against itself, even second-hand ones: a partitioned accuser cannot notify it
-    /// directly, and an unrefuted accusation could confirm an unrelated suspicion an hour later.
+    /// If the suspect is this node, it refutes the suspicion, even if the report was only passed on by a third node.
+    /// The accuser may be unable to reach this node directly. Left unrefuted, the report could count as confirmation of
+    /// an unrelated suspicion an hour later.
     pub(super) fn handle_accusation(
         &mut self,
         accusation: Accusation,
@@ -203,11 +207,11 @@ impl Detector {
         }
     }
 
-    /// Reviews a suspicion, and declares the member failed if the suspicion has timed out.
+    /// Checks an open suspicion, and declares the member failed if the suspicion has timed out.
     ///
-    /// When its suspicion timer fires, foca 2.0.0 tells the member that it is down even if it refuted in time. The
-    /// healthy member then rejoins under a new generation, and at 20 % packet loss a three-node cluster never
-    /// stabilises. The timeout of a refuted suspicion is therefore never passed to foca.
+    /// The timer of a suspicion that has been refuted is never passed to the SWIM library. foca 2.0.0 would tell the
+    /// member that it is down even though it refuted in time, which forces a healthy member to rejoin. At 20 % packet
+    /// loss, a three-node cluster would then never stabilise.
     pub(super) fn review(
         &mut self,
         id: NodeId,
@@ -273,7 +277,7 @@ impl Detector {
             .for_each(|suspicion| (suspicion.since, suspicion.connect_timed_out) = (now, false));
     }
 
-    /// Starts a confirmation probe, over both UDP and TCP, of a member that `asker` suspects.
+    /// Starts probing a member over both UDP and TCP, because the node `asker` suspects it and wants a second opinion.
     pub(super) fn start_confirm_probe(
         &mut self,
         asker: Peer,
@@ -302,8 +306,8 @@ impl Detector {
         out.push(Action::ScheduleAfter(wait, TimerEvent::ConfirmTimeout(accused.id)));
     }
 
-    /// Ends a confirmation probe after a response, a refused connection or a timeout, and reports the result to the
-    /// nodes that requested it.
+    /// Ends a probe of a suspected member that other nodes asked this node to run, and sends them the result. Called
+    /// after a response, a refused connection or a timeout.
     pub(super) fn end_confirm_probe(
         &mut self,
         id: &NodeId,
@@ -378,9 +382,9 @@ impl Detector {
         }
     }
 
-    /// Handles another node's declaration that an active member has failed. That node may have been partitioned from
-    /// the member or from the whole cluster, so the declaration is applied only after the member has been suspect here
-    /// for long enough to refute.
+    /// Handles another node's claim that a member has failed, when the member is still active in this node's view. The
+    /// claim is not trusted at once, because its sender may be the one that is cut off. This node first treats the
+    /// member as suspect, which gives the member time to refute.
     pub(super) fn handle_declaration(
         &mut self,
         verdict: &MemberState,
@@ -408,7 +412,8 @@ impl Detector {
             .is_some_and(|suspicion| suspicion.from_declaration && suspicion.accused == *accused)
     }
 
-    /// Applies another node's failure declaration if the member has had time to refute and is still suspect.
+    /// Marks a member as failed on another node's word, provided that it is still suspect after having had time to
+    /// refute.
     pub(super) fn apply_declaration(
         &mut self,
         accused: &Peer,
@@ -436,7 +441,8 @@ impl Detector {
         }
     }
 
-    /// Records a message that foca is about to send. Having to refute a suspicion worsens the local health score.
+    /// Notes an outgoing SWIM message, in order to track probes. If the message refutes a suspicion of this node, the
+    /// local health score gets worse, because being suspected suggests that this node is slow.
     pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
         if sent.refutes {
             self.health.worsen(1);
@@ -481,9 +487,8 @@ impl Detector {
         self.probes.retry(context, rng, out);
     }
 
-    /// Ends the current probe just before the next one starts, and suspects the target if it did not respond. If the
-    /// target missed the probe but its own messages still arrive (one-way connectivity), returns its id instead of
-    /// suspecting it.
+    /// Ends the current probe, just before the next one starts. A target that did not respond is suspected, unless its
+    /// own messages still arrive (one-way connectivity). In that case its id is returned instead.
     pub(super) fn end_probe(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
         let one_way = self.one_way.check_probe(&mut self.probes, context);
         if one_way.is_none()
@@ -518,8 +523,8 @@ impl Detector {
         self.probes.timer_delay(timer, wait, self.health, timing)
     }
 
-    /// Records a change in a member's state for flap detection. Returns the time until which the member counts as
-    /// degraded, if this change may have extended it.
+    /// Records a change in a member's state, in order to detect flapping. If the member is flapping and this change
+    /// counted against it, returns the time until which it is marked as degraded.
     pub(super) fn record_change(
         &mut self,
         change: &MemberTransition,

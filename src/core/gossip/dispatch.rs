@@ -52,7 +52,8 @@ use crate::{
     wire::{Kind, MemberKeys},
 };
 
-/// Maximum random delay before fetching announced metadata, so that all members do not contact its owner at once.
+/// Maximum random delay before this node fetches a member's new metadata over TCP, which it does if the metadata is too
+/// large to gossip. The delay keeps all nodes from contacting that member at once.
 const MAX_FETCH_JITTER: Duration = Duration::from_secs(1);
 /// Error message for a request that is not sent because this node has stopped gossiping.
 const NOT_RUNNING_ERROR: &str = "this agent is leaving, or has stopped because of a duplicate node id";
@@ -81,7 +82,7 @@ pub(super) struct GossipComponents {
     pub(super) coordinates: Coordinates,
     /// This node's signing key and duplicate detection.
     pub(super) local_key: LocalKey,
-    /// The limit on plausible epochs (the start timestamps that nodes announce).
+    /// The check that rejects node start timestamps (epochs) that lie implausibly far in the future.
     pub(super) epoch_limit: EpochLimit,
     /// Pending actions. Empty between inputs.
     pub(super) actions: ActionQueue,
@@ -131,7 +132,8 @@ impl GossipComponents {
         }
     }
 
-    /// Adapts to the current cluster size and rumour backlog. Returns true if that queued any actions.
+    /// Tunes the SWIM engine to the current cluster size, and requests an early anti-entropy sync if the gossip queue
+    /// has just filled up. Returns true if it requested one.
     fn adapt_to_load(&mut self) -> bool {
         self.swim.adapt_to_size(&self.timing);
         let mut out = Vec::new();
@@ -205,8 +207,8 @@ impl GossipComponents {
         }
     }
 
-    /// Finishes processing an input: resumes the gossip timer if rumours are queued, and limits the data kept about
-    /// non-members.
+    /// Does the housekeeping after an input: restarts the gossip timer if there is something to gossip, and drops data
+    /// about non-members if too much has accumulated.
     pub(super) fn finish_input(&mut self, now: Instant) {
         if let Some(timer) = self.swim.resume_gossip() {
             // Start the first round early, because the delay at each hop adds to a rumour's latency.
@@ -291,7 +293,8 @@ impl GossipComponents {
         self.actions.push_front(out);
     }
 
-    /// Adds a report to the suspicion that it concerns, or starts a new suspicion.
+    /// Starts suspecting the member named in `report`. If it is already suspected, adds the report's evidence to that
+    /// suspicion.
     fn suspect(&mut self, report: SuspicionReport, out: &mut Vec<Action>, now: Instant) {
         if !self.detector.add_evidence(&report, &gossip_context!(self, now), out) {
             let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);
@@ -351,7 +354,8 @@ impl GossipComponents {
         Some(dial)
     }
 
-    /// Counts a skipped dial as failed if it belongs to a join round.
+    /// Handles an outbound connection that was skipped. If it was part of an automatic attempt to join the cluster, it
+    /// is counted as failed.
     fn skip_dial(&mut self, purpose: DialPurpose) {
         if purpose == DialPurpose::JoinRound {
             self.joining.record_dial_result(JoinDialResult::Failed);
@@ -418,8 +422,8 @@ impl GossipComponents {
         self.actions.push_front(out);
     }
 
-    /// Decides how to filter one membership update. Updates about the current run of this node go to the SWIM engine,
-    /// which refutes them if needed.
+    /// Decides whether a received membership update is passed to the SWIM engine, dropped, or checked further. Updates
+    /// about the current run of this node are always passed on, so that the engine can refute them.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
         let (peer, me) = (&update.peer, self.swim.identity());
         if !self.epoch_limit.allows(peer.epoch(), now) {
@@ -435,10 +439,12 @@ impl GossipComponents {
         }
     }
 
-    /// Returns true if a rumour should be gossiped further, which requires room in the queue. Metadata must also be new
-    /// to this node: in a mass join most of it arrives over TCP, and every node would spend half a minute gossiping
-    /// what all already have. Accusations are forwarded only until the suspect has enough accusers. Other rumours are
-    /// capped at the member limit, because a hostile member can forge unlimited leave messages and accusations.
+    /// Returns true if this node should pass a received rumour on to other nodes. Nothing is passed on while the gossip
+    /// queue is full; this bounds the queue, because a hostile member can create any number of rumours.
+    ///
+    /// Metadata is passed on only if it is new to this node. When many nodes join at once, most metadata arrives over
+    /// TCP first, and gossiping it again would take half a minute. A report that a member is suspected is passed on
+    /// only until enough nodes are known to suspect that member.
     fn should_forward(&self, rumour: &Rumour) -> bool {
         let backlog = self.swim.backlog();
         let is_news = |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
@@ -456,8 +462,9 @@ impl GossipComponents {
         self.members.wants_record(self.swim.me().id, owner, stamp)
     }
 
-    /// Returns the action that adds `peer` as a member, if this start or rejoin of the node is new, is proven by its
-    /// signature, and has neither left nor been removed. Probes then determine whether it is really alive.
+    /// Returns the action that adds `peer` as a member, or `None` if it should not be added. The identity must be newer
+    /// than any known for that node, must be backed by the node's own signature, and must not have left or been
+    /// removed. Probes later determine whether the member is really alive.
     pub(super) fn add_if_new(&self, peer: &Peer) -> Option<Action> {
         let known = self.members.peer(&peer.id);
         let is_news = known.is_none_or(|known| peer.is_later_than(&known));
@@ -502,15 +509,17 @@ impl GossipComponents {
         record.expect("a node has its own metadata from the start").metadata()
     }
 
-    /// Returns this node's full state, for a state exchange.
+    /// Returns all members, metadata records and leave messages that this node knows, to be sent to a peer in a
+    /// push/pull exchange.
     pub(super) fn shared_state(&self) -> SharedState {
         let members = self.swim.states().collect();
         let records = self.members.records().map(|(_, record)| Arc::clone(record)).collect();
         self.build_state(members, records, self.members.left().copied().collect())
     }
 
-    /// Returns a state that contains only the entries of the given nodes. Entries are looked up individually, because a
-    /// joining node fetches a large cluster in about a hundred batches.
+    /// Returns the member entries, metadata and leave messages of the nodes in `ids`, to be sent to a peer. Each node
+    /// is looked up instead of scanning the whole table, because a node that joins a large cluster makes about a
+    /// hundred such requests.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
         let others = ids.iter().filter(|id| **id != self.swim.me().id);
         let members = others.filter_map(|id| self.members.member_state(id)).collect();
@@ -519,8 +528,9 @@ impl GossipComponents {
         self.build_state(members, records, left.copied().collect())
     }
 
-    /// Builds a state to send from the given entries. Adds how long each failed or departed member has been absent, and
-    /// the strength of this node's side, which decides who rejoins after a partition.
+    /// Builds the membership state to send to a peer from the given members, metadata records and leave messages. Adds
+    /// how long each failed or departed member has been gone. Also adds whether this node sees a quorum and how many
+    /// members it hears from, which decides who must rejoin after a network partition.
     fn build_state(
         &self,
         members: Vec<MemberState>,
@@ -536,7 +546,8 @@ impl GossipComponents {
         SharedState { sender, members, left, records, strength, absences, is_partial: false }
     }
 
-    /// Decodes a peer's state, verifying only the metadata records and leave messages that are new to this node.
+    /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
+    /// has are skipped, which saves verifying their signatures.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
         let Self { local_key: own, members: table, swim, .. } = self;
         let is_wanted = |record: &UnverifiedProof| {

@@ -44,8 +44,8 @@ use crate::{
     wire::{Freshness, Kind, MAX_DATAGRAM, OpenedPacket, PacketOrigin, WireError},
 };
 
-/// Maximum size of a bootstrap message in bytes. The largest messages consist mostly of operator directives: up to
-/// 1,024 of 250 bytes each.
+/// Maximum size of a bootstrap protocol message in bytes. The largest messages consist mostly of recorded operator
+/// commands, such as `forget`: up to 1,024 commands of 250 bytes each.
 const MAX_BOOTSTRAP_MESSAGE: usize = 1 << 20;
 
 impl Gossip {
@@ -259,9 +259,11 @@ impl Gossip {
         Reply::Swim(EmbeddedDatagrams(datagrams.collect()))
     }
 
-    /// Returns the entries that a peer requests and merges those that it offers. A peer that is considered failed or
-    /// departed gets the full state: two sides of a partition have met, and deciding which side rejoins requires both
-    /// full states.
+    /// Handles the second step of an anti-entropy sync: merges the member entries that the peer has sent, and returns
+    /// those that it asked for.
+    ///
+    /// If this node has the peer marked as failed or departed, it merges nothing and returns its full state instead. A
+    /// network partition has then just healed, and the peer needs the full state to decide which side must rejoin.
     fn exchange_entries(&mut self, offered: SharedState, wanted: &[EntryHash], now: Instant) -> SharedState {
         if self.parts.members.liveness(&offered.sender).is_down() {
             return self.parts.shared_state();
@@ -365,7 +367,8 @@ impl Gossip {
         }
     }
 
-    /// Merges the state that the node dialled at `to` returned, and continues the sync if more entries remain.
+    /// Merges the membership state that the node at `to` sent in response to a request. If that node has more entries
+    /// to send, requests them.
     fn process_state_reply(
         &mut self,
         to: SocketAddr,
@@ -511,8 +514,8 @@ impl Gossip {
         self.parts.actions.push_front(out);
     }
 
-    /// Advances the failure detector's probe to the stage that `timer` starts, then passes the timer to the SWIM
-    /// engine.
+    /// Handles a timer of the SWIM engine. If it is a probe timer, the failure detector first retries or ends its
+    /// current probe. The timer is then passed on to the engine.
     fn run_swim_timer(&mut self, timer: SwimTimer, out: &mut Vec<Action>, now: Instant) {
         let context = gossip_context!(self.parts, now);
         match self.parts.swim.stage(&timer) {

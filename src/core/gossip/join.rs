@@ -32,7 +32,8 @@ use crate::bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckRe
 const TARGET_SEEDS: usize = 3;
 /// Maximum number of concurrent join dials. A round with more addresses waits for some dials to finish.
 const MAX_OUTSTANDING: usize = 96;
-/// Maximum number of scheduled join rounds. Startup schedules one, and each provider's first seed list adds another.
+/// Maximum number of attempts to join the cluster that may be scheduled at once. Startup schedules one, and each
+/// discovery provider adds another when it delivers its first seed list.
 const MAX_SCHEDULED_ROUNDS: usize = 4;
 
 /// Maximum number of operator-supplied join addresses to remember. The oldest is evicted first.
@@ -60,11 +61,12 @@ pub(super) struct JoinState {
     other_cluster: BTreeSet<SocketAddr>,
     protocol_checks: ProtocolChecks,
     round: Option<JoinAttempt>,
-    /// Number of unfinished join dials, including those from earlier rounds.
+    /// Number of connections opened to join the cluster that have not finished yet, including those from earlier
+    /// attempts.
     outstanding: usize,
-    /// Number of scheduled rounds that have not started.
+    /// Number of attempts to join the cluster that are scheduled but have not started.
     scheduled_rounds: usize,
-    /// Number of consecutive rounds that reached no agent.
+    /// Number of consecutive attempts to join the cluster in which no agent responded.
     failed_rounds: u32,
     /// Operators' pending join requests.
     joins: BTreeMap<JoinId, OperatorJoin>,
@@ -83,7 +85,7 @@ struct OperatorJoin {
 /// responded.
 #[derive(Debug)]
 struct JoinAttempt {
-    /// All addresses of this round; `None` if they fit into one batch.
+    /// All addresses that this join attempt covers; `None` if they are few enough to be dialled at once.
     all_addrs: Option<BTreeSet<SocketAddr>>,
     /// Addresses not dialled yet, popped from the end.
     waiting: Vec<SocketAddr>,
@@ -92,8 +94,8 @@ struct JoinAttempt {
 }
 
 impl JoinState {
-    /// Creates the join state for a node at `own`, with the member addresses cached from its previous run. The first
-    /// round counts as scheduled.
+    /// Creates the join state for a node whose address is `own`. `cached` holds the member addresses saved by its
+    /// previous run. The caller is expected to schedule the first join attempt.
     pub(super) fn new(own: SocketAddr, cached: Vec<SocketAddr>) -> Self {
         Self {
             seeds: BTreeSet::new(),
@@ -208,8 +210,8 @@ impl JoinState {
         self.protocol_checks.clear(addr);
     }
 
-    /// Records whether the latest dial of `addr` reached another cluster. Any other outcome withdraws that finding,
-    /// because the address may have been reassigned.
+    /// Records whether the agent at `addr` belongs to another cluster, according to the latest connection to it. Only
+    /// the latest result counts, because the address may have been reassigned.
     pub(super) fn record_cluster(
         &mut self,
         addr: SocketAddr,
@@ -230,7 +232,8 @@ impl JoinState {
         }
     }
 
-    /// Records that a dial of `addr` has ended, or that an incompatible agent has connected from that address.
+    /// Records the result of checking the protocol version of the agent at `addr`. `mismatch` is set if that agent is
+    /// incompatible. Called when a connection to `addr` ends, or when an incompatible agent connects from there.
     pub(super) fn record_protocol(
         &mut self,
         addr: SocketAddr,
@@ -246,8 +249,8 @@ impl JoinState {
         }
     }
 
-    /// Dials the seeds whose protocol version check is due. While this node is alone, the first dial of each seed is
-    /// left to the join round.
+    /// Dials the seeds in `due` to check their protocol version, and returns the results so far. While this node has no
+    /// other members, a seed that has never been dialled is skipped, because the attempt to join will dial it anyway.
     pub(super) fn check_protocols(
         &mut self,
         due: &[(SocketAddr, Instant)],
@@ -288,9 +291,10 @@ impl JoinState {
         }
     }
 
-    /// Starts a round in random order and returns true, unless a large round is still running. Such a round takes
-    /// minutes if no host responds, and restarting it would never reach its last addresses. It therefore continues,
-    /// with new addresses dialled next.
+    /// Starts a new attempt to join the cluster, which dials all known addresses in random order, and returns true.
+    ///
+    /// If an earlier attempt over a long address list is still running, adds any new addresses to it and returns false.
+    /// Such an attempt takes minutes if no host responds, so restarting it would never reach the last addresses.
     fn try_begin_round(&mut self, failed: impl Iterator<Item = SocketAddr>, rng: &mut StdRng) -> bool {
         let known = self.seeds.iter().chain(self.operator_addrs.keys()).chain(&self.cached).copied();
         let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.own.contains(addr)).collect();
@@ -316,7 +320,8 @@ impl JoinState {
         true
     }
 
-    /// Reserves one more scheduled round. Returns false if the limit has been reached.
+    /// Counts one more scheduled attempt to join the cluster. Returns false if `MAX_SCHEDULED_ROUNDS` attempts are
+    /// already scheduled.
     fn try_reserve_round(&mut self) -> bool {
         let has_room = self.scheduled_rounds < MAX_SCHEDULED_ROUNDS;
         self.scheduled_rounds += usize::from(has_room);
@@ -330,7 +335,7 @@ impl JoinState {
         }
     }
 
-    /// Records that a scheduled round's timer has fired.
+    /// Records that the timer for a scheduled attempt to join the cluster has fired.
     pub(super) fn on_round_timer(&mut self) {
         self.scheduled_rounds = self.scheduled_rounds.saturating_sub(1);
     }
@@ -344,8 +349,8 @@ impl JoinState {
         out.push(Action::ScheduleAfter(TimerDelay::Exactly(timing.widen_after), TimerEvent::NextJoinBatch));
     }
 
-    /// Returns the next batch of addresses, which is empty while too many dials are unfinished, or `None` if the round
-    /// has finished.
+    /// Returns the next addresses to dial in the current attempt to join the cluster, or `None` if the attempt has
+    /// finished. The list is empty while too many earlier connections are still pending.
     fn next_batch(&mut self) -> Option<Vec<SocketAddr>> {
         let round = self.round.as_mut()?;
         if round.reached >= TARGET_SEEDS || round.waiting.is_empty() {
@@ -370,8 +375,9 @@ impl JoinState {
         }
     }
 
-    /// Dials at most one missing address, to heal partitions. A failed member may have recovered, and a seed that is
-    /// not a member may belong to another half of the cluster.
+    /// Tries to heal a network partition by dialling at most one failed member, or one seed that is not a member. A
+    /// failed member may have recovered, and such a seed may belong to a part of the cluster that this node has not
+    /// met.
     pub(super) fn heal(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
         self.expire_operator_addrs(context.now);
         self.protocol_checks.expire(&self.seeds, context);
@@ -382,8 +388,9 @@ impl JoinState {
         }
     }
 
-    /// Picks at most one missing address. The probability is chosen so that all `active` nodes together dial each
-    /// address about once per period.
+    /// Randomly picks one address among the failed members and the seeds that are not members, or none. Every active
+    /// node calls this periodically, so the odds are set such that the cluster as a whole dials each address about once
+    /// per period.
     fn choose_missing(
         &self,
         active: impl Iterator<Item = SocketAddr>,

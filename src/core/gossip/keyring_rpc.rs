@@ -82,8 +82,8 @@ impl KeyringRpc {
         id
     }
 
-    /// Emits the event that makes the agent apply a key change, and clears any earlier error, which is unrelated to
-    /// this change.
+    /// Emits the event that makes the agent apply a change to its gossip keyring. Clears the error from any earlier
+    /// change, so that it is not mistaken for the result of this one.
     fn change(&mut self, change: KeyChange, out: &mut Vec<Action>) {
         self.error = None;
         out.push(Action::Emit(Event::ChangeKeys(change)));

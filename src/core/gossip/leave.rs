@@ -16,8 +16,8 @@ use super::{
 };
 use crate::signing::SignatureWithKey;
 
-/// Number of gossip rounds for the leave message. At three recipients per round, five rounds cover a dozen members and
-/// start the rumour in any larger cluster.
+/// Number of gossip rounds in which a leaving node repeats its leave message. With three recipients per round, five
+/// rounds reach about a dozen members, who pass the message on in a larger cluster.
 const LEAVE_ROUNDS: u8 = 5;
 /// The round in which the leave message is sent directly to members a second time.
 const RESEND_ROUND: u8 = 2;

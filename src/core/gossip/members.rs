@@ -40,8 +40,8 @@ use crate::{
     node::NodeId,
 };
 
-/// Minimum number of non-members whose metadata and leave messages are kept, since both may arrive before the member
-/// itself is known.
+/// Number of nodes that are not members but whose metadata and leave messages are kept anyway, even in the smallest
+/// cluster. Both can arrive before the node itself is known as a member.
 const MIN_NON_MEMBERS: usize = 64;
 
 /// Everything that this node knows about the members. foca decides who is a member; this table is synchronised with it
@@ -57,12 +57,13 @@ pub(super) struct MemberTable {
     proofs: BTreeMap<NodeId, GenerationProof>,
     /// The latest leave message from each node.
     left: BTreeMap<NodeId, LeaveMessage>,
-    /// For each node that an operator has removed with `forget`, the latest generation (start or rejoin) removed.
+    /// For each node that an operator has removed with `forget`, its start time and rejoin count at the time. The node
+    /// is ignored until it restarts or rejoins.
     forgotten: BTreeMap<NodeId, GenerationNumber>,
     /// Last direct contact with each node.
     heard: BTreeMap<NodeId, LastContact>,
-    /// Members to re-evaluate at the next refresh, because information held outside foca (such as a leave message) may
-    /// have changed their status.
+    /// Members whose status must be recomputed when this table is next synchronised with the SWIM library (foca). They
+    /// are affected by something that foca does not know about, such as a leave message.
     outdated: BTreeSet<NodeId>,
     /// Number of stale entries that incremental updates missed and a full audit found.
     stale_entries: u64,
@@ -84,7 +85,8 @@ impl MemberTable {
         }
     }
 
-    /// Synchronises with foca the entries in `touched` and those marked as outdated. `own` is this node's status.
+    /// Updates the member table from the SWIM library (foca). Only members that may have changed are updated: those in
+    /// `touched`, and those marked as outdated here. `own` is this node's status.
     pub(super) fn refresh(
         &mut self,
         touched: Option<TouchedMembers>,
@@ -153,8 +155,8 @@ impl MemberTable {
         refreshed
     }
 
-    /// Returns the current state of the members selected by `among`, according to foca. Skips this node's identities
-    /// from earlier starts and rejoins, which foca also lists.
+    /// Reads from the SWIM library (foca) the current state of each member for which `among` returns true. foca also
+    /// lists this node's own earlier identities, which are skipped.
     fn observe(
         &self,
         among: impl Fn(&NodeId) -> bool,
@@ -206,7 +208,7 @@ impl MemberTable {
         }
     }
 
-    /// Records a change to a member that is visible to readers of the view.
+    /// Records that a member has changed in a way that API clients can see, which increases the member table's version.
     fn record_change(&mut self, id: NodeId) {
         let stamp = self.records.get(&id).map(|record| record.stamp());
         self.entries.record_change(id, stamp);
@@ -220,8 +222,8 @@ impl MemberTable {
         }
     }
 
-    /// Returns how long ago this generation (start or rejoin) of a member failed or left. Returns zero if it is active
-    /// or not in the view, such as an earlier generation of this node.
+    /// Returns how long ago `peer` failed or left. Returns zero if it is active, or if the table has no member with
+    /// exactly this identity.
     pub(super) fn absent_for(&self, peer: &Peer, now: Instant) -> Duration {
         self.entries.absent_since(peer).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
@@ -232,7 +234,8 @@ impl MemberTable {
         self.entries.backdate_absence(id, since)
     }
 
-    /// Drops the metadata, proofs and leave messages of non-members once too many have accumulated.
+    /// Drops the metadata, signed addresses and leave messages of nodes that are not members, once too many have
+    /// accumulated.
     pub(super) fn prune_non_members(&mut self) {
         let entries = &self.entries;
         let limit = 2 * entries.len() + MIN_NON_MEMBERS;
@@ -265,7 +268,8 @@ impl MemberTable {
         self.left.values()
     }
 
-    /// Returns true if the node's own signature proves the start time and address in `peer`.
+    /// Returns true if the node itself has signed the start time and address in `peer`, so that another node cannot
+    /// have forged them.
     pub(super) fn is_proven(&self, peer: &Peer) -> bool {
         self.records.get(&peer.id).is_some_and(|record| record.life().proves(peer))
             || self.proofs.get(&peer.id).is_some_and(|proof| proof.proves(peer))
@@ -355,9 +359,9 @@ impl MemberTable {
         if self.liveness(peer).is_active() { self.member_state(&peer.id) } else { None }
     }
 
-    /// Decides whether an update about another node is passed to foca, dropped as redundant, or handled as a failure
-    /// declaration. Filtering matters because foca scans all members for each update, and most updates in a datagram
-    /// contain nothing new.
+    /// Decides what to do with a received membership update about another node: pass it to the SWIM library (foca),
+    /// drop it because it says nothing new, or check its claim that an active member has failed. Most updates say
+    /// nothing new, and dropping them saves foca a scan of all members for each.
     pub(super) fn classify_update(&self, update: &MemberState) -> UpdateDisposition {
         let known = self.liveness(&update.peer);
         if update.status == SwimStatus::Down && known.is_active() {
@@ -418,8 +422,8 @@ impl MemberTable {
         self.heard.values().copied()
     }
 
-    /// Returns true if metadata with this stamp is newer than what is stored for `owner`. Always false for this node,
-    /// which alone writes its own metadata.
+    /// Returns true if version `stamp` of the metadata of node `owner` is newer than the stored one. Always false if
+    /// `owner` is this node (`me`), because only this node writes its own metadata.
     pub(super) fn wants_record(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
         owner != me && self.records.get(&owner).is_none_or(|known| known.stamp() < stamp)
     }
@@ -472,7 +476,7 @@ impl MemberTable {
         self.entries.iter().map(|(id, entry)| (*id, entry.hash))
     }
 
-    /// Returns the view's version, which increases with each visible change.
+    /// Returns the member table's version number, which increases with each change that API clients can see.
     pub(super) fn index(&self) -> u64 {
         self.entries.index()
     }

@@ -81,8 +81,9 @@ pub enum Event {
     KeysAnswered(KeysId, Vec<MemberKeys>),
     /// The leave message has been disseminated, so the process may exit.
     Left,
-    /// Another process has used this node's key for a start that this node's persistent state does not know: the state
-    /// directory was copied or rolled back. Holds true if that process is known to be running.
+    /// Another process has run with this node's key, and this node's state directory has no record of that run. The
+    /// directory must have been copied or restored from a backup. The flag is true if that process is known to be still
+    /// running.
     ForeignLife(bool),
     /// Another process uses this node's id. Of the two, the one that started later stops gossiping.
     DuplicateId {

@@ -44,8 +44,8 @@ pub struct Settings {
     pub addr: SocketAddr,
     /// The epoch (start timestamp) of this run, which must already be persisted.
     pub epoch: Epoch,
-    /// The previous run's epoch (start timestamp), from persistent state. Seeing a later one means that another process
-    /// used this node's key, or that the state was rolled back.
+    /// The start timestamp (epoch) of this node's previous run, as saved on disk. If peers know of a run between that
+    /// one and this one, another process has used this node's key or the state directory was restored from a backup.
     pub former: Option<Epoch>,
     /// Metadata of this node.
     pub metadata: Metadata,

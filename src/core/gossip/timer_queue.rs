@@ -18,7 +18,7 @@ pub(super) enum TimerEvent {
     Swim(SwimTimer),
     /// Dials the next batch of addresses in the current join round.
     NextJoinBatch,
-    /// Starts a new join round if this node is alone.
+    /// Starts a new attempt to join the cluster, if this node has no other active members.
     JoinRound,
     /// Dials one failed member, or one seed that is not a member.
     Heal,
@@ -30,7 +30,7 @@ pub(super) enum TimerEvent {
     Exchange(SocketAddr),
     /// Checks whether the suspicion of this member has timed out.
     ReviewSuspicion(NodeId),
-    /// Ends the time that a member has to refute another node's failure declaration.
+    /// Marks a member as failed on another node's word, unless the member has refuted the claim by now.
     ApplyDeclaration {
         /// The member that was declared failed.
         accused: Peer,
@@ -65,8 +65,8 @@ pub(super) enum TimerEvent {
 pub(super) struct SyncScheduleId(pub(super) u32);
 
 impl TimerEvent {
-    /// Returns the priority among timers due at the same instant, lowest first. The SWIM engine requires a probe's
-    /// indirect stage to run before the next probe, even if both are late.
+    /// Returns the order in which timers that are due at the same instant run, lowest first. The SWIM engine requires
+    /// that a probe's ack timeout runs before the next probe starts, even if both timers are late.
     fn priority(&self) -> u8 {
         match self {
             Self::Swim(SwimTimer::AckTimeout { .. }) => 0,
@@ -182,8 +182,9 @@ impl GossipTimers {
         self.queue.pop_due(now)
     }
 
-    /// Postpones all timers that match `selects` to a common deadline, so that they share one wake-up. The deadline is
-    /// the latest of theirs, but no earlier than `from` plus a random fraction of `spread`.
+    /// Postpones all timers for which `selects` returns true to one common deadline, so that the process wakes up only
+    /// once for them. That deadline is `from` plus a random part of `spread`, or the latest of their current deadlines
+    /// if that is later.
     pub(super) fn postpone(
         &mut self,
         selects: impl Fn(&TimerEvent) -> bool,
@@ -198,8 +199,8 @@ impl GossipTimers {
         ticks.into_iter().for_each(|(_, tick)| self.queue.schedule(at, tick));
     }
 
-    /// Brings all timers that match `selects` forward to `at`. Earlier deadlines are kept, because their lateness
-    /// reveals a process pause.
+    /// Moves all timers for which `selects` returns true to `at`, if they are due later. Timers that are due earlier
+    /// are left alone, because an overdue timer is how a process pause is detected.
     pub(super) fn bring_forward(&mut self, selects: impl Fn(&TimerEvent) -> bool, at: Instant) {
         self.queue.take(selects).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
     }

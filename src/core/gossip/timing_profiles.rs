@@ -14,13 +14,15 @@ pub struct Timing {
     /// 60 ms of scheduling delay in virtual machines. It is at most a third of the probe period, so that indirect acks
     /// arrive in time.
     pub probe_rtt: Duration,
-    /// Timeout of a confirmed suspicion. Together with the probe period that precedes a suspicion, it must exceed any
-    /// pause that should not count as a failure. In SWIM and memberlist it grows with the cluster, because a rumour has
-    /// to reach the suspect. Here it is constant, because each accuser repeatedly notifies the suspect directly and
-    /// receives the refutation.
+    /// How long a suspected member has to refute before it is declared failed, once other members have confirmed the
+    /// suspicion. This plus one probe period must exceed any pause that should not count as a failure.
+    ///
+    /// Unlike in SWIM and memberlist, it does not grow with the cluster, because the suspect is notified directly
+    /// instead of through gossip.
     pub suspicion: Duration,
-    /// Timeout of a confirmed suspicion if the suspect's host also accepts no TCP connection for this long. The host of
-    /// a stalled process still accepts connections, so this only has to outlast network and whole-machine outages.
+    /// The suspicion timeout that applies if other members confirm the suspicion and TCP connections to the suspect's
+    /// host also time out. It only has to outlast brief network and machine outages, because the host of a merely
+    /// stalled process still accepts connections.
     pub unreached: Duration,
     /// Interval between gossip rounds, each of which sends rumours to three members.
     pub gossip_period: Duration,
@@ -31,7 +33,8 @@ pub struct Timing {
     pub heal_period: Duration,
     /// Backoff between join rounds while this node has no other members.
     pub join_backoff: Backoff,
-    /// Delay before a join round dials its next batch of addresses, which is twice as large.
+    /// Delay before an attempt to join the cluster dials more addresses. Each batch of addresses is twice as large as
+    /// the previous one.
     pub widen_after: Duration,
     /// Time after which a failed member is removed from the member table.
     pub reap_failed: Duration,
@@ -92,14 +95,15 @@ impl Timing {
         self.suspicion / 3
     }
 
-    /// Returns the time that a member has to refute after its host refused connections from two nodes: enough for a
-    /// notification and its reply.
+    /// Returns the short time that a suspected member gets to refute when there is strong evidence that it has failed,
+    /// such as its host refusing connections from two nodes. It is enough for one notification and the reply.
     pub(super) fn refute_timeout(&self) -> Duration {
         self.gossip_period * 3 / 2
     }
 
-    /// Returns the time without any incoming message after which a node that has members considers itself isolated.
-    /// Each probe period brings a ping and an ack; at 50% loss, eight periods with neither occur once in a thousand.
+    /// Returns how long a node must receive no messages at all before it considers itself cut off from the other
+    /// members. It is eight probe periods: even at 50% packet loss, so long a silence happens by chance only once in a
+    /// thousand.
     pub(super) fn isolation_timeout(&self) -> Duration {
         self.probe_period * 8
     }
@@ -115,10 +119,11 @@ impl Timing {
     }
 }
 
-/// Returns how many times each node retransmits a rumour. A rumour sent `x` times misses a given node with probability
-/// about `e^-x`, so reaching all `N` nodes takes more than `2 ln N` transmissions; five more allow for packet loss. The
-/// SWIM engine's default leaves 6 of 1,000 nodes unaware of a join. The count is fixed when a rumour is queued, so the
-/// size is taken to be at least 30 in case the cluster is about to grow.
+/// Returns how many times each node retransmits a rumour in a cluster of `size` nodes: `2 ln N`, plus five to allow for
+/// packet loss. The size is taken to be at least 30, in case the cluster grows while the rumour is queued.
+///
+/// A rumour sent `x` times misses a given node with probability about `e^-x`. The SWIM engine's default count is too
+/// low: it leaves 6 of 1,000 nodes unaware of a join.
 pub(super) fn transmissions(size: usize) -> NonZeroU8 {
     let size = f64::from(u32::try_from(size.max(30)).unwrap_or(u32::MAX));
     // At most 2 ln 2^32 + 5 = 50.

@@ -6,15 +6,16 @@ use crate::node::{MAX_TAGS, NodeId, Tags};
 
 const TAG: &str = "former_id";
 
-/// Returns the pre-migration id from a member's tags, if there is a valid one.
+/// Returns the id that a member had before its state file was migrated to key-derived ids, read from its `former_id`
+/// tag. Returns `None` if the tag is missing or invalid.
 pub fn of(tags: &Tags) -> Option<NodeId> {
     let (_, value) = tags.iter().find(|(key, _)| key.as_str() == TAG)?;
     value.parse().ok().filter(|id: &NodeId| id.is_legacy())
 }
 
-/// Returns the current id of the member that had `id` before its migration, or `id` itself if there is no unique match.
-/// Each item of `members` is an id, its tags and whether it is active. If several members match, only active ones are
-/// considered.
+/// Translates an old node id, from before the migration to key-derived ids, into the member's current id. Returns `id`
+/// unchanged unless exactly one member has it as its `former_id` tag; if several do, only active ones count. Each item
+/// of `members` is a member's id, its tags and whether it is active.
 pub fn resolve_among<'a>(members: impl Iterator<Item = (NodeId, &'a Tags, bool)>, id: NodeId) -> NodeId {
     let mut found: Vec<_> = members.filter(|(_, tags, _)| id.is_legacy() && of(tags) == Some(id)).collect();
     if found.len() > 1 {
@@ -23,12 +24,14 @@ pub fn resolve_among<'a>(members: impl Iterator<Item = (NodeId, &'a Tags, bool)>
     if let [(only, ..)] = found[..] { only } else { id }
 }
 
-/// Calls [`resolve_among`] with all members.
+/// Translates an old node id, from before the migration to key-derived ids, into the member's current id. Calls
+/// [`resolve_among`] with all members.
 pub fn resolve(membership: &Membership, id: NodeId) -> NodeId {
     resolve_among(membership.members.values().map(|it| (it.id, &it.tags, it.status.is_active())), id)
 }
 
-/// Calls [`resolve`] for an argument that may be an id or a name.
+/// Translates an old node id, given as text, into the member's current id with [`resolve`]. Any other text, such as a
+/// node name, is returned unchanged.
 pub fn resolve_text(membership: &Membership, text: &str) -> String {
     text.parse().map_or_else(|_| text.to_owned(), |id| resolve(membership, id).to_string())
 }

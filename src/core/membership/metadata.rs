@@ -14,7 +14,7 @@ pub struct Metadata {
     pub name: NodeName,
     /// The node's role: server or observer.
     pub role: Role,
-    /// The number of founders that the node is configured to expect (`--bootstrap-expect`).
+    /// The number of servers that the node expects to form the initial cluster (`--bootstrap-expect`).
     pub expect: Option<NonZeroU16>,
     /// The addresses of the node's local server.
     pub endpoints: Endpoints,
@@ -37,21 +37,23 @@ pub struct BootstrapSummary {
     pub attestation: Attestation,
     /// Whether the node's local server is up, judging by its heartbeats; `None` if unknown.
     pub server_up: Option<bool>,
-    /// Digest of the node's list of founders, if it is configured with an explicit list.
+    /// Digest of the list of servers that should form the initial cluster, if the node is configured with an explicit
+    /// list.
     pub named: Option<u64>,
-    /// Digest of the node's replicated bootstrap state; `None` if that is empty.
+    /// Digest of the bootstrap data that nodes replicate to each other, so that peers can tell whether their copies
+    /// differ; `None` if the node has no such data.
     pub knowledge: Option<u64>,
-    /// True if the node has voted in a bootstrap under this cluster name, or may do so during the current run of its
-    /// agent.
+    /// True if the node may be a participant in the Paxos vote on this cluster's initial members: it has already voted,
+    /// or it may vote before its agent next restarts.
     pub may_vote: bool,
-    /// True if the node has voted in a bootstrap under this cluster name. Such a vote still counts after the node has
-    /// left.
+    /// True if the node has taken part in the Paxos vote on this cluster's initial members. Its vote still counts after
+    /// the node has left.
     pub has_voted: bool,
 }
 
 impl Default for BootstrapSummary {
-    /// Returns the summary assumed for a node that has published none. To be safe, such a node is assumed to have
-    /// voted.
+    /// Returns the bootstrap summary assumed for a node that has not published one. It says that the node has voted on
+    /// the initial cluster, because overlooking a vote would be unsafe.
     fn default() -> Self {
         Self {
             cluster_id: None,

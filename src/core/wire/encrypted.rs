@@ -65,7 +65,8 @@ const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 const _: () = assert!(MAX_PAYLOAD - 20 + OVERHEAD <= MAX_DATAGRAM);
 const _: () = assert!(OVERHEAD <= 45);
 
-/// The keyring and boot id that an agent needs to encrypt gossip.
+/// What an agent needs to encrypt gossip: the keys, and a random id for this run of the process, which keeps nonces
+/// unique.
 #[derive(Debug, Clone)]
 pub struct Encryption {
     /// The gossip encryption keys.
@@ -93,8 +94,9 @@ pub(super) struct Sealer {
     boot: BootId,
     /// Number of the last packet sent.
     sent: u64,
-    /// Lowest number of our own packets that an unknown sender may quote as proof of freshness. Earlier packets predate
-    /// the last eviction from the replay table.
+    /// The oldest of this process's packet numbers that a new sender may include in a request to prove that the request
+    /// is not a replay. It is raised whenever a sender is evicted from the replay table, so that the evicted sender's
+    /// old requests cannot be replayed.
     min_fresh_number: u64,
     replay_windows: ReplayWindows,
 }
@@ -209,20 +211,21 @@ impl Sealer {
         })
     }
 
-    /// See [`ReplayWindows::check_and_mark`].
+    /// Checks whether a packet is a replay, and marks it as seen. See [`ReplayWindows::check_and_mark`].
     pub(super) fn check_and_mark(&mut self, packet: PacketId) -> Freshness {
         self.replay_windows.check_and_mark(packet)
     }
 
-    /// See [`ReplayWindows::admit`]. If this evicts a sender, our earlier packets no longer count as proof of
-    /// freshness.
+    /// Starts replay protection for the sender of `packet`; see [`ReplayWindows::admit`]. If that evicts another sender
+    /// from the table, requests from unknown senders must from then on include a newer packet id of this process, so
+    /// that the evicted sender's requests cannot be replayed.
     pub(super) fn admit(&mut self, packet: PacketId) {
         if self.replay_windows.admit(packet).is_some() {
             self.min_fresh_number = self.sent + 1;
         }
     }
 
-    /// See [`super::Wire::admit_request`].
+    /// Checks that a TCP request is not a replay. See [`super::Wire::admit_request`].
     pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> ReplayCheck<'a> {
         let Some((proof, request_payload)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
             return ReplayCheck::PossibleReplay;
@@ -277,7 +280,8 @@ impl Gate {
     }
 }
 
-/// Returns the nonce and associated data for a long frame's header tag, which proves that the sender has the key.
+/// Returns the nonce and associated data for the extra authentication tag at the start of a large TCP frame. That tag
+/// lets the receiver check that the sender has the key before it reads the rest.
 fn header_tag_input(packet_id: PacketId, associated: &[u8], length: usize) -> (XNonce, Vec<u8>) {
     let mut nonce = packet_id.nonce();
     nonce[BOOT_ID_LEN] = 1;

@@ -20,15 +20,15 @@ pub const MAX_DATAGRAM: usize = 1232;
 pub(super) const CHECKSUM_LEN: usize = 4;
 /// Maximum overhead of the unencrypted envelope: four header bytes, the longest cluster name and the checksum.
 pub(super) const MAX_PLAIN_ENVELOPE: usize = 4 + 32 + CHECKSUM_LEN;
-/// Maximum datagram payload. It does not depend on the cluster name, so all agents agree on it. The encrypted envelope
-/// is five bytes longer than the largest unencrypted one, but still fits because every SWIM message is shortened by
-/// twenty bytes before it is wrapped.
+/// Maximum payload of a datagram, in bytes. It allows for the longest cluster name, so it is the same for all agents.
+/// Encryption adds five more bytes of overhead than is allowed for here. The datagram still fits, because each SWIM
+/// message is shortened by twenty bytes before it is sent.
 pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - MAX_PLAIN_ENVELOPE;
 /// Maximum size of a TCP frame: enough for the full state of 10,000 members with 500 bytes of metadata each.
 pub const MAX_FRAME: usize = 8 << 20;
 
-/// Length at which an encrypted frame counts as long. A long frame proves in its first bytes that the sender has the
-/// key, so no more than this is read from an unauthenticated peer. Nearly all frames are shorter.
+/// Size threshold for encrypted TCP frames, in bytes. A longer frame must prove in its first bytes that the sender has
+/// the key, so no more than this is ever read from an unauthenticated peer. Nearly all frames are shorter.
 pub const LONG_FRAME: usize = 4 << 10;
 
 /// The kind of a packet.
@@ -42,11 +42,12 @@ pub enum Kind {
     Request = 3,
     /// A TCP frame with a response.
     Reply = 4,
-    /// A TCP frame that rejects a request from another cluster; its envelope names the responder's cluster. With
-    /// encryption, it is instead a query for the cluster name, or the response that contains it.
+    /// A TCP frame that tells a peer that it has reached another cluster. Without encryption, it rejects a request and
+    /// names the responder's cluster. With encryption, the same kind is used both to ask for the cluster name and to
+    /// answer.
     Refusal = 5,
-    /// A TCP frame with a freshness challenge: the request may be a replay, so the sender must repeat it and quote this
-    /// frame's id.
+    /// A TCP frame that rejects a request as a possible replay. The requester must send the request again and include
+    /// this frame's packet id, which proves that the request is new.
     Challenge = 6,
 }
 

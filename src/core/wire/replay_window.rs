@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::packet_id::{BootId, PacketId};
 
-/// Size of the replay window: how far a packet's number may lag behind the highest seen from its sender. A sender
-/// numbers its packets to all members in one sequence, so this covers ten seconds at a hundred packets per second, or a
-/// burst to every member of a large cluster.
+/// Size of the replay window: a packet is rejected if its number is this far behind the highest seen from its sender.
+/// The window is large because a sender uses one sequence for its packets to all members. It covers ten seconds at a
+/// hundred packets per second, or a burst to every member of a large cluster.
 const WINDOW: u64 = 1024;
 const WORDS: usize = (WINDOW / 64) as usize;
 /// Maximum number of senders tracked. Each start of each member counts as one sender, and only holders of a gossip key

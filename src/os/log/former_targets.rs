@@ -48,8 +48,9 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::watchdog", "chronik_agent::os::watchdog"),
 ];
 
-/// Returns `levels` with an added entry for each moved module that it names by its former path. As in any filter, the
-/// longest matching prefix applies.
+/// Adapts a log filter that uses old module paths, so that it keeps working after modules were renamed. Returns
+/// `levels` plus an entry for the current path of each renamed module that the filter matches. The longest matching
+/// prefix determines the level.
 pub(super) fn translate(levels: &Targets) -> Targets {
     let moved = MOVED.iter().filter_map(|(former, current)| {
         let matching =

@@ -56,9 +56,9 @@ impl LogDestination {
         )
     }
 
-    /// Detects the destination from the environment. `JOURNAL_STREAM` must match `device`, because child processes
-    /// inherit it even if their standard error is redirected (systemd.exec(5)). `NO_COLOR` applies if it is not empty
-    /// (no-color.org).
+    /// Detects where standard error goes, from the values of `JOURNAL_STREAM`, `NO_COLOR` and `TERM`. It is the systemd
+    /// journal only if `JOURNAL_STREAM` equals `device`, which identifies standard error; the variable alone is not
+    /// enough, because child processes inherit it (systemd.exec(5)). A non-empty `NO_COLOR` disables colours.
     fn from_environment(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
         if !journal.is_empty() && journal == device {
             Self::Journal

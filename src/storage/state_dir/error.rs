@@ -71,7 +71,7 @@ pub enum StateError {
 }
 
 impl StateError {
-    /// Returns the reason to report for why this error stops the node from voting in bootstrap.
+    /// Converts this error into the explanation, shown to operators, of why the node does not vote in bootstrap.
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Former { .. } => Reason::OldRecord,

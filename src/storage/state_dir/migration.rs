@@ -44,8 +44,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// Returns the parsed and the raw content of the node's state file, if it is valid and in the `record 1` format.
-    /// [`Self::node`] reports anything else.
+    /// Reads the node's state file for migration, and returns its parsed content and its raw bytes. Returns `None`
+    /// unless the file is valid and in the old `record 1` format; errors are left for [`Self::node`] to report.
     pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
         let bytes =
             fs::read(self.file("node")).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;

@@ -7,10 +7,11 @@ use crate::{
     node::NodeId,
 };
 
-/// Maximum number of concurrent confirmation probes, and of requesters remembered for each.
+/// Maximum number of suspected members that this node probes at once on behalf of other nodes. It also limits the
+/// number of requesting nodes remembered per probe.
 const MAX_CONFIRM_PROBES: usize = 64;
 
-/// A confirmation probe of one suspected member.
+/// A probe of a suspected member, which other nodes asked this node to run in order to confirm their suspicion.
 #[derive(Debug)]
 pub(super) struct ConfirmProbe {
     pub(super) accused: Peer,

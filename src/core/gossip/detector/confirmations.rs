@@ -11,11 +11,11 @@ use crate::{
     node::NodeId,
 };
 
-/// Number of accusers of one member that are gossiped on: `CONFIRMATIONS`, plus one because a suspecting node does not
-/// count itself.
+/// Number of nodes that must be known to suspect a member before further such reports are no longer gossiped. It is one
+/// more than `CONFIRMATIONS`, because a node cannot confirm its own suspicion.
 const MAX_FORWARDED: usize = CONFIRMATIONS + 1;
-/// Upper bound on accusers kept per member, so that a hostile member cannot grow the table: `MAX_FORWARDED` for each
-/// kind of evidence.
+/// Maximum number of suspicion reports stored about one member, so that a hostile node cannot grow the table without
+/// limit. It allows `MAX_FORWARDED` reports for each of the two kinds of evidence: no response, and connection refused.
 const MAX_ACCUSERS: usize = 2 * MAX_FORWARDED;
 
 /// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
@@ -30,8 +30,8 @@ impl Confirmations {
         all.filter(move |accusation| accusation.accused == *accused && accusation.incarnation >= incarnation)
     }
 
-    /// Returns the evidence from each node that suspects this generation (start or rejoin) of the member at
-    /// `incarnation` or later.
+    /// Returns the evidence reported by each node that suspects `accused` at `incarnation` or later. Reports from
+    /// before the member's last restart or rejoin are ignored.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
         self.of(accused, incarnation).map(|accusation| accusation.evidence).collect()
     }
@@ -43,8 +43,8 @@ impl Confirmations {
         self.of(&accusation.accused, accusation.incarnation).filter(is_as_strong).count() >= MAX_FORWARDED
     }
 
-    /// Stores another node's report that it suspects a member in its current generation (latest start or rejoin). For
-    /// each accuser, keeps the one with the highest incarnation and then the strongest evidence.
+    /// Stores another node's report that it suspects a member. Only one report is kept per reporting node and member:
+    /// the one with the highest incarnation and, among those, the strongest evidence.
     pub(super) fn insert(&mut self, accusation: Accusation) {
         let weight = |accusation: &Accusation| (accusation.incarnation, accusation.evidence);
         let accusers = self.by_accused.entry(accusation.accused.id).or_default();

@@ -10,30 +10,30 @@ use crate::{gossip::members::MemberTransition, membership::MemberStatus, node::N
 
 /// Number of penalty points within `FLAP_WINDOW` at which a member is marked as degraded.
 const DEGRADED_POINTS: usize = 3 * DISTURBANCE_POINTS;
-/// Penalty points for a disturbance (a suspicion, failure or return from failure) that this node observed. A process
-/// that is paused for 2 s out of every 2.25 s causes four or five disturbances in ten seconds; packet loss alone causes
-/// only an occasional one.
+/// Penalty points that a member gets each time this node sees it become suspect, fail, or return from failure. A member
+/// that collects enough points is marked as degraded. A suspicion that was refuted before this node learnt of it scores
+/// only one point.
 ///
-/// A suspicion that was refuted before this node learnt of it scores one point. With a disturbance worth 1, 3 or 4
-/// points, all ten nodes of a cluster mark a barely responsive member as degraded after about 2.4, 4.2 or 5 s, and at
-/// 25 % packet loss healthy members are marked 45, 8 or 4 % of the time.
+/// The value trades detection speed against false alarms. In a ten-node cluster, values of 1, 3 and 4 mark a barely
+/// responsive member after about 2.4, 4.2 and 5 s. At 25 % packet loss, they mark healthy members 45, 8 and 4 % of the
+/// time.
 const DISTURBANCE_POINTS: usize = 4;
-/// Window over which penalty points are counted. It is also how long a member stays degraded after its last
-/// disturbance.
+/// Sliding window over which a member's penalty points for flapping are counted. A flapping member also stays marked as
+/// degraded for this long after it last got points.
 const FLAP_WINDOW: Duration = Duration::from_secs(15);
-/// How long a member keeps its extended suspicion timeout after it was wrongly declared failed, or would have been
-/// without the extension. This exceeds the 40 s cycle of outages in the Rapid paper's experiments. After a minute
-/// without an outage, the member's failure is detected as quickly as any other's.
+/// How long a member gets a longer suspicion timeout after it was wrongly declared failed. The period restarts whenever
+/// only the longer timeout saves the member from being declared failed again. It is long enough to cover outages that
+/// recur every 40 s, as in the experiments of the Rapid membership paper.
 const EXTENSION_PERIOD: Duration = Duration::from_secs(60);
-/// Suspicion timeout multiplier after one false failure. Three times the minimum timeout exceeds the two seconds for
-/// which failing machines and overloaded processes commonly hang.
+/// Factor by which a member's suspicion timeout grows after the member was wrongly declared failed once. The timeout
+/// then outlasts the two seconds for which failing machines and overloaded processes commonly hang.
 const TIMEOUT_FACTOR: u32 = 3;
-/// Number of false failures, each within `EXTENSION_PERIOD` of the last, at which the largest suspicion timeout
-/// multiplier (`MAX_TIMEOUT_FACTOR`) applies.
+/// Number of times that a member must be wrongly declared failed before its suspicion timeout is multiplied by
+/// `MAX_TIMEOUT_FACTOR`. The count restarts if `EXTENSION_PERIOD` passes without such a mistake.
 const REPEAT_THRESHOLD: u32 = 2;
-/// Suspicion timeout multiplier after repeated false failures. With a dozen members, the timeout then exceeds the 20 s
-/// outages in the Rapid paper's experiments. The member is shown as suspect meanwhile, and refused connections still
-/// end the suspicion quickly.
+/// Factor by which a member's suspicion timeout grows after the member was wrongly declared failed repeatedly. With a
+/// dozen members, the timeout then outlasts a 20 s outage, as used in the Rapid membership paper's experiments. A real
+/// crash is still detected quickly, because the host then refuses connections.
 const MAX_TIMEOUT_FACTOR: u32 = 30;
 
 #[derive(Debug, Default)]
@@ -41,15 +41,16 @@ struct FlapHistory {
     /// Time of each penalty point, newest first.
     points: VecDeque<Instant>,
     degraded_until: Option<Instant>,
-    /// Time at which the member last returned from a false failure, or avoided one only through its extended timeout.
+    /// The last time that the member came back after being wrongly declared failed, or was saved from that only by its
+    /// extended suspicion timeout.
     last_false_failure: Option<Instant>,
-    /// Number of false failures since the member last had the normal suspicion timeout.
+    /// Number of times that the member was wrongly declared failed since it last had the normal suspicion timeout.
     false_failures: u32,
 }
 
 impl FlapHistory {
-    /// Adds the penalty points for one disturbance. If the member is already degraded, any disturbance extends that
-    /// period, because in a large cluster each node observes only some of them.
+    /// Adds the penalty points for one suspicion, failure or return from failure. If the member is already marked as
+    /// degraded, one such event is enough to prolong that, because in a large cluster each node sees only some of them.
     fn add_disturbance(&mut self, now: Instant) {
         self.add_points(DISTURBANCE_POINTS, now);
         if self.degraded_until.is_some_and(|until| now < until) {
@@ -76,9 +77,11 @@ pub(super) struct FlapDetector {
 }
 
 impl FlapDetector {
-    /// Records a change in a member's state. `confirmed` is the timeout of a suspicion that two other members have
-    /// confirmed. Returns the time until which the member is degraded, if this change may have started or extended that
-    /// period.
+    /// Records a change in a member's state, in order to detect flapping. If the member is flapping and this change
+    /// counted against it, returns the time until which it is marked as degraded.
+    ///
+    /// `confirmed` is the suspicion timeout that applies once two other members have confirmed a suspicion. A
+    /// refutation that takes longer counts as late.
     pub(super) fn record_change(
         &mut self,
         change: &MemberTransition,
@@ -104,9 +107,11 @@ impl FlapDetector {
         if disturbed || late || unseen > 0 { self.degraded_until(id, now) } else { None }
     }
 
-    /// Records a status change within one run of a member's process, and returns true if it counts as flapping.
-    /// `renewed` means that the member has rejoined under a new gossip identity, which implies that it was declared
-    /// failed even if this node never saw the declaration.
+    /// Records a change in a member's status, and returns true if it counts as flapping: the member became suspect,
+    /// failed, or returned from failure.
+    ///
+    /// `renewed` is true if the member has rejoined without restarting. That counts as a return from failure even if
+    /// this node never saw it fail, because a member rejoins only after being declared failed.
     fn record_status(
         &mut self,
         id: NodeId,
@@ -134,9 +139,9 @@ impl FlapDetector {
         true
     }
 
-    /// Records a refutation so late that the member would have been declared failed had two others confirmed the
-    /// suspicion. This counts as a separate disturbance and keeps an extended suspicion timeout in effect. Timely
-    /// refutations, which are typical of occasional packet loss, do not extend the timeout.
+    /// Penalises a member that refuted a suspicion so late that it would have been declared failed if two other members
+    /// had confirmed the suspicion. If the member has an extended suspicion timeout, the extension is renewed. Timely
+    /// refutations do not renew it, because occasional packet loss causes those too.
     fn record_late_refutation(&mut self, id: NodeId, now: Instant) {
         let is_extended = self.timeout_factor(id, now) > 1;
         let history = self.members.entry(id).or_default();
@@ -146,8 +151,9 @@ impl FlapDetector {
         }
     }
 
-    /// Adds penalty points for suspicions that a member refuted before this node learnt of them. Their times are
-    /// unknown, so one batch is capped below the threshold for degraded.
+    /// Adds one penalty point for each suspicion that a member refuted before this node heard of it. The suspicions may
+    /// have been spread over a long time, so one call never adds enough points to mark the member as degraded by
+    /// itself.
     fn record_unseen_suspicions(&mut self, id: NodeId, suspicions: u16, now: Instant) {
         let points = usize::from(suspicions).min(DEGRADED_POINTS - 1);
         self.members.entry(id).or_default().add_points(points, now);
@@ -179,9 +185,9 @@ impl FlapDetector {
     }
 }
 
-/// Returns the number of suspicions that a member refuted between two observations without this node seeing them. In a
-/// large cluster most suspicions are refuted before they reach a given node, but each refutation increments the
-/// incarnation, which the member includes in every message.
+/// Returns how many suspicions a member refuted between `before` and `after` that this node never heard of. The count
+/// is derived from the member's incarnation number, which each refutation increments. In a large cluster, most
+/// suspicions are refuted before they reach any given node.
 fn count_unseen_refutations(MemberTransition { before, after }: &MemberTransition) -> u16 {
     use MemberStatus::{Alive, Suspect};
     let refuted = after.incarnation.saturating_sub(before.incarnation);

@@ -23,8 +23,9 @@ pub(super) struct OneWayDetector {
 }
 
 impl OneWayDetector {
-    /// Returns the current probe's target if it missed the probe but is still sending messages. Logs when a member
-    /// becomes unreachable or reachable again.
+    /// Checks the current probe for one-way connectivity. Returns the target's id if it has not answered the probe
+    /// although its own messages still arrive. Logs when a member becomes unreachable in this way, and when it
+    /// recovers.
     pub(super) fn check_probe(&mut self, probes: &mut Probes, context: &GossipContext<'_>) -> Option<NodeId> {
         if let Some((id, _)) = probes.answered_target()
             && self.record_ack(&id)
@@ -47,9 +48,9 @@ impl OneWayDetector {
         Some(target.id)
     }
 
-    /// Returns true if a message from the target has arrived since the probe was sent at `sent`. For a member already
-    /// known to be unreachable, somewhat older messages count too, because in a large cluster each node rarely hears
-    /// from it.
+    /// Returns true if a message from `target` has arrived since this node probed it at `sent`. If the target is
+    /// already known to send but not receive, a somewhat older message also counts, because in a large cluster its
+    /// messages reach this node only rarely.
     pub(super) fn is_still_sending(&self, target: &Peer, sent: Instant, context: &GossipContext<'_>) -> bool {
         let window = if self.is_unreachable(&target.id) {
             self.window(context.size(), context.timing)

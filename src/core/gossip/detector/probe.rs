@@ -40,9 +40,11 @@ const SCHEDULING_SLACK: Duration = Duration::from_millis(60);
 /// Allowance for delay before a probe is retried over TCP and indirectly. It is small because a premature retry only
 /// costs a connection.
 const RETRY_SLACK: Duration = Duration::from_millis(10);
-/// Maximum number of answered indirect probes remembered. Each is needed only for a fraction of a probe period.
+/// Maximum number of entries in the set of probes that this node ran for other nodes and that were answered. Each entry
+/// is needed only for a fraction of a probe period.
 const MAX_RELAYED: usize = 128;
-/// Fraction of the probe timeout after which an indirect prober sends its nack, so that the nack arrives in time.
+/// Fraction of the probe timeout after which a node that probes on another node's behalf reports "no response" (a
+/// nack). It is below 1 so that the nack arrives before the requester's own timeout.
 const NACK_AFTER: f64 = 0.8;
 /// Weight of a new sample in a member's smoothed round-trip time, as in TCP (RFC 6298).
 const GAIN: f64 = 0.125;
@@ -102,7 +104,8 @@ pub(super) enum SwimProbeOutcome {
     Answered,
     /// No response arrived, either directly or indirectly.
     Failed {
-        /// Number of indirect probers that did not even send a nack; `None` if no indirect probe was requested.
+        /// Number of members that were asked to probe the target and sent nothing back, not even a nack ("no response
+        /// from the target"). `None` if no member was asked.
         silent_helpers: Option<u32>,
     },
 }
@@ -227,8 +230,8 @@ impl Probes {
         }
     }
 
-    /// Tracks an indirect probe run for another node. Schedules a nack, which shows the requester that this node is
-    /// reachable even if the target does not respond.
+    /// Tracks a probe that this node runs on another node's behalf (SWIM's indirect probe). If the target stays silent,
+    /// a timer sends the requester a nack, which tells the requester that its own network connection works.
     pub(super) fn relay(&mut self, header: &SwimHeader, timing: &Timing, out: &mut Vec<Action>) {
         if let MessageType::PingReq { target, probe_number: number } = header.message {
             let wait = self.timeout(timing).mul_f64(NACK_AFTER);

@@ -24,8 +24,9 @@ pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
     others().nth(target_index(before, period(context, context.now), count)?)
 }
 
-/// Returns the index of the probe target among the other members, sorted by id. `before` is the number of members whose
-/// id is lower than this node's.
+/// Returns which of the `others` members to probe in probe period number `period`, as an index into their list sorted
+/// by id. The target advances by one member per period, starting after this node. `before` is the number of members
+/// with a lower id than this node's.
 fn target_index(before: usize, period: u128, others: usize) -> Option<usize> {
     let passed = period.checked_rem(u128::try_from(others).ok()?)?;
     Some((before + usize::try_from(passed).ok()?) % others)
@@ -36,8 +37,8 @@ fn period(context: &GossipContext<'_>, at: Instant) -> u128 {
     context.epoch_limit.unix_time(at).as_nanos() / context.timing.probe_period.as_nanos().max(1)
 }
 
-/// Returns true if this node's last probe was answered and was sent in an earlier period. `answered` is that probe's
-/// send time.
+/// Returns true if this node may start its next probe now: its last probe was answered, and a new probe period has
+/// begun since that probe was sent. `answered` is the send time, or `None` if the probe was not answered.
 pub(super) fn is_due(answered: Option<Instant>, context: &GossipContext<'_>) -> bool {
     answered.is_some_and(|last| period(context, last) < period(context, context.now))
 }
@@ -65,8 +66,9 @@ pub(crate) fn schedule_next_probe(
     }
 }
 
-/// Returns the delay from an answered probe until the middle of the next period, when this node probes even if it has
-/// not been probed itself. Aiming at the middle tolerates clock skew in either direction.
+/// Returns the time from now, when a probe has just been answered, until the middle of the next probe period. That is
+/// when this node sends its next probe, unless an incoming probe triggers it earlier. Aiming at the middle tolerates
+/// clock skew in either direction.
 fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
     let length = context.timing.probe_period;
     let sent_at = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);

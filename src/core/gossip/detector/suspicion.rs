@@ -10,20 +10,22 @@ use crate::gossip::{
     sync::rumours::Evidence,
 };
 
-/// Ratio of the unconfirmed suspicion timeout to the confirmed one. Other members are asked to confirm immediately, so
-/// a dead member's suspicion is confirmed within two probe timeouts. Lifeguard's factor of six would only prolong the
-/// suspicions of a node that gets no responses at all, which is itself the faulty one.
+/// Factor by which the suspicion timeout is longer while no other member has confirmed the suspicion.
+///
+/// The Lifeguard paper uses 6. Less is enough here, because other members are asked to probe the suspect at once, so a
+/// real failure is confirmed within two probe timeouts.
 const UNCONFIRMED_FACTOR: u32 = 4;
 /// Number of confirmations at which the suspicion timeout reaches its minimum (Lifeguard's K). Fewer are needed if
 /// fewer members are available to confirm.
 pub(super) const CONFIRMATIONS: usize = 2;
-/// Maximum number of times that a failure declaration is postponed because reachable members do not confirm it, or
-/// because the suspect is still sending messages.
+/// Maximum number of times that a timed-out suspicion is restarted instead of declaring the member failed. It is
+/// restarted if no reachable member confirms it, or if the suspect is still sending messages.
 const MAX_POSTPONEMENTS: u32 = 3;
-/// How long a node that receives no messages at all refrains from declaring failures, since it is probably partitioned
-/// or stalled itself. Meanwhile its view is stale and it does not report a quorum. The value exceeds the 20 s outages
-/// in the Rapid paper's experiments, but an operator who looks after half a minute should see which members are
-/// missing, because all the others may really be down.
+/// How long a node that receives no messages at all waits before it declares other members failed. Such a node is
+/// probably cut off or stalled itself. While it waits, it reports its view as stale and reports no quorum.
+///
+/// The value outlasts a 20 s network outage, as used in the Rapid membership paper's experiments. It stays below half a
+/// minute because the other members may really be down, and an operator should then see that.
 const ISOLATION_GRACE: Duration = Duration::from_secs(25);
 
 /// An open suspicion of one member.
@@ -39,13 +41,13 @@ pub(super) struct Suspicion {
     /// Set if a TCP connection to the suspect's host timed out, which indicates a host or network outage rather than
     /// just a stalled process.
     pub(super) connect_timed_out: bool,
-    /// Set if the suspicion began when this node's own probe had its connection refused. Only one node per probe period
-    /// detects a crash this way, and overload does not cause refusals, so that node can afford to notify other members
-    /// directly.
+    /// True if this node tells other members about the suspicion directly, in addition to gossiping it. That is the
+    /// case if its own probe had its TCP connection refused, which indicates a crash. The extra traffic is small,
+    /// because only one node probes a member per period and mere overload does not cause refusals.
     pub(super) is_announced: bool,
     postponements: u32,
-    /// Set if the suspicion was prompted by another node's failure declaration. That declaration is not applied until
-    /// this suspicion times out.
+    /// True if this suspicion was opened because another node declared the member failed. This node accepts the failure
+    /// only once its own suspicion has timed out.
     pub(super) from_declaration: bool,
     /// Set if this node had received no messages for a long time when the suspicion timeout started.
     was_isolated: bool,
@@ -121,8 +123,8 @@ impl Suspicion {
         longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
     }
 
-    /// Returns how long this node has received no messages at all, if that is abnormally long and the suspect's host
-    /// has not refused a connection.
+    /// Returns how long this node has heard from no one, if that is long enough to suggest that it is cut off. Returns
+    /// `None` if the suspect's host has refused a connection, because that is evidence of a crash either way.
     pub(super) fn silence(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> Option<Duration> {
         context.isolated_for().filter(|_| !self.is_refused(confirmers))
     }
@@ -131,8 +133,9 @@ impl Suspicion {
         self.evidence == Evidence::Refused || confirmers.contains(&Evidence::Refused)
     }
 
-    /// Returns true if the failure declaration should wait because this node appears to be isolated: it receives no
-    /// messages, although the cluster has members other than the suspect.
+    /// Returns true if this node should not declare the suspect failed yet, because this node itself appears to be, or
+    /// to have just been, cut off from the network. Always false if the suspect is the only other member, or if its
+    /// host has refused a connection.
     pub(super) fn is_isolated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
         let should_wait = || match context.isolated_for() {
             Some(silence) => silence < ISOLATION_GRACE,
@@ -141,14 +144,14 @@ impl Suspicion {
         context.others() > 1 && !self.is_refused(confirmers) && should_wait()
     }
 
-    /// Returns true if this node may have been unable to receive a refutation: it was isolated when the timeout
-    /// started, or has received nothing since. Brief contact after isolation is not enough to declare a failure.
+    /// Returns true if the suspect may have refuted without this node hearing of it. That is possible if this node was
+    /// cut off when the suspicion timeout started, or has received no message since then.
     fn may_have_missed_refutation(&self, context: &GossipContext<'_>) -> bool {
         self.was_isolated || context.members.last_contact().is_some_and(|at| at <= self.since)
     }
 
-    /// Returns true if only this node would consider the member failed: either the suspect has sent a message since the
-    /// timeout started, or other members are reachable and none confirms.
+    /// Returns true if there is reason to doubt that the suspect has failed. Either it has sent a message since the
+    /// suspicion timeout started, or other members are reachable and none of them confirms the suspicion.
     pub(super) fn is_uncorroborated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
         let Self { accused, since, .. } = self;
         let heard = context.members.heard(&accused.id);
@@ -166,8 +169,8 @@ impl Suspicion {
     }
 }
 
-/// Suspects a member that is alive in the local view because another node has declared it failed. This lets the member
-/// refute: a remote declaration alone never marks it as failed.
+/// Starts suspecting a member that another node has declared failed but that is alive in this node's view. Another
+/// node's claim alone never marks a member as failed, so that the member gets a chance to refute it.
 pub(crate) fn suspect_declared(accused: &Peer, at: u16, context: &GossipContext<'_>, out: &mut Vec<Action>) {
     // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
     // for a while.

@@ -45,9 +45,9 @@ pub(super) fn request_confirmations(
     out.extend(asked.map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
 }
 
-/// Notifies members directly that a member is suspect or down. Both notifications go to the same recipients, those that
-/// follow this node in id order, because a recipient distrusts a failure declaration unless it has seen the suspicion
-/// first.
+/// Tells up to `MAX_NOTIFIED` members directly that a member is suspect or has failed. The recipients are always the
+/// members that follow this node in id order. Those told of the failure have therefore already been told of the
+/// suspicion, without which they would not trust the news.
 pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
     let me = context.me().id;
     let others = || context.members.active().filter(|other| other.id != state.peer.id);

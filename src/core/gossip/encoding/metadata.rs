@@ -10,9 +10,9 @@ use crate::{
     node::{Endpoints, MAX_ENDPOINTS, MAX_TAGS, Role, Tags, check_endpoint, check_tag_value},
 };
 
-/// Maximum size in bytes of metadata that is gossiped as a rumour. Larger metadata would crowd membership updates out
-/// of datagrams. Beyond the packet size it would stay queued forever, because the SWIM engine accepts rumours that it
-/// can never send.
+/// Maximum size in bytes of node metadata that is gossiped over UDP; larger metadata is fetched over TCP instead. The
+/// limit leaves room in each datagram for membership updates. It must stay below the datagram size, because the SWIM
+/// engine would keep an oversized item queued forever.
 pub const MAX_RUMOUR: usize = 600;
 /// Maximum size of encoded metadata in bytes. Metadata is replicated to every member, so it is not meant for
 /// application data.

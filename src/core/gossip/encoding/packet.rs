@@ -24,8 +24,8 @@ pub(crate) struct SwimPacket<'a> {
     body: &'a [u8],
     /// The membership updates, up to the first malformed one.
     updates: Vec<EncodedUpdate<'a>>,
-    /// The encoded items after the updates, or `None` if an update is malformed, in which case the SWIM engine rejects
-    /// the message.
+    /// The encoded items, such as metadata rumours, that are piggybacked after the membership updates. `None` if an
+    /// update is malformed; the SWIM engine then rejects the message.
     items: Option<&'a [u8]>,
 }
 
@@ -45,7 +45,8 @@ pub(crate) struct FilteredMessage {
     pub(crate) affected: Vec<NodeId>,
     /// The membership updates that were kept.
     pub(crate) updates: Vec<MemberState>,
-    /// True if an update was dropped because the member's start time and address have not been proved by its signature.
+    /// True if a membership update was dropped because this node has not yet seen that member's own signature over its
+    /// start time and address.
     pub(crate) has_unproven: bool,
 }
 
@@ -53,8 +54,9 @@ pub(crate) struct FilteredMessage {
 /// rejoins after being declared failed, which is rare, so peers know only the latest few.
 const MAX_OLD_GENERATIONS: usize = 3;
 
-/// Returns the sender if `payload` is a ping addressed to an identity that `me` had before a recent rejoin. That sender
-/// missed the rejoin and would declare the old identity failed.
+/// Returns the sender of `payload` if it is a ping addressed to an outdated identity of this node (`me`). This node
+/// takes a new identity each time it rejoins. A sender that missed the change would get no ack and declare the old
+/// identity failed.
 pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
     let bumps = (0..me.bump()).rev().take(MAX_OLD_GENERATIONS);
     let mut messages = bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
@@ -63,7 +65,7 @@ pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer
     matches!(header.message, MessageType::Ping(_)).then_some(header.src)
 }
 
-/// The filter's decision for one membership update.
+/// What to do with one received membership update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpdateDisposition {
     /// Pass the update to the SWIM engine.
@@ -72,13 +74,13 @@ pub(crate) enum UpdateDisposition {
     Drop,
     /// The update declares an active member failed, so the failure detector evaluates it first.
     Declaration,
-    /// Drop the update, because the member's start time and address have not been proved by its signature yet.
+    /// Drop the update, because this node has not yet seen the member's own signature over its start time and address.
     Unproven,
 }
 
 impl<'a> SwimPacket<'a> {
-    /// Decodes the output of `restore`. Returns `None` for an empty message, which means that it was not addressed to
-    /// this node's current identity.
+    /// Decodes a received SWIM message after `restore` has filled in its destination. Returns `None` for empty input,
+    /// which is how `restore` marks a message that is not addressed to this node's current identity.
     ///
     /// # Errors
     /// Fails if the header is malformed.
@@ -109,8 +111,9 @@ impl<'a> SwimPacket<'a> {
         Ok(Self { header, head, body, updates, items })
     }
 
-    /// Filters the updates with `classify`, and returns the filtered message and, separately, the failure declarations.
-    /// A message with a malformed update is returned unfiltered, for the SWIM engine to reject.
+    /// Sorts the message's membership updates with `classify`. Returns a copy of the message with only the updates to
+    /// keep, and a separate list of the updates that declare an active member failed. A message with a malformed update
+    /// is returned unchanged, so that the SWIM engine rejects it.
     pub(crate) fn filter_updates(
         &self,
         classify: impl Fn(&MemberState) -> UpdateDisposition,

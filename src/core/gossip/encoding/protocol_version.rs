@@ -19,11 +19,13 @@ use crate::{
 /// The version of the requests and replies that this agent speaks.
 const PROTOCOL: u32 = 2;
 
-/// An empty, unsigned bootstrap message: CBOR `[2, [sender id, ""]]`. Protocol 1 acknowledges it and then discards it.
-/// Protocol 2 requires a signature in place of the id and closes the connection.
+/// A request that detects agents of protocol version 1. It is an empty, unsigned bootstrap message: CBOR
+/// `[2, [sender id, ""]]`. A version 1 agent acknowledges and discards it, whereas a version 2 agent closes the
+/// connection because the signature is missing.
 pub(crate) const PROBE: &[u8] = b"\x82\x02\x82\x50protocol probe 1\x40";
 
-/// The replies that identify a protocol. They share their numbering with `Reply`.
+/// The TCP replies that reveal which protocol version a peer speaks. Their variant numbers are shared with the `Reply`
+/// enum.
 #[derive(Debug, Encode, Decode)]
 enum VersionReply {
     #[n(3)]
@@ -38,12 +40,14 @@ enum VersionReply {
     },
 }
 
-/// The reply to a request of a later version.
+/// Encodes the reply to a request that this agent does not understand. It lists the protocol versions that this agent
+/// supports.
 pub(crate) fn unsupported() -> Vec<u8> {
     cbor::write(&VersionReply::Unsupported { oldest: PROTOCOL, newest: PROTOCOL })
 }
 
-/// Returns the protocol mismatch that a response proves, if any. `answers_probe` is true if the request was [`PROBE`].
+/// Returns whether `response` shows that the peer's protocol version is too old or too new, or `None` if it shows
+/// neither. `answers_probe` is true if the request was [`PROBE`], which only older agents acknowledge.
 pub(crate) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Option<PeerProtocolMismatch> {
     if response.kind != Kind::Reply {
         return None;
@@ -56,8 +60,8 @@ pub(crate) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Opti
     }
 }
 
-/// The advertised address of the sender, if `request` is a state exchange of protocol 1. Reads only as far as the first
-/// record, whose field 0 does not exist in protocol 2.
+/// Detects a push/pull request from an agent of protocol version 1, and returns that agent's advertised address. Such a
+/// request is recognised by field 0 of its first metadata record, which version 2 does not have.
 pub(crate) fn older_sender(request: &[u8]) -> Option<SocketAddr> {
     let mut decoder = Decoder::new(request);
     let number = |decoder: &mut Decoder<'_>, number| (decoder.u8().ok()? == number).then_some(());

@@ -45,13 +45,15 @@ pub(crate) enum Request {
     /// A SWIM message sent over TCP, as a fallback for a ping that UDP may have lost.
     #[n(3)]
     Swim(#[n(0)] ByteVec),
-    /// The entries that the receiver lacks, and the hashes of the entries that the sender wants in return.
+    /// The second step of an anti-entropy sync. Holds the member entries that the receiver lacks, and the hashes of the
+    /// entries that the sender wants in return.
     #[n(4)]
     SyncEntries(#[n(0)] EncodedState, #[n(1)] ByteVec),
     /// A request to list or change the receiver's gossip encryption keys.
     #[n(5)]
     Keys(#[n(0)] KeyRequest),
-    /// A challenge to prove that the receiver holds the same node key as the sender.
+    /// A request that the receiver prove that it holds the same private key as the sender. It detects two processes
+    /// that run under one node id.
     #[n(6)]
     Challenge(#[n(0)] Challenge),
 }
@@ -60,13 +62,13 @@ pub(crate) enum Request {
 pub(crate) const DECLINED_ERROR: &str =
     "the agent there is leaving, or has stopped because of a duplicate node id";
 
-/// Reply to a request. Number 8 is defined in `protocol_version`.
+/// The reply to a request sent over TCP. Variant number 8 is taken by a reply defined in `protocol_version`.
 #[derive(Debug, Encode, Decode)]
 pub(crate) enum Reply {
     /// The responder's state: either all of it or the requested entries.
     #[n(0)]
     State(#[n(0)] EncodedState),
-    /// The digests are equal.
+    /// The two nodes' membership digests are equal, so there is nothing to sync.
     #[n(1)]
     Same,
     /// The responder is leaving, or has stopped because of a duplicate node id, and declines the request.
@@ -78,13 +80,14 @@ pub(crate) enum Reply {
     /// The SWIM engine's responses, encoded as datagrams.
     #[n(4)]
     Swim(#[n(0)] EmbeddedDatagrams),
-    /// The digests differ. Holds the hashes of the responder's entries.
+    /// The two nodes' membership digests differ. Holds the hash of each of the responder's member entries, so that the
+    /// requester can tell which ones differ.
     #[n(5)]
     Differ(#[n(0)] ByteVec),
     /// The state of the responder's keyring.
     #[n(6)]
     Keys(#[n(0)] KeyReply),
-    /// The signed response to a challenge.
+    /// The signed proof that the responder holds the same private key as the requester.
     #[n(7)]
     Proof(#[n(0)] ChallengeProof),
 }
@@ -133,22 +136,24 @@ fn read_list<'b, C, T: Decode<'b, C>>(
 
 /// Maximum number of members, including this node. It bounds the memory that a hostile member can make a node use.
 pub(crate) const MAX_MEMBERS: usize = 16_384;
-/// Limits on a received state: the number of members, and the combined number of leave messages and metadata records.
-/// The latter allows for every member plus twice as many non-members.
+/// Maximum number of members in the membership state received from a peer. The next constant limits its leave messages
+/// and metadata records together, and allows for every member plus twice as many non-members.
 const MAX_STATE_MEMBERS: usize = MAX_MEMBERS;
 const MAX_STATE_STATEMENTS: usize = 3 * MAX_MEMBERS;
 /// Maximum number of signatures verified per frame, at most half of them for leave messages. At 50 µs each, that is a
 /// third of the 20 ms allowed for one event-loop iteration. Later syncs deliver the rest of a larger state.
 pub(crate) const MAX_VERIFIED: usize = 128;
-/// Maximum number of entries requested or sent in one batch. It is below the signature limit because most entries have
-/// one signature, but a few also have a signed leave message.
+/// Maximum number of member entries requested or sent in one TCP frame. It is below `MAX_VERIFIED`, the number of
+/// signatures that the receiver checks per frame, because a few entries carry two signatures: one for the metadata and
+/// one for a leave message.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 4 * MAX_VERIFIED / 5;
-/// Number of state bytes that take as long to decode as one signature takes to verify. The largest frame leaves time
-/// for a quarter of the signature limit.
+/// Number of bytes of a received membership state that take as long to decode as one signature takes to verify. For
+/// each such amount, one signature fewer is verified, so that a large frame takes no longer to process than a small
+/// one.
 const BYTES_PER_SIGNATURE: usize = 40 << 10;
 
-/// The wire format of a node's state. Members and leave messages are each packed into one byte string in their datagram
-/// layout, so that a frame cannot expand to many times its size when decoded.
+/// The wire format of the membership state that nodes exchange over TCP. The members are packed into one byte string
+/// and the leave messages into another, so that a frame cannot expand to many times its size when decoded.
 #[derive(Debug, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct EncodedState {
@@ -170,7 +175,8 @@ pub(crate) struct EncodedState {
     is_partial: Option<bool>,
 }
 
-/// The strength of a node's side of a possible partition, used to decide which side must rejoin the other.
+/// A measure of how much of the cluster a node can reach. When a network partition heals, the two sides compare it, and
+/// the weaker side rejoins the stronger.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct SideStrength {
     #[n(0)]
@@ -207,11 +213,13 @@ pub(crate) struct SharedState {
     pub(crate) left: Vec<LeaveMessage>,
     /// The metadata records that the sender knows, including its own.
     pub(crate) records: Vec<Arc<Record>>,
-    /// The strength of the sender's side of a possible partition, which decides who must rejoin.
+    /// How much of the cluster the sender can reach. When a network partition heals, the side that reaches less rejoins
+    /// the other.
     pub(crate) strength: SideStrength,
     /// The time for which each failed or departed member has been absent.
     pub(crate) absences: Vec<(NodeId, Duration)>,
-    /// True if the sender omitted metadata records, or if decoding skipped some because of the signature limit.
+    /// True if this state is incomplete: the sender left out metadata records, or decoding skipped some entries because
+    /// only a limited number of signatures is verified per frame.
     pub(crate) is_partial: bool,
 }
 
@@ -225,8 +233,9 @@ impl SharedState {
         is_plausible(self.sender.epoch()).then_some(self)
     }
 
-    /// Limits the metadata records to one batch, which the node `reader` has time to verify. Keeps the sender's and the
-    /// reader's own records, then others from an offset derived from the reader's id.
+    /// Cuts the metadata records down to the number whose signatures the recipient, `reader`, verifies per frame. The
+    /// sender's and the recipient's own records are always kept. The choice of the others depends on the recipient's
+    /// id, so that different recipients get different records.
     pub(crate) fn limit_for(self, reader: NodeId) -> Self {
         if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
@@ -264,9 +273,12 @@ impl SharedState {
         }
     }
 
-    /// Decodes a state. Skips records that fail `is_wanted` and leave messages that fail `is_news`; most do, because
-    /// they are already known. Verifies the rest up to the signature limit, starting the records at an offset derived
-    /// from `me`.
+    /// Decodes the membership state received from a peer, and verifies the signatures in it.
+    ///
+    /// Verification is slow, so only new information is kept: the metadata records for which `is_wanted` returns true,
+    /// and the leave messages for which `is_news` returns true. At most `MAX_VERIFIED` signatures are checked; later
+    /// syncs deliver the rest. `me` determines which record is read first, so that different nodes keep different
+    /// records.
     ///
     /// # Errors
     /// Fails if the state is malformed, exceeds the size limits, or contains a leave message with an invalid signature.
@@ -334,8 +346,10 @@ impl SharedState {
     }
 }
 
-/// Encodes how long a member has been absent, adding one to two seconds. A node that relearns a reaped member then
-/// reaps it slightly earlier than its source does, so nodes cannot keep reintroducing it to each other forever.
+/// Encodes how long a member has been failed or departed, in seconds, overstating it by one to two seconds.
+///
+/// Members are removed after being gone for a fixed time. Because the time grows with each hop, two nodes cannot keep
+/// reintroducing a removed member to each other forever.
 fn encode_absence(away: Duration) -> [u8; 4] {
     u32::try_from(away.as_secs() + 2).unwrap_or(u32::MAX).to_be_bytes()
 }
@@ -344,8 +358,9 @@ fn decode_absence(seconds: [u8; 4]) -> Duration {
     Duration::from_secs(u32::from_be_bytes(seconds).into())
 }
 
-/// Hashes a member's entry: its id, generation, whether it is active, and its metadata version. Suspicions and
-/// incarnations are excluded, because they change often and gossip spreads them faster than anti-entropy sync.
+/// Hashes a member's entry for anti-entropy sync. The hash covers the member's id, start time and rejoin count, whether
+/// it is active, and its metadata version. Suspicions and incarnations are left out, because they change often and
+/// gossip spreads them faster than a sync would.
 pub(crate) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> EntryHash {
     let mut hash = Sha256::new();
     hash.update(peer.id.as_bytes());
@@ -359,8 +374,8 @@ pub(crate) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> Ent
     hash.finalize().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// Returns the offset at which a node starts reading a list that is too long to process at once. Node ids are uniformly
-/// distributed, so the offsets are too.
+/// Returns a number, derived from the node's id, that selects where the node starts reading a list that is too long to
+/// process at once. Different nodes thus process different parts first.
 pub(crate) fn start_offset(me: NodeId) -> u64 {
     me.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }

@@ -16,14 +16,14 @@ use crate::{
     signing::{Domain, NodeKey, SignatureWithKey},
 };
 
-/// Maximum number of pending challenges. A limit is needed because any peer can claim that this node's id is in use
-/// elsewhere.
+/// Maximum number of unanswered challenges, each of which asks another process to prove that it holds this node's key.
+/// A limit is needed because any peer can trigger one by claiming that this node's id is in use elsewhere.
 const MAX_PENDING_CHALLENGES: usize = 8;
 /// Length of the nonce in bytes.
 const NONCE_LEN: usize = 16;
 
-/// A request to prove possession of this node's key. It is signed with that key, and challenges signed with any other
-/// key are ignored.
+/// A request that another process prove that it holds this node's private key, which would make it a duplicate of this
+/// node. The request is itself signed with that key, so only holders of the key get an answer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct Challenge {
@@ -91,7 +91,7 @@ pub(crate) enum ChallengeOutcome {
     Unproven,
 }
 
-/// Pending challenges, by target address.
+/// The unanswered requests that ask another process to prove that it holds this node's key, by target address.
 #[derive(Debug, Default)]
 pub(crate) struct PendingChallenges {
     pending: BTreeMap<SocketAddr, PendingChallenge>,
@@ -100,7 +100,8 @@ pub(crate) struct PendingChallenges {
 #[derive(Debug)]
 struct PendingChallenge {
     challenge: Challenge,
-    /// True once this process has received the challenge itself.
+    /// True once this challenge has arrived back at the process that sent it, which shows that the dialled address is
+    /// its own.
     arrived: bool,
 }
 
@@ -153,13 +154,15 @@ impl PendingChallenges {
         Some(challenge)
     }
 
-    /// Records that this process has received a challenge. Returns true if this process also sent it.
+    /// Notes an incoming challenge to prove possession of this node's key. Returns true if it is one that this process
+    /// sent, which means that the process has dialled itself.
     pub(crate) fn record_arrival(&mut self, challenge: &Challenge) -> bool {
         let mine = self.pending.values_mut().find(|open| open.challenge == *challenge);
         mine.map(|open| open.arrived = true).is_some()
     }
 
-    /// Completes the pending challenge for `to`, verifying the proof if there is one.
+    /// Completes the check of whether the process at `to` holds this node's key. `proof` is that process's signed
+    /// response, if it sent one.
     pub(crate) fn end(
         &mut self,
         to: SocketAddr,

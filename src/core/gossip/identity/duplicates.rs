@@ -16,8 +16,8 @@ const MAX_MISSED_CHALLENGES: u8 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct DuplicateTracker {
     other: Option<KnownDuplicate>,
-    /// The last run of another process with this node's key that this node superseded by raising its own epoch (start
-    /// timestamp).
+    /// The last process that announced a later start time under this node's key. This node responded by raising its own
+    /// start timestamp (epoch) above that time, so that peers prefer this node.
     superseded: Option<SupersededGeneration>,
 }
 
@@ -34,8 +34,8 @@ struct KnownDuplicate {
 struct SupersededGeneration {
     instance: u64,
     epoch: Epoch,
-    /// Time at which the other process was last seen to raise its epoch (start timestamp) in response to this node
-    /// raising its own.
+    /// Time at which the other process with this node's key was last seen to outbid this node, by announcing an even
+    /// later start timestamp (epoch).
     raised_at: Option<Instant>,
 }
 
@@ -44,17 +44,18 @@ struct SupersededGeneration {
 pub(crate) enum EpochConflict {
     /// The other process may no longer be running, so this node supersedes it with a higher epoch (start timestamp).
     Supersede,
-    /// The other process raised its epoch (start timestamp) after this node did, so it is running. Holds true the first
-    /// time this is detected.
+    /// The other process is running: after this node raised its start timestamp (epoch), that process announced an even
+    /// later one. The flag is true the first time that this is detected.
     StillRunning(bool),
 }
 
-/// The effect of a finished challenge on duplicate tracking.
+/// What this node has learnt about a duplicate (another process with the same node key) from asking an address to prove
+/// that it holds the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DuplicateChange {
     /// A duplicate process responded. The flag is true if it was not known before.
     Found(DuplicateProcess, bool),
-    /// The known duplicate has missed too many challenges. Holds its last known epoch (start timestamp).
+    /// The other process with this node's key has stopped responding. Holds its last known start timestamp (epoch).
     Gone(Epoch),
     /// Nothing changed, or there is no duplicate.
     Unchanged,
@@ -66,9 +67,9 @@ impl DuplicateTracker {
         self.other.as_ref().map(|other| other.at)
     }
 
-    /// Decides how to react when another process with this node's key announces a later epoch (start timestamp). Two
-    /// duplicates that cannot reach each other would raise their epochs forever, so this node holds back for `quiet`
-    /// after seeing the other one raise its epoch.
+    /// Decides how to react when another process with this node's key announces a later start timestamp (epoch).
+    /// Normally this node raises its own epoch above it. If the other process then raises its epoch again, this node
+    /// does not react for the duration `quiet`, because the two would otherwise outbid each other forever.
     pub(crate) fn resolve_conflict(
         &mut self,
         instance: u64,
@@ -89,7 +90,8 @@ impl DuplicateTracker {
         EpochConflict::Supersede
     }
 
-    /// Records the outcome of a challenge sent to `to`.
+    /// Records whether the process at `to` proved that it holds this node's key, and returns whether a duplicate of
+    /// this node was found or has disappeared.
     pub(crate) fn record_outcome(&mut self, to: SocketAddr, outcome: ChallengeOutcome) -> DuplicateChange {
         if let ChallengeOutcome::Duplicate(duplicate) = outcome {
             let is_news = self.other.is_none();

@@ -47,11 +47,11 @@ use crate::{
     wire::{Kind, OpenedPacket},
 };
 
-/// Number of probe periods for which a duplicate process is assumed to be running after it raised its epoch (start
-/// timestamp).
+/// Number of probe periods for which this node stops raising its start timestamp (epoch) after another process with the
+/// same key has outbid it. That process is assumed to be running for this long.
 const QUIET_PERIODS: u32 = 10;
 
-/// The kind of sender that a received state came from.
+/// Who sent a membership state that this node has received.
 pub(crate) enum StateSender {
     /// Another node.
     Peer,
@@ -62,8 +62,9 @@ pub(crate) enum StateSender {
 }
 
 impl GossipComponents {
-    /// Handles a peer's view of this node. The SWIM engine refutes suspicions about the current run. An entry for a
-    /// later start or rejoin means that this node's state was rolled back, or that another process uses its id.
+    /// Handles the entry that a peer's member list has for this node. If it shows this node as suspect or failed, the
+    /// SWIM engine refutes it. If it has a different address, that address is checked for another process that uses
+    /// this node's key.
     pub(crate) fn handle_own_entry(&mut self, claim: MemberState, out: &mut Vec<Action>, now: Instant) {
         let (theirs, state) = (claim.peer, claim.status);
         if !self.epoch_limit.allows(theirs.epoch(), now) {
@@ -85,8 +86,8 @@ impl GossipComponents {
         }
     }
 
-    /// Handles an identity statement (start time and address) that another process signed with this node's key. The
-    /// signer is an earlier run of this node, a run forgotten because the state directory was rolled back, or a copy of
+    /// Handles a start time and address that were signed with this node's key, but not by this process. They come from
+    /// an earlier run of this node, possibly one that a restored state directory does not record, or from a copy of
     /// this node.
     pub(crate) fn handle_foreign_generation(
         &mut self,
@@ -116,8 +117,8 @@ impl GossipComponents {
         }
     }
 
-    /// Gives this node a new identity whose epoch (start timestamp) is above `epoch`, in a single jump instead of
-    /// repeated rejoins.
+    /// Raises this node's start timestamp (epoch) above `epoch`, so that peers prefer its current identity to the one
+    /// that they have recorded.
     pub(crate) fn advance_epoch_past(&mut self, epoch: Epoch) {
         // The maximum epoch cannot be exceeded, so ignore a claim that this node has reached it.
         if epoch >= Epoch::LAST {
@@ -131,8 +132,9 @@ impl GossipComponents {
         let _fits = self.write_metadata(self.own_metadata().clone());
     }
 
-    /// Restarts the SWIM engine as `me`, with the currently active members plus those in `there`. Members that this
-    /// node considered failed are dropped, because it was partitioned from them at the time.
+    /// Restarts the SWIM engine under the new identity `me`, so that this node can rejoin the cluster. The engine
+    /// starts with the members that are active now, plus those in `there`, which come from the other side of a
+    /// partition. Members that this node had marked as failed are dropped, because they may only have been unreachable.
     pub(crate) fn renew(&mut self, me: Peer, there: Vec<MemberState>, out: &mut Vec<Action>, now: Instant) {
         let rng = StdRng::seed_from_u64(self.timers.rng().random());
         // A peer's member list is not enough: each generation must be proven by its own node's signature.
@@ -147,7 +149,8 @@ impl GossipComponents {
         out.extend([Action::BroadcastMetadata(me), Action::Gossip, Action::SyncSoon]);
     }
 
-    /// Challenges the process at an address supplied by an untrusted peer, subject to a rate limit.
+    /// Asks the process at `to` to prove that it holds this node's key. This is rate-limited, because the address came
+    /// from an untrusted peer.
     pub(crate) fn challenge_untrusted(&mut self, to: SocketAddr, now: Instant) {
         if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
             && self.link.dials().try_take_untrusted_token(now)
@@ -171,8 +174,9 @@ impl GossipComponents {
         }
     }
 
-    /// Answers a challenge that is signed with this node's key, even after this node has stopped gossiping. If the
-    /// challenger is a previously unknown duplicate, challenges it in return.
+    /// Answers a request to prove that this process holds this node's key. Only a requester that holds the same key
+    /// gets an answer, and it gets one even after this node has stopped gossiping. A requester that is not yet known as
+    /// a duplicate of this node is asked for the same proof.
     pub(crate) fn answer_challenge(&mut self, challenge: &Challenge) -> Option<ChallengeProof> {
         match self.local_key.challenger(challenge)? {
             Challenger::Myself => {}
@@ -182,10 +186,12 @@ impl GossipComponents {
         Some(self.local_key.prove(challenge, self.swim.me(), self.phase != GossipPhase::Running))
     }
 
-    /// Handles the response to a challenge, or its absence. Of two processes with the same key, the one that started
-    /// later stops, so that the one known to the cluster stays. If both started in the same millisecond, the one with
-    /// the greater address stops. The survivor then raises its epoch above the stopped process's, which the cluster may
-    /// remember.
+    /// Handles the response, or lack of one, after the process at `to` was asked to prove that it holds this node's
+    /// key.
+    ///
+    /// If two processes share the key, the one that started later stops gossiping, so that the one known to the cluster
+    /// stays. If both started in the same millisecond, the one with the greater address stops. The remaining process
+    /// then raises its start timestamp (epoch) above the stopped one's, which peers may still remember.
     pub(crate) fn handle_proof(&mut self, to: SocketAddr, answer: Option<&OpenedPacket<'_>>, now: Instant) {
         let reply = answer.filter(|opened| opened.kind == Kind::Reply);
         let proof = match reply.and_then(|opened| cbor::read(&opened.payload).ok()) {
@@ -238,8 +244,12 @@ impl GossipComponents {
         self.finish_input(now);
     }
 
-    /// Returns true if any third node that a message asks this node to contact has proven its address with a signed
-    /// record. Otherwise a sender could direct traffic to arbitrary hosts.
+    /// Returns false if a SWIM message must be ignored because a sender could use it to direct traffic to an arbitrary
+    /// host.
+    ///
+    /// An indirect probe message can name a third node to contact. It is accepted only if this node has that node's
+    /// signature over its address. Messages that only cause a reply to the sender are accepted, except `Announce` and
+    /// `Feed`, which agents never send.
     pub(crate) fn are_targets_proven(&self, header: &SwimHeader) -> bool {
         match &header.message {
             MessageType::PingReq { target: peer, .. }
@@ -268,15 +278,16 @@ impl GossipComponents {
         }
     }
 
-    /// If an operator has removed this sender with `forget`, returns a message that declares it down, so that it
-    /// rejoins under a new gossip identity.
+    /// Checks whether an operator has removed `peer` with the `forget` command. If so, returns the action that tells
+    /// the peer that it is marked as down, which makes it rejoin under a new identity.
     pub(crate) fn notify_forgotten(&self, peer: Peer) -> Option<Action> {
         let answer = || Action::Send(peer, SwimMessage::update(MemberState::down(peer)));
         self.members.is_forgotten(&peer).then(answer)
     }
 
-    /// Filters a peer's state, dropping entries with an implausible start timestamp and those that an operator has
-    /// removed with `forget`. Returns `None` if the sender itself fails these checks.
+    /// Removes unacceptable members from the membership state received from a peer: those whose start time is
+    /// implausible, those that an operator has removed with `forget`, and those that are long gone. Returns `None` if
+    /// the sender itself has an implausible start time or was removed.
     pub(crate) fn filter_state(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
         let mut state = state.retain_plausible(|epoch| self.epoch_limit.allows(epoch, now))?;
         if let Some(notification) = self.notify_forgotten(state.sender) {
@@ -296,8 +307,8 @@ impl GossipComponents {
         }
     }
 
-    /// Drops from a peer's state the unknown non-voters that have been absent long enough to be reaped, so that they
-    /// are not added back.
+    /// Removes long-gone members from the membership state received from a peer, so that members that this node has
+    /// already deleted are not added back. Voters, and members that are still in the local table, are kept.
     fn drop_reaped(&self, state: &mut SharedState) {
         let reaped = self.timing.reap_failed.max(self.timing.reap_left);
         let is_news = |id: &NodeId| !self.members.contains(id) && !self.partition.is_voter(id);
@@ -306,7 +317,8 @@ impl GossipComponents {
         state.members.retain(|member| !expired.contains(&member.peer.id));
     }
 
-    /// Records how long members have been absent according to a peer, and checks whether they can be reaped.
+    /// Records how long failed or departed members have been gone according to a peer, and schedules their removal if
+    /// they have been gone long enough.
     pub(crate) fn record_absence(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
         for (id, away) in away {
             let peer = now.checked_sub(away).and_then(|since| self.members.backdate_absence(id, since));
@@ -347,8 +359,10 @@ impl GossipComponents {
         self.dispatch(now);
     }
 
-    /// Finishes pending work and returns the full state for a peer. Includes `before`, the peer's previous metadata
-    /// record, if the peer has restarted since, so that the peer can detect a rollback of its own state directory.
+    /// Returns this node's full membership state to send to a peer, after running all pending actions.
+    ///
+    /// `before` is the metadata record that this node previously held for that peer. It is included if it comes from a
+    /// different run of the peer, so that the peer can detect that its state directory was restored from an old copy.
     pub(crate) fn state_for(&mut self, before: Option<Arc<Record>>, now: Instant) -> SharedState {
         self.dispatch(now);
         let mut state = self.shared_state();
@@ -360,7 +374,8 @@ impl GossipComponents {
         state
     }
 
-    /// Stores other nodes' metadata records. A record with this node's id is handled as coming from another process.
+    /// Stores received metadata records of other nodes. A record under this node's own id is not stored; it is treated
+    /// as a sign that another process has used this node's key.
     pub(crate) fn store_records(&mut self, records: Vec<Arc<Record>>) {
         let me = self.swim.me().id;
         let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.owner() == me);
@@ -368,8 +383,9 @@ impl GossipComponents {
         self.actions.push_front(own.iter().map(|record| Action::HandleForeignGeneration(*record.life())));
     }
 
-    /// Processes the signed metadata records in a message first, because its updates are accepted only for members
-    /// whose start time and address such a record proves.
+    /// Processes the signed metadata records in a SWIM message. This must happen before the message's membership
+    /// updates, because an update is accepted only if this node already has that member's signature over its start time
+    /// and address.
     pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
         let (src, me) = (packet.header.src, self.swim.me().id);
         for item in packet.items() {
@@ -382,7 +398,8 @@ impl GossipComponents {
         }
     }
 
-    /// Merges a peer's state and returns what kind of sender it came from. The caller must then run `dispatch`.
+    /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
+    /// or another process that claims this node's id. The caller must then run `dispatch`.
     pub(crate) fn merge_state(
         &mut self,
         state: SharedState,

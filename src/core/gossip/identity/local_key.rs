@@ -28,7 +28,8 @@ pub(crate) struct LocalKey {
     instance: u64,
     /// Epoch (start timestamp) of the previous run, according to this node's persistent state.
     previous_epoch: Option<Epoch>,
-    /// True once this node has seen a start signed with its own key that its persistent state does not account for.
+    /// True once this node has learnt of a run under its own key that its state directory has no record of. That means
+    /// that the directory was copied or restored from a backup.
     has_seen_foreign: bool,
     challenges: PendingChallenges,
     /// State of any other process that holds this node's key.
@@ -84,9 +85,9 @@ impl LocalKey {
         seal.signer(Domain::Message, &self.cluster, &bind_to_recipient(self.key.id(), message))
     }
 
-    /// Checks an identity statement (start time and address) that another process signed with this node's key. Returns
-    /// true for the first one that is unknown to the persistent state, which means that the state directory was copied
-    /// or rolled back.
+    /// Checks a start time that another process signed with this node's key. If it is later than the previous start
+    /// recorded on disk, the state directory must have been copied or restored from a backup. Returns true only the
+    /// first time that this is detected.
     pub(crate) fn record_foreign(&mut self, generation: &GenerationProof) -> bool {
         let is_known =
             self.previous_epoch.is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
@@ -126,8 +127,8 @@ impl LocalKey {
         self.challenges.end(to, proof, &self.key, &self.cluster)
     }
 
-    /// Returns true if this process must yield to a duplicate because it started later. Address and instance id break
-    /// ties.
+    /// Returns true if this process started later than `duplicate`, another process with the same node key. The later
+    /// one must stop gossiping. Ties are broken by address and then by instance id.
     pub(crate) fn is_later_than(&self, me: &Peer, duplicate: &DuplicateProcess) -> bool {
         (me.epoch(), me.addr(), self.instance)
             > (duplicate.peer.epoch(), duplicate.peer.addr(), duplicate.instance)

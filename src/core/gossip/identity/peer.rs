@@ -6,10 +6,11 @@ use bytes::{Buf, BufMut};
 
 use crate::node::{Epoch, NodeId};
 
-/// One generation of a node, as the SWIM engine identifies it. A node starts a new generation when it restarts, or
-/// rejoins after being declared failed. Equality compares id, epoch and renewal count (`bump`), but not the address,
-/// because a node can only move by restarting. The struct is 43 bytes with no padding, because each of 10,000 nodes may
-/// hold 10,000 peers.
+/// A node's identity in the SWIM protocol: its id, address, start timestamp (epoch) and rejoin count (`bump`). A node
+/// gets a new identity, called a generation, when it restarts or when it rejoins after being declared failed.
+///
+/// Equality ignores the address, because a node can only move by restarting. The struct is 43 bytes with no padding,
+/// because each of 10,000 nodes may hold 10,000 peers.
 #[derive(Clone, Copy)]
 pub struct Peer {
     /// Id of the node.
@@ -18,7 +19,8 @@ pub struct Peer {
     pub(crate) slot: PeerSlot,
 }
 
-/// A peer's generation (which start or rejoin of its agent) and address without its id, for maps that are keyed by id.
+/// A `Peer` without its node id: only the start timestamp, rejoin count and address. Used as the value in maps that are
+/// keyed by node id.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerSlot {
     /// Epoch (start timestamp) and rejoin count in big-endian wire format, so that a later generation compares greater.

@@ -91,12 +91,13 @@ impl GenerationProof {
         self.0.stamp
     }
 
-    /// Returns the proof's raw fields, for encoding.
+    /// Returns the fields of this signed statement, so that it can be encoded and sent on.
     pub fn claimed(&self) -> UnverifiedProof {
         self.0
     }
 
-    /// Returns the peer identity that this proof covers, with a rejoin count of zero.
+    /// Returns the gossip identity (id, address and start time) of the node that signed this statement. The rejoin
+    /// count is zero, because it is not signed.
     pub(crate) fn peer(&self) -> Peer {
         Peer::new(self.0.owner, self.0.addr, self.0.stamp.epoch, 0)
     }

@@ -8,23 +8,24 @@ use std::{
 
 use crate::{bootstrap::incompatible_peers::PeerProtocolMismatch, gossip::context::GossipContext};
 
-/// Time for which an incompatible peer that is not a seed is remembered after its last contact. It covers a restart of
-/// that agent.
+/// Time for which an agent with an incompatible protocol version is remembered after its last contact, unless it is a
+/// seed. This is long enough for that agent to restart.
 const NON_SEED_TTL: Duration = Duration::from_secs(60);
-/// Number of recorded incompatible peers at which only seeds are still added. One is enough to prevent a bootstrap.
+/// Limit on the number of remembered agents with an incompatible protocol version. At the limit, only seeds are still
+/// added. Ignoring the others is safe, because a single incompatible agent already blocks bootstrap.
 const MAX_NON_SEEDS: usize = 64;
 
-/// The results of protocol checks.
+/// The results of checking whether seeds and other peers speak a compatible protocol version.
 #[derive(Debug, Default)]
 pub(super) struct ProtocolChecks {
-    /// Incompatible peers and the time of their last contact. A seed stays here while it is down, because upgrading it
-    /// means stopping it, and its cluster keeps running meanwhile.
+    /// Peers with an incompatible protocol version, and the time of the last contact with each. A seed is not forgotten
+    /// while it is down: its agent may only be stopped for an upgrade, while its cluster keeps running.
     incompatible: BTreeMap<SocketAddr, (PeerProtocolMismatch, Instant)>,
     /// Time at which the latest dial of each seed ended, with or without a response.
     dialled: BTreeMap<SocketAddr, Instant>,
-    /// Seeds whose next dial the bootstrap is waiting for.
+    /// Seeds whose protocol version must be checked before bootstrap may proceed.
     awaited: BTreeSet<SocketAddr>,
-    /// Set if something that the bootstrap depends on has changed.
+    /// True if the results of the protocol version checks have changed in a way that bootstrap needs to know about.
     has_changed: bool,
 }
 
@@ -85,7 +86,9 @@ impl ProtocolChecks {
         self.dialled.contains_key(&seed)
     }
 
-    /// Returns the seeds in `due` with no completed dial since their given time, and marks them as awaited.
+    /// Returns the seeds whose protocol version still has to be checked, and remembers that bootstrap is waiting for
+    /// them. Each entry of `due` is a seed and a time; the seed needs a check unless a dial of it has ended since that
+    /// time.
     pub(super) fn await_dials(&mut self, due: &[(SocketAddr, Instant)]) -> BTreeSet<SocketAddr> {
         let is_due =
             |(seed, since): &&(SocketAddr, Instant)| self.dialled.get(seed).is_none_or(|at| at < since);
@@ -97,7 +100,7 @@ impl ProtocolChecks {
         self.incompatible.iter().map(|(addr, (mismatch, _))| (*addr, *mismatch))
     }
 
-    /// True if something has changed since the last call.
+    /// Returns true if the results of the protocol version checks have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }

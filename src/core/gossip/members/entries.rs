@@ -29,7 +29,7 @@ pub(super) struct MemberEntries {
     table: LiteMap<NodeId, MemberTableEntry>,
     /// XOR of the hashes of all entries.
     digest: EntryHash,
-    /// Version of the view, incremented on each change that is visible to readers.
+    /// Version number of the member table, incremented on each change that API clients can see.
     index: u64,
     /// Members with changes that `poll_change` has not returned yet.
     changes: BTreeSet<NodeId>,
@@ -62,7 +62,7 @@ pub(crate) struct RefreshResult {
     pub(crate) changes: Vec<MemberTransition>,
     /// Nodes that foca has removed from its member table.
     pub(crate) gone: Vec<NodeId>,
-    /// Number of entries that were added, removed, or changed in generation (by a restart or rejoin) or status.
+    /// Number of members that were added or removed, that restarted or rejoined, or whose status changed.
     pub(super) differing: usize,
 }
 
@@ -102,8 +102,8 @@ impl MemberEntries {
         );
     }
 
-    /// Updates an existing entry. Returns the change and whether the member restarted, rejoined or changed status
-    /// (rather than just the incarnation), or `None` if nothing changed.
+    /// Updates a member's existing entry. Returns `None` if nothing changed. Otherwise returns the states before and
+    /// after, and a flag that is false if only the SWIM incarnation number changed.
     pub(super) fn update(&mut self, seen: &MemberSnapshot) -> Option<(MemberTransition, bool)> {
         let id = seen.peer.id;
         let entry = self.table.get_mut(&id)?;
@@ -141,8 +141,8 @@ impl MemberEntries {
         entry.map(|entry| entry.degraded = degraded).is_some()
     }
 
-    /// Records a visible change to a member, and updates the view's version and digest. `stamp` is the version of the
-    /// member's metadata.
+    /// Records that a member has changed in a way that API clients can see, and updates the table's version number and
+    /// digest. `stamp` is the version of the member's metadata.
     pub(super) fn record_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
         self.changes.insert(id);
         self.index += 1;
@@ -183,7 +183,7 @@ impl MemberEntries {
         self.digest
     }
 
-    /// Returns the view's version, which increases with each visible change.
+    /// Returns the member table's version number, which increases with each change that API clients can see.
     pub(super) fn index(&self) -> u64 {
         self.index
     }

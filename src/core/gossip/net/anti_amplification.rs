@@ -19,7 +19,8 @@ use crate::{
     wire::MAX_PAYLOAD,
 };
 
-/// Type tags of the cookie and echo items. They share their numbering with the tags in `rumours`.
+/// Type tags of the two message items that validate an address: a cookie sent to the address, and its echo in reply.
+/// The tags must differ from those in `rumours`.
 const COOKIE: u8 = 9;
 const ECHO: u8 = 10;
 /// Cookie length in bytes. A 64-bit cookie cannot be guessed.
@@ -30,16 +31,18 @@ const ITEM_LEN: usize = 2 + 1 + COOKIE_LEN;
 const MAX_VALIDATED: usize = 32_768;
 /// Maximum number of cookies waiting to be echoed, and of unvalidated addresses to track.
 const MAX_PENDING_ADDRS: usize = 4_096;
-/// Number of full unsolicited messages sent to an unvalidated address, enough for the first minute of gossip in a
-/// 100-node cluster. After that only headers are sent, which are a twentieth of the size.
+/// Number of messages that this node sends in full, unprompted, to an address that has never responded. After that it
+/// sends only message headers, which are a twentieth of the size. The allowance covers the first minute of gossip in a
+/// 100-node cluster.
 const MAX_FULL_MESSAGES: u8 = 64;
-/// Number of unsolicited messages to an unvalidated address after which every message carries a cookie. Until then only
-/// pings do, because they get a reply.
+/// Number of unprompted messages to an address that has never responded, after which every message carries a cookie for
+/// the recipient to echo. Until then only pings carry one, because only they are sure to be answered.
 const ALWAYS_COOKIE_AFTER: u8 = 4;
 
 type Cookie = [u8; COOKIE_LEN];
 
-/// Address validation state: validated addresses, pending cookies and the current reply budget.
+/// Prevents UDP amplification attacks by limiting what is sent to an address until it is validated, that is, until it
+/// has echoed a cookie or responded over TCP.
 #[derive(Debug)]
 pub(crate) struct AddressValidator {
     secret: u64,
@@ -48,7 +51,8 @@ pub(crate) struct AddressValidator {
     validated: BTreeSet<SocketAddr>,
     /// Cookies received from peers, to be echoed in the next message to each.
     pending_echoes: BTreeMap<SocketAddr, Cookie>,
-    /// Number of unsolicited messages sent to each unvalidated address.
+    /// For each address that has not yet proven that it receives this node's messages, the number of messages sent to
+    /// it other than replies.
     unsolicited: BTreeMap<SocketAddr, u8>,
     /// The datagram currently being answered, if any.
     budget: Option<ReplyBudget>,
@@ -76,22 +80,24 @@ impl AddressValidator {
         }
     }
 
-    /// Starts answering a datagram from `from`, with its size, `bytes`, as the reply budget.
+    /// Starts answering a datagram of `bytes` bytes from `from`. Replies to an address that has not been validated may
+    /// total no more than that, which prevents amplification attacks.
     pub(crate) fn begin(&mut self, from: SocketAddr, bytes: usize) {
         self.budget = Some(ReplyBudget { from, allowance: bytes });
     }
 
-    /// Finishes answering the current datagram. Later messages count as unsolicited.
+    /// Finishes answering the current datagram. Later messages are not replies, so its size no longer limits them.
     pub(crate) fn end(&mut self) {
         self.budget = None;
     }
 
-    /// Suspends the reply budget so that messages count as unsolicited. Returns the state to pass to `resume`.
+    /// Temporarily lifts the rule that replies may be no larger than the datagram being answered. Returns the value to
+    /// pass to `resume`.
     pub(crate) fn pause(&mut self) -> Option<ReplyBudget> {
         self.budget.take()
     }
 
-    /// Restores the reply budget that `pause` suspended.
+    /// Restores the limit on the size of replies that `pause` lifted.
     pub(crate) fn resume(&mut self, budget: Option<ReplyBudget>) {
         self.budget = budget;
     }
@@ -115,7 +121,8 @@ impl AddressValidator {
         self.pending_echoes.contains_key(&addr)
     }
 
-    /// Processes a cookie or echo item from the node at `addr`. Ignores other items.
+    /// Handles an address validation item from the node at `addr`. A cookie is stored, to be echoed back. A correct
+    /// echo of this node's own cookie validates `addr`. Other items are ignored.
     pub(crate) fn handle_item(&mut self, addr: SocketAddr, item: &[u8]) {
         match (item.split_first(), item.get(1..).and_then(|rest| rest.try_into().ok())) {
             (Some((&COOKIE, _)), Some(cookie))
@@ -140,8 +147,9 @@ impl AddressValidator {
         digest.first_chunk().copied().unwrap_or_default()
     }
 
-    /// Applies the amplification limits to a message for `to`. Returns the full message or only its header, with any
-    /// cookie and echo that fit, or `None` if nothing may be sent.
+    /// Returns the bytes that may be sent to `to` without risking a UDP amplification attack: the whole message, only
+    /// its header, or `None` for nothing. Appends an address validation cookie, and the echo of the recipient's cookie,
+    /// if they are needed and fit.
     pub(crate) fn limit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
         let is_known = self.validated.contains(&to);
         let echo = self.pending_echoes.get(&to).map(|cookie| (ECHO, *cookie));
@@ -212,8 +220,8 @@ fn copy_with_update_list(message: &[u8]) -> Vec<u8> {
     if ends_with_header { [message, &[0, 0]].concat() } else { message.to_vec() }
 }
 
-/// Returns true for a relayed indirect probe or ack. These necessarily go to a third node, at the address that it
-/// advertises as a member.
+/// Returns true if the message is a ping or ack that this node relays as part of an indirect probe. Unlike other
+/// replies, these have to go to a third node instead of back to the sender.
 fn is_relayed(mut message: &[u8]) -> bool {
     let header = get_header(&mut message);
     header.is_ok_and(|header| {

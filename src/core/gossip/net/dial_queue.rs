@@ -104,8 +104,9 @@ impl DialCategory {
     }
 }
 
-/// Returns true if the connection is of a kind, mainly state transfers, that is limited to one per address at a time.
-/// Probes and bootstrap messages are exempt: they are small, go only to members, and are not redundant.
+/// Returns true if only one connection with this purpose may be open to an address at a time. That applies mainly to
+/// transfers of the membership state, where a second one would be redundant. Probes and bootstrap messages are exempt,
+/// because they are small, go only to members, and each one matters.
 fn brings_state(purpose: DialPurpose) -> bool {
     match purpose {
         DialPurpose::JoinRound
@@ -221,7 +222,8 @@ impl DialQueue {
         !self.dropped.is_empty()
     }
 
-    /// Takes a token for a dial that an untrusted peer triggered. Returns false if the rate limit is exceeded.
+    /// Applies the rate limit on outbound connections that untrusted peers can trigger. Returns true if one more is
+    /// allowed now, and counts it.
     pub(crate) fn try_take_untrusted_token(&mut self, now: Instant) -> bool {
         self.untrusted_limiter.try_take(now)
     }

@@ -67,7 +67,7 @@ struct PendingExchange {
     packet_id: Option<PacketId>,
     /// The retries to make if this attempt gets no response.
     retries: Option<RequestRetries>,
-    /// The request to send, kept until the connection is opened.
+    /// The request to send. It is held here while the dial is queued, and taken when the connection opens.
     content: Option<DialContent>,
 }
 
@@ -143,7 +143,7 @@ impl Link {
         tracing::debug!(%from, "datagram refused: it may be a replay");
     }
 
-    /// Starts tracking packet numbers, for replay protection, of a sender that was unknown until now.
+    /// Starts replay protection for the sender of a packet, by tracking which of its packet numbers have been seen.
     pub(crate) fn admit(&mut self, origin: Option<PacketOrigin>) {
         self.wire.admit(origin);
     }
@@ -153,8 +153,9 @@ impl Link {
         self.wire.record_key(from, origin);
     }
 
-    /// Decrypts and decodes an inbound request frame. Handles freshness challenges, cluster name queries and
-    /// unsupported versions itself.
+    /// Decrypts and decodes a request received over TCP. Three cases are answered here instead of being returned to the
+    /// caller: a request that may be a replay, a query for the cluster name, and a request in an unsupported protocol
+    /// version.
     pub(crate) fn open_request(
         &mut self,
         from: SocketAddr,
@@ -201,7 +202,8 @@ impl Link {
         }
     }
 
-    /// True for an unknown envelope version. With encryption such a packet is unauthenticated, so it proves nothing.
+    /// Returns true if `error` shows that the peer uses an unknown packet format version. Always false if encryption is
+    /// on, because such a packet cannot be authenticated and may be forged.
     fn is_later_envelope(&self, error: &WireError) -> bool {
         matches!(error, WireError::Version(_)) && self.wire.keyring().is_none()
     }
@@ -258,8 +260,8 @@ impl Link {
         Some(FinishedDial { to, purpose, response: answer, failure, is_other_cluster, mismatch })
     }
 
-    /// Decodes and decrypts a response. A valid response is newer than its request, so it also validates the peer's
-    /// address.
+    /// Decodes and decrypts the response to a TCP request. A valid response proves that an agent is running at `to`, so
+    /// the anti-amplification limits are lifted for that address.
     fn open_reply<'a>(
         &mut self,
         to: SocketAddr,
@@ -295,7 +297,8 @@ impl Link {
         self.tcp_reply.as_ref().is_some_and(|current| current.to == to)
     }
 
-    /// Returns true if messages to `to` are exempt from amplification limits.
+    /// Returns true if messages to `to` may be sent in full. Otherwise their size is limited, to prevent UDP
+    /// amplification attacks.
     pub(crate) fn is_unlimited(&self, to: SocketAddr) -> bool {
         self.is_replying_over_tcp(to) || self.wire.keyring().is_some() || self.validator.is_validated(to)
     }
@@ -317,8 +320,8 @@ impl Link {
         self.dials.stats()
     }
 
-    /// Sends a SWIM message as unsolicited, outside the reply budget, even if a datagram triggered it. Used to notify a
-    /// suspect and for rare replies.
+    /// Sends a SWIM message without treating it as a reply, so that its size is not limited by the datagram being
+    /// answered. Used to tell a member that it is suspected, and for a few rare replies.
     pub(crate) fn send_unsolicited(&mut self, to: SocketAddr, message: &[u8]) {
         let current = self.validator.pause();
         self.send_swim(to, message);
@@ -437,7 +440,7 @@ impl Link {
         self.exchanges.values().any(is_sync)
     }
 
-    /// Counts a packet whose envelope was valid but whose content was rejected.
+    /// Counts a packet that had a valid header and cluster name but whose payload was rejected.
     pub(crate) fn count_refused(&mut self) {
         self.counters.refused += 1;
     }

@@ -17,14 +17,16 @@ pub(crate) struct RequestRetries {
     attempt: RequestAttempt,
     /// Remaining attempts, the next one last.
     untried: Vec<RequestAttempt>,
-    /// Set once the peer has asked for a freshness proof.
+    /// True once the peer has rejected the request as a possible replay and asked for it to be repeated with proof that
+    /// it is new.
     challenged: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum RequestAttempt {
     Request(Option<KeyId>),
-    /// An attempt that sends [`PROBE`] to detect an agent of protocol 1, which cannot decode the real request.
+    /// An attempt that sends [`PROBE`] instead of the real request, to find out whether the peer speaks protocol
+    /// version 1. Such a peer cannot decode the real request.
     Probe(Option<KeyId>),
     /// An attempt that asks for the peer's cluster name. An agent of another cluster cannot decrypt the real request
     /// even with the right key, but it can answer this query.
@@ -36,14 +38,15 @@ enum RequestAttempt {
 pub(crate) enum AttemptOutcome {
     /// The peer closed the connection.
     Closed,
-    /// The peer wants a freshness proof.
+    /// The peer rejected the request as a possible replay, and wants it repeated with proof that it is new.
     Challenged,
     /// A response, or a failure that a retry would not fix.
     Final,
 }
 
 impl RequestRetries {
-    /// Plans the attempts for an encrypted request: first with `key`, then with each of `others` in reverse order.
+    /// Plans how to send an encrypted request. It is first encrypted with `key`. Each time the peer closes the
+    /// connection without answering, the next of the keys in `others` is tried, last one first.
     pub(crate) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: DialPurpose) -> Self {
         let keys = others.iter().copied().chain([key]).filter(|_| may_be_seed(purpose));
         let queries = keys.clone().map(RequestAttempt::NameQuery);
@@ -53,7 +56,8 @@ impl RequestRetries {
         Self { payload, attempt: RequestAttempt::Request(Some(key)), untried, challenged: false }
     }
 
-    /// Plans the attempts that follow an unencrypted request, which itself is never repeated.
+    /// Plans what to do if an unencrypted request gets no answer. The request is not repeated, but a peer that may be a
+    /// seed is checked for an older protocol version. Returns `None` if there is nothing to try.
     pub(crate) fn plain(purpose: DialPurpose) -> Option<Self> {
         may_be_seed(purpose).then(|| Self {
             payload: Vec::new(),
@@ -63,12 +67,13 @@ impl RequestRetries {
         })
     }
 
-    /// True if the current attempt is the probe for an older protocol.
+    /// Returns true if the current attempt only checks whether the peer speaks an older protocol version.
     pub(crate) fn is_probe(&self) -> bool {
         matches!(self.attempt, RequestAttempt::Probe(_))
     }
 
-    /// The attempt to make after this outcome, if any.
+    /// Returns the next attempt at the request, given how the current attempt ended, or `None` if there is nothing more
+    /// to try.
     pub(crate) fn next(mut self, answer: AttemptOutcome) -> Option<Self> {
         match answer {
             AttemptOutcome::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
@@ -77,7 +82,8 @@ impl RequestRetries {
         }
     }
 
-    /// Encrypts the current attempt. Returns the frame and the id to which the response is bound.
+    /// Builds the TCP frame for the current attempt at the request. With encryption, also returns its packet id, which
+    /// is needed to authenticate the response.
     pub(crate) fn seal(&self, wire: &mut Wire, to: SocketAddr) -> (Bytes, Option<PacketId>) {
         match self.attempt {
             RequestAttempt::Request(key) => wire.seal_request(to, key, &self.payload),

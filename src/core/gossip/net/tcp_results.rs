@@ -17,7 +17,8 @@ pub(crate) const DIAL_DROPPED_ERROR: &str =
 /// The result of decoding an inbound request frame.
 #[derive(Debug)]
 pub(crate) enum InboundRequest {
-    /// A request to handle, or `None` if it is malformed, and the origin to which the response must be bound.
+    /// A request for the caller to handle (`None` if it is malformed). With encryption, the second field is the
+    /// request's packet id and key, which are needed to encrypt the response.
     Request(Option<Request>, Option<PacketOrigin>),
     /// The request needs no further handling. Holds the response frame to send, if any.
     Answered(Option<Bytes>),
@@ -32,7 +33,8 @@ pub(crate) struct FinishedDial<'a> {
     pub(crate) purpose: DialPurpose,
     /// The peer's response, or an error message.
     pub(crate) response: Result<OpenedPacket<'a>, String>,
-    /// The connection-level failure, if any, which is evidence about the peer's host.
+    /// The error if the connection itself failed, for example because it was refused or timed out. The failure detector
+    /// uses it to tell a crashed process from an unreachable host.
     pub(crate) failure: Option<DialError>,
     /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
     pub(crate) is_other_cluster: bool,

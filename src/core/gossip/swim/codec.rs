@@ -130,7 +130,7 @@ fn fingerprint(destination: &[u8]) -> [u8; 4] {
     crc32fast::hash(destination).to_be_bytes()
 }
 
-/// Number of bytes that `shorten` removes from a message.
+/// Number of bytes saved by `shorten`, which replaces a message's 24-byte destination with a 4-byte checksum.
 pub(crate) const SHORTENED_BY: usize = 20;
 
 /// Replaces a message's 24-byte destination with a 4-byte checksum for transmission. The receiver only needs to check

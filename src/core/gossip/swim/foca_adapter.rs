@@ -32,8 +32,8 @@ use crate::{
     wire::MAX_PAYLOAD,
 };
 
-/// Batch size above which foca's output queues are reallocated once drained, because each member state may queue a
-/// notification.
+/// Number of member states applied in one call above which foca's output queues are reallocated afterwards, to free
+/// memory. Each member state may add an entry to those queues.
 const SHRINK_THRESHOLD: usize = 64;
 
 /// A wrapper around the foca SWIM engine. Each call queues its output. Before the next input, drain `poll_output` and
@@ -43,7 +43,8 @@ pub(crate) struct FocaAdapter {
     runtime: AccumulatingRuntime<Peer>,
     rumours: mpsc::Receiver<Rumour>,
     verifier: RecordVerifier,
-    /// foca's current timer token, copied from its timers because there is no accessor.
+    /// The number with which foca tags its timers, so that it can ignore outdated ones. It is copied from those timers,
+    /// because foca has no accessor for it.
     token: u8,
     /// This node's identity and incarnation in the last message sent.
     last_sent: SentIdentity,
@@ -87,8 +88,8 @@ pub(crate) enum FocaOutput {
     ProbeFailed { target: Peer, incarnation: u16 },
     /// A member is down, and should be considered for removal after the given delay.
     ReapAfter(Peer, Duration),
-    /// A member has become active, or a known member has restarted or rejoined. The member table is not built from
-    /// this, because foca does not report every change.
+    /// A member has become active, restarted or rejoined. This is only a hint: foca does not report every change, so
+    /// the member table does not rely on it.
     NewGeneration(Peer),
     /// No other member is active any more.
     Alone,
@@ -135,8 +136,9 @@ impl FocaAdapter {
         }
     }
 
-    /// Restarts the engine as `me`, with the currently active members plus those in `there`, and gossips none of them.
-    /// Members that this node considered failed are dropped, because it was partitioned from them at the time.
+    /// Restarts the SWIM engine under the new identity `me`. It starts with the members that are active now, plus those
+    /// in `there`, which come from the other side of a partition; none of them is gossiped. Members that this node had
+    /// marked as failed are dropped, because they may only have been unreachable.
     pub(crate) fn restart(&mut self, me: Peer, there: Vec<MemberState>, timing: &Timing, rng: StdRng) {
         let active: Vec<_> = self.active_states().collect();
         // foca never revives a generation once it is marked failed, so active entries take precedence.
@@ -195,8 +197,8 @@ impl FocaAdapter {
         self.probe_target = target;
     }
 
-    /// Feeds foca a fake ack from the member that it chose to probe. The failure detector tracks the real probe, so
-    /// foca must not time it out.
+    /// Gives foca a fake ack for the ping that it has just sent, so that foca never suspects the member by itself. The
+    /// agent's own failure detector tracks the real probe instead.
     fn fake_ack(&mut self, chosen: Peer, number: u8) {
         let known = self.foca.iter_members().find(|member| *member.id() == chosen);
         let src_incarnation = known.map_or(0, Member::incarnation);
@@ -313,7 +315,8 @@ impl FocaAdapter {
         }
     }
 
-    /// Marks the member that a notification is about as touched, and converts the notification if the caller needs it.
+    /// Converts a foca notification into an output for the caller, or returns `None` if the caller does not need it.
+    /// Also notes that the member concerned may have changed, so that the member table is updated.
     fn convert_notification(&mut self, notification: &OwnedNotification<Peer>) -> Option<FocaOutput> {
         let (about, output) = match *notification {
             OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer) => {
@@ -370,7 +373,8 @@ impl FocaAdapter {
         self.backlog() == Backlog::default()
     }
 
-    /// Returns the probe stage that `timer` triggers, or `None` if it is not a probe timer or its token is stale.
+    /// Returns whether `timer` is the ack timeout of the current probe or the start of the next probe. Returns `None`
+    /// for any other timer, and for an outdated one.
     pub(crate) fn stage(&self, timer: &SwimTimer) -> Option<ProbeStage> {
         match timer {
             SwimTimer::AckTimeout { token, .. } if *token == self.token => Some(ProbeStage::Indirect),
@@ -379,8 +383,8 @@ impl FocaAdapter {
         }
     }
 
-    /// Returns true for the current probe's indirect-stage timer, which fires even after an ack, and for the timer that
-    /// starts the next probe.
+    /// Returns true if `tick` is one of the two current probe timers: the ack timeout, which fires even if an ack has
+    /// arrived, or the start of the next probe.
     pub(crate) fn is_probe(&self, tick: &TimerEvent) -> bool {
         matches!(tick, TimerEvent::Swim(timer) if self.stage(timer).is_some())
     }

@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl foca::Identity for Peer {
-    /// The node id, not the socket address: a new node at a dead node's address is a different member, and the dead one
-    /// is detected as usual.
+    /// Makes foca tell members apart by node id instead of by socket address. A new node at a dead node's address is
+    /// then a different member, and the dead node's failure is detected as usual.
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {

@@ -19,10 +19,12 @@ use crate::{
     node::NodeId,
 };
 
-/// Rumour queue lengths at which new members are no longer gossiped and are left to anti-entropy sync. Each rumour is
-/// sent 12 to 24 times, and the `lan` profile sends 30 datagrams a second, each holding 33 updates or five signed
-/// metadata items. Either queue therefore drains in three to five seconds in the largest cluster. Without a limit, each
-/// of 10,000 nodes joining at once would gossip the others' joins for half an hour.
+/// Lengths of the two gossip queues at which this node stops gossiping about new members and leaves them to
+/// anti-entropy sync. Without a limit, each of 10,000 nodes that join at once would gossip about the others for half an
+/// hour.
+///
+/// A full queue drains in three to five seconds with the `lan` profile: each rumour is sent 12 to 24 times, at 30
+/// datagrams a second, and a datagram holds 33 membership updates or five signed metadata items.
 const FULL_BACKLOG: Backlog = Backlog { updates: 128, items: 32 };
 /// Minimum delay between requests for missing metadata records. A sync takes two round trips, of a quarter of a second
 /// at worst.
@@ -34,7 +36,7 @@ const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
 /// The schedule of anti-entropy syncs and of requests for missing metadata records.
 #[derive(Debug)]
 pub(crate) struct AntiEntropy {
-    /// Delay between the scheduled sync and the one after it.
+    /// Interval between the next anti-entropy sync and the one after it. It doubles each time, up to a limit.
     interval: Duration,
     /// Sequence number of the current schedule. Timers of earlier schedules are ignored.
     schedule_id: SyncScheduleId,
@@ -45,7 +47,7 @@ pub(crate) struct AntiEntropy {
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
 
-/// The next step of a sync whose difference did not fit in one exchange.
+/// The next step of an anti-entropy sync in which the two nodes differ by more entries than fit in one exchange.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SyncStep {
     /// Request the entries with these hashes.
@@ -60,17 +62,18 @@ pub(crate) enum SyncStep {
 struct MissingRecords {
     /// True while a timer for the next request is scheduled.
     is_scheduled: bool,
-    /// Address of the last peer that mentioned a node whose signed start time and address this node lacks.
+    /// Address of the last peer that sent an update about a node whose signed start time and address this node lacks.
+    /// That peer can be asked for them.
     mentioned_by: Option<SocketAddr>,
     /// Number of metadata records that this node had at its last request for missing ones.
     known: usize,
-    /// Delay chosen after the last request.
+    /// The current backoff delay between requests for missing metadata records.
     wait: Duration,
 }
 
 impl MissingRecords {
-    /// Returns the delay before the next request. It doubles, up to a limit, while the number of known records stays
-    /// the same.
+    /// Returns the delay before the next request for missing metadata records. `known` is the number of records that
+    /// this node has now. The delay doubles, up to a limit, each time that number has not changed.
     fn next_wait(&mut self, known: usize) -> Duration {
         let has_changed = std::mem::replace(&mut self.known, known) != known;
         self.wait = if has_changed { MIN_FETCH_DELAY } else { (self.wait * 2).min(MAX_FETCH_DELAY) };
@@ -119,8 +122,8 @@ impl AntiEntropy {
         schedule_id == self.schedule_id
     }
 
-    /// Checks the rumour queue. When it becomes full, new members are no longer gossiped, so an early sync is
-    /// scheduled.
+    /// Schedules an early anti-entropy sync if the gossip queue has just become full. New members are not gossiped
+    /// while it is full, so only syncs spread them.
     pub(crate) fn check_backlog(&mut self, backlog: Backlog, out: &mut Vec<Action>) {
         let is_full = spare_rumour_capacity(backlog) == 0;
         if is_full != std::mem::replace(&mut self.is_backlog_full, is_full) && is_full {
@@ -145,17 +148,18 @@ impl AntiEntropy {
         self.schedule_fetch(timing.gossip_period, out);
     }
 
-    /// Returns the first batch of entries to request from `to` and saves the rest for later exchanges. With 10,000
-    /// members, comparing hashes before each batch would cost three times as many bytes as the entries themselves.
+    /// Starts fetching from `to` the member entries whose hashes are in `wanted`. Returns as many hashes as fit in one
+    /// request, and saves the rest for the following requests. Saving them avoids comparing all hashes again before
+    /// each request, which with 10,000 members would cost three times as many bytes as the entries themselves.
     pub(crate) fn first_batch(&mut self, to: SocketAddr, mut wanted: Vec<EntryHash>) -> Vec<EntryHash> {
         let first = take_batch(&mut wanted);
         self.pending_sync = (!wanted.is_empty()).then_some((to, wanted));
         first
     }
 
-    /// Returns the next step of the sync with `to` after it has responded, or `None` if the sync is finished. The sync
-    /// also ends if the last exchange changed nothing, because two nodes may keep different generations (starts or
-    /// rejoins) of the same members.
+    /// Returns the next step of the anti-entropy sync with `to` after a response, or `None` if the sync is finished. It
+    /// also finishes if the response changed nothing locally (`has_changed` is false), because some differences between
+    /// two nodes are not resolved by syncing again.
     pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
         let (_, mut wanted) = self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| has_changed)?;
         if wanted.is_empty() {
@@ -166,9 +170,9 @@ impl AntiEntropy {
         Some(SyncStep::Fetch(next))
     }
 
-    /// Picks a node to sync with in order to fetch missing records: a member whose metadata is missing, or the peer
-    /// that mentioned a node whose signed identity is missing. Schedules a retry while there are candidates. After a
-    /// mass join, one sync supplies most of the missing records.
+    /// Picks a node to ask for the signed metadata records that this node lacks, and schedules a retry. The candidates
+    /// are the members whose own record is missing, and the last peer that mentioned a node without a record here.
+    /// Returns `None` if nothing is missing.
     pub(crate) fn choose_fetch_peer(
         &mut self,
         context: &GossipContext<'_>,
@@ -198,10 +202,11 @@ pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
     FULL_BACKLOG.updates.saturating_sub(backlog.updates).min(FULL_BACKLOG.items.saturating_sub(backlog.items))
 }
 
-/// Compares the peer's sorted entry hashes with the local member table, and returns what each side lacks.
+/// Compares the sorted hashes of a peer's member entries with the local member table, and returns which entries each
+/// side lacks.
 ///
-/// Each node starts at an offset derived from its id. If all nodes fetched the same entries first, they would all lack
-/// the same remainder and would have to fetch it from the one or two nodes that have it.
+/// The order of the result depends on this node's id, `me`. If all nodes fetched entries in the same order, they would
+/// all lack the same remainder, and would have to fetch it from the one or two nodes that have it.
 pub(crate) fn difference(theirs: &[EntryHash], members: &MemberTable, me: NodeId) -> SyncDifference {
     let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
     ours.sort_unstable();

@@ -8,14 +8,14 @@ use crate::gossip::{
     timer_queue::{TimerDelay, TimerEvent},
 };
 
-/// Maximum number of members dialled per merge because the peer lists them as alive while this node considers them
-/// failed.
+/// Maximum number of members that this node contacts after receiving one member list, to check on those that it
+/// considers failed but the list shows as alive.
 const MAX_DIALS_PER_MERGE: usize = 16;
 /// Maximum number of updates applied per merge, because the SWIM engine scans all members for each. Later syncs deliver
 /// the rest.
 const MAX_UPDATES_PER_MERGE: usize = 512;
-/// Maximum number of members suspected per merge because the peer lists them as failed. Each suspicion sends three
-/// messages.
+/// Maximum number of members that this node starts to suspect because one received member list shows them as failed.
+/// Each suspicion costs three messages.
 const MAX_SUSPICIONS_PER_MERGE: usize = 32;
 
 /// Merges the members from a peer's state. If `dissemination` allows it, gossips as many updates as the rumour queue

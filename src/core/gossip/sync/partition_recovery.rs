@@ -25,14 +25,15 @@ use crate::{
     node::NodeId,
 };
 
-/// Time after rejoining during which a node raises no suspicions from other nodes' failure declarations, because its
-/// former side may still consider the other side of the partition failed.
+/// Time after this node has rejoined during which it ignores other nodes' claims that a member has failed. After a
+/// network partition, nodes from this node's side keep making such claims about the other side for a while.
 const SETTLING_PERIOD: Duration = Duration::from_secs(30);
-/// Size of a partition's other side up to which all rejoining nodes contact the same node there. Above it, each picks
-/// one at random.
+/// After a network partition, if the other side has at most this many members, all nodes that rejoin it contact the
+/// same member. If it is larger, each node picks a member at random.
 const MAX_SMALL_SIDE: usize = 32;
-/// Maximum number of recent contacts counted towards the strength of a node's side of a partition. Probes and gossip
-/// produce fewer, but a seed for thousands of nodes has heard from them all and would count them for every response.
+/// Cap on the number of recently heard members that a node counts when the two sides of a healed partition compare
+/// their sizes. The cap bounds the work per response on a seed that has just heard from thousands of nodes. Normal
+/// probing and gossip stay below it.
 const MAX_COUNTED_CONTACTS: usize = 128;
 
 /// State used to decide which side must rejoin the other when a partition heals.
@@ -50,7 +51,8 @@ pub(crate) struct PartitionHealer {
     renewals: u64,
 }
 
-/// Whether one node considers another node failed, under that node's current gossip identity or an earlier one.
+/// Whether one node (the observer) lists another node as failed, and if so, whether that node has restarted or rejoined
+/// since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GenerationStatus {
     /// The observer lists the node as failed under its current gossip identity.
@@ -62,7 +64,8 @@ enum GenerationStatus {
 }
 
 impl GenerationStatus {
-    /// Classifies `peer`, given the entry `known` that the observing node has for the same id.
+    /// Determines whether an observing node lists `peer` as failed. `known` is the observer's member entry for the same
+    /// node id.
     fn of(peer: &Peer, known: Option<&MemberState>) -> Self {
         match known.filter(|member| member.status == SwimStatus::Down).map(|member| &member.peer) {
             Some(known) if known == peer => Self::Down,
@@ -77,13 +80,16 @@ impl GenerationStatus {
 pub(crate) enum PartitionCheck {
     /// Neither node considers the other failed.
     SameSide,
-    /// One node considers the other failed. One side must rejoin the other, and the peer's state is not merged further.
+    /// One of the two nodes considers the other failed, so they were on different sides of a partition. The peer's
+    /// member list is not merged; one side must first rejoin the other.
     Partitioned,
 }
 
-/// The sort key that compares two sides of a partition, by quorum and then by recent contacts; the lesser side rejoins
-/// the other. On a tie, the side with the smallest node id wins. If just two members consider each other failed, all
-/// others are on both sides, and the smaller of those two ids wins.
+/// The sort key that decides which side of a healed partition rejoins the other: the side with the smaller key rejoins.
+///
+/// Sides are compared by quorum, then by the number of members recently heard from. On a tie, the side that contains
+/// the lowest node id stays. If both sides contain that node, the two nodes that are comparing use their own ids, and
+/// the lower one stays.
 type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
 
 fn weight(strength: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
@@ -107,7 +113,8 @@ impl PartitionHealer {
         self.declared_while_isolated |= judge == LocalConnectivity::CutOff;
     }
 
-    /// Records that this node has rejoined under a new gossip identity, which discards its failure declarations.
+    /// Records that this node has rejoined the cluster under a new identity. Rejoining discards its list of failed
+    /// members, so it no longer matters whether it was cut off when it marked them.
     pub(crate) fn record_renewal(&mut self, now: Instant) {
         self.last_renewal = Some(now);
         self.declared_while_isolated = false;
@@ -119,16 +126,17 @@ impl PartitionHealer {
         self.renewals
     }
 
-    /// Returns true if this node rejoined so recently that nodes on its former side may still consider the other side
-    /// failed.
+    /// Returns true for a short time after this node has rejoined at the end of a network partition. During that time,
+    /// nodes that were on this node's side may still wrongly report the other side's members as failed.
     pub(crate) fn is_settling(&self, now: Instant) -> bool {
         self.last_renewal.is_some_and(|at| now.duration_since(at) < SETTLING_PERIOD)
     }
 
-    /// Returns the strength of this node's side: whether it has a quorum, and how many members it has heard from within
-    /// `window`. Suspects do not count, and silent members do not count as certain, because failures are declared one
-    /// by one and the smaller side would otherwise look as large as the other. A fully isolated node counts only
-    /// itself.
+    /// Measures how much of the cluster this node can reach: whether it sees a quorum of voters, and how many members
+    /// it has heard from within `window`. After a network partition, the side that reaches less rejoins the other.
+    ///
+    /// Being listed as a member is not enough to count, because failures are declared one by one, and the smaller side
+    /// would look as large as the other in the meantime. A node that was completely cut off counts only itself.
     pub(crate) fn side_strength(
         &self,
         me: &Peer,
@@ -158,8 +166,10 @@ impl PartitionHealer {
         SideStrength { majority, recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX) }
     }
 
-    /// Resolves a healed partition: if this node or the sender of `theirs` considers the other failed, the side with
-    /// less evidence of a quorum, or fewer recent contacts, rejoins the other.
+    /// Checks whether this node and the sender of `theirs` were on different sides of a network partition, that is,
+    /// whether either considers the other failed. If so, and this node's side is the weaker one, this node rejoins the
+    /// other side. Sides are compared mainly by which one has a quorum, then by how many members each has recently
+    /// heard from.
     pub(crate) fn resolve(
         &self,
         theirs: &SharedState,
@@ -204,8 +214,9 @@ impl PartitionHealer {
         }
     }
 
-    /// Handles the rumour that a node has rejoined the side of a partition containing `there`. If this node also
-    /// considers `there` failed, schedules a state exchange with that side.
+    /// Handles the news that a network partition has healed and that another node has reached the member `there` on the
+    /// far side. If this node still considers `there` failed, it schedules a state exchange with that side in order to
+    /// rejoin too.
     pub(crate) fn handle_healed(
         &self,
         there: &Peer,
@@ -223,8 +234,8 @@ impl PartitionHealer {
         out.push(Action::ScheduleAfter(wait, TimerEvent::Exchange(chosen.addr())));
     }
 
-    /// Handles contact with a member. If this node declared members failed while it was isolated, they may well be
-    /// alive, so it rejoins under a new gossip identity and relearns them.
+    /// Handles a message from an active member. If this node marked members as failed while it was itself cut off, they
+    /// are probably alive. It then discards those marks and rejoins under a new identity.
     pub(crate) fn handle_contact(&self, with: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
         if self.declared_while_isolated
             && context.members.liveness(with).is_active()

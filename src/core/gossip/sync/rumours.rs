@@ -29,8 +29,8 @@ use crate::{
 pub(crate) enum Rumour {
     /// A node's signed metadata record, which also introduces that node as a member.
     Metadata(Peer, Arc<Record>),
-    /// A notice of new metadata that is too large to gossip and must be fetched over TCP. It still proves the node's
-    /// start time and address.
+    /// A notice that a node has new metadata that is too large to gossip and must be fetched over TCP. The notice
+    /// includes the node's signature over its start time and address.
     Announced(Peer, Box<GenerationProof>),
     /// A signed leave message.
     Left(Box<LeaveMessage>),
@@ -233,13 +233,15 @@ pub(crate) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> 
     }
 }
 
-/// Returns the unverified owner and version in a metadata rumour or announcement, or `None` for any other item.
+/// Reads which node and which metadata version a gossiped item is about, without verifying its signature. Returns
+/// `None` if the item is not about metadata.
 pub(crate) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
     let is_proof = matches!(bytes.try_get_u8().ok()?, METADATA | ANNOUNCED);
     get_stamp(&mut bytes).ok().filter(|_| is_proof)
 }
 
-/// Decodes only a rumour's subject and version, for deduplication. Returns `None` for a point-to-point item.
+/// Decodes only what a rumour is about and its version, which is enough to detect a duplicate. Returns `None` for an
+/// item that is never forwarded, such as a nack.
 fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
     let topic = |id, subject, stamp| Ok(Some(RumourKey { about: (id, subject), stamp }));
     match bytes.try_get_u8().map_err(PeerError::from)? {
@@ -316,8 +318,8 @@ impl RumourKey {
     }
 }
 
-/// Maximum number of topics remembered for deduplication. At the limit the cache is cleared, which costs one extra
-/// round of old rumours.
+/// Maximum number of rumour subjects whose latest version is remembered, in order to drop duplicates. At the limit the
+/// cache is cleared, so old rumours may be gossiped once more.
 const MAX_TOPICS: usize = 65_536;
 
 /// The SWIM engine's broadcast handler. It filters out duplicate rumours and queues new ones for the state machine,
@@ -326,14 +328,15 @@ const MAX_TOPICS: usize = 65_536;
 pub(crate) struct RumourHandler {
     /// Newest metadata version seen for each node. Stored separately because every member has one.
     newest_metadata: BTreeMap<NodeId, Stamp>,
-    /// Newest version seen for every other topic.
+    /// Newest version seen of each rumour that is not about metadata, by node and kind of rumour. Used to drop
+    /// duplicates.
     newest: BTreeMap<(NodeId, RumourSubject), Stamp>,
     received: mpsc::SyncSender<Rumour>,
     reader: RecordVerifier,
 }
 
-/// Capacity of the queue of received rumours, which is drained after each datagram. A datagram holds at most four dozen
-/// leave messages, the shortest forwarded rumour. The queue is preallocated, at 104 bytes per slot.
+/// Capacity of the queue of received rumours. The queue is drained after each datagram, so it only has to hold one
+/// datagram's worth, which is at most 48 forwarded rumours. It is preallocated, at 104 bytes per slot.
 const MAX_PENDING: usize = 64;
 
 impl RumourHandler {
@@ -365,9 +368,10 @@ impl RumourHandler {
         };
     }
 
-    /// Processes an item from `sender`, or from this node if `sender` is `None`. Returns the topic under which the SWIM
-    /// engine should queue it for gossip. That is always `None` for a received item, because the state machine decides
-    /// what to forward.
+    /// Handles a gossip item that was received from `sender`, or that this node wants to gossip if `sender` is `None`.
+    ///
+    /// For this node's own item, returns the key under which the SWIM engine should queue it. For a received item,
+    /// always returns `None`: a new one is handed to the gossip state machine, which decides whether to forward it.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],

@@ -106,8 +106,9 @@ impl EncodedRecord<'_> {
         EncodedRecord { version: stamp.version, bytes, peer, instance, seal }.encode(e, context)
     }
 
-    /// Returns the record's unverified proof with a zeroed metadata digest, or `None` if the owner's identity is
-    /// malformed.
+    /// Returns what the record claims about its owner (id, address, start time and metadata version) with the
+    /// signature, which is not verified here. The metadata digest is left as zeros. Returns `None` if the owner's
+    /// identity is malformed.
     pub(super) fn claimed(&self) -> Option<UnverifiedProof> {
         let owner = get_peer(&mut &**self.peer).ok()?;
         let stamp = Stamp { epoch: owner.epoch(), version: self.version };
