@@ -384,7 +384,7 @@ fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, 
         record.as_ref().filter(|_| locations.has_moved()).and_then(|it| it.afresh(new_key()))
     {
         // Copies of one state directory, for example from a machine image, would otherwise share a node id.
-        tracing::info!("the state directory was copied; this is a new node");
+        tracing::info!("the state directory was copied, so this agent starts as a new node with a new id");
         record = Some(renewed);
     }
     let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));

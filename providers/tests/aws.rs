@@ -310,7 +310,7 @@ async fn instance_metadata_timeout_suggests_hop_limit() {
     let hole = BlackHole::open().await;
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", hole.url.as_str())];
     let output = discover("provider=aws tag.a=b region=us-east-1", 1, &env);
-    let hint = "; in a container the hop limit of instance metadata has to be 2)";
+    let hint = "; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2)";
     assert!(single_error_line(&output, 4).ends_with(hint), "{output:?}");
     let output = discover("provider=aws tag.a=b", 1, &env);
     let line = single_error_line(&output, 4);

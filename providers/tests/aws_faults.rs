@@ -77,7 +77,7 @@ async fn classifies_error_responses_and_recovers() {
             refusal(401, "OptInRequired"),
             1,
             Rejected,
-            "this account may not use the region: enable it, or check region",
+            "this account may not use the region: enable it, or check region= in the spec",
         ),
         (
             refusal(500, "InternalError"),

@@ -142,7 +142,7 @@ fn dns() {
     assert_rejected("provider=dns name=a search=1", "provider=dns: search: `1` is neither yes nor no");
     assert_rejected(
         "provider=dns name=a. search=yes",
-        "provider=dns: name=a. ends with a dot, so no search list is tried: leave out the dot or search=yes",
+        "provider=dns: name=a. ends with a dot, so no search list is tried: leave out either the dot or search=yes",
     );
     assert_rejected("provider=dns nam=a", "unknown key `nam` for provider=dns; did you mean `name`?");
     assert_rejected(

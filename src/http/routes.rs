@@ -128,21 +128,22 @@ fn voter_routes() -> Vec<Route> {
         .long_poll(),
         post(
             "/v1/voters/add",
-            "add a server that has no data; returns a plan first, and each step requires its ticket",
+            "add a server that has no data; returns a plan first; to run each step, repeat the request with the \
+             `ticket` from the last response",
             voters::add,
         )
         .request_body::<api::voters::VoterChangeRequest>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
-            "remove a member from the server cluster; uses a plan and tickets, like /v1/voters/add",
+            "remove a member from the server cluster; returns a plan to confirm step by step, like /v1/voters/add",
             voters::remove,
         )
         .request_body::<api::voters::VoterChangeRequest>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
-            "replace a voter with another server; uses a plan and tickets, like /v1/voters/add",
+            "replace a voter with another server; returns a plan to confirm step by step, like /v1/voters/add",
             voters::replace,
         )
         .request_body::<api::voters::VoterChangeRequest>()

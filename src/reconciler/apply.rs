@@ -216,7 +216,7 @@ impl ChangeApplier {
         let gone = self.decider.removable_with(change, &safeguards.assume_up(observation), now());
         let agents = &self.handle.snapshot().membership;
         let Some(member_change) = member_change(change, observation, agents, &gone) else {
-            let problem = "its agent announces no peer address: start it with --endpoint".to_owned();
+            let problem = "the member's agent announces no peer address: start it with --endpoint".to_owned();
             return Err(ServerRequestError {
                 place: self.driver.place(),
                 path: String::new(),

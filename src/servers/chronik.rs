@@ -149,8 +149,8 @@ impl Chronik {
         match &self.raft_addr {
             Some(addr) if connect(addr).await.is_ok() => {
                 let cause = format!(
-                    "{symptom}, although its Raft port {addr} is open; if this lasts for more than a minute, Chronik is \
-                     probably hung and must be killed"
+                    "{symptom}, although the server's Raft port {addr} is open; if this lasts for more than a minute, \
+                     Chronik is probably hung and must be killed"
                 );
                 ServerRequestError { fault: Fault::Unreachable(cause), ..error }
             }
@@ -228,7 +228,8 @@ impl Chronik {
                 let address =
                     |at: usize| Kind::Chronik.facts().endpoints[at].of(endpoints).map(|(_, address)| address);
                 let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
-                    let problem = "the joining agent does not advertise raft, kafka and wal; run it with --server chronik";
+                    let problem = "the joining agent does not advertise the raft, kafka and wal endpoints; run it \
+                    with --server chronik";
                     return Err(self.client.fault(ADD, Fault::Refused(problem.to_owned())));
                 };
                 let body =

@@ -52,8 +52,11 @@ impl RabbitMq {
     }
 
     fn cookie(&self) -> Result<String, Fault> {
-        let missing =
-            || Fault::Secret("the flag is not set; the file must contain the Erlang cookie".to_owned());
+        let missing = || {
+            Fault::Secret(
+                "--server-secret-file is not set; that file must contain the Erlang cookie".to_owned(),
+            )
+        };
         admin_credential::read(self.tls.secret.as_ref().ok_or_else(missing)?)
     }
 
@@ -120,7 +123,8 @@ impl RabbitMq {
             .find(|error| error.fault.is_inconclusive());
         match (running.map(|status| (status.members.len(), status.started_ms)).max(), unknown) {
             (Some((1, started_ms)), _) if i128::from(started_ms) >= i128::from(now_ms) => Some(
-                "this host's clock is behind the clock of the node to be joined; correct the clock, or wait"
+                "this host's clock is behind that of the RabbitMQ node that this server must join; correct the \
+                 clock, or wait"
                     .to_owned(),
             ),
             (Some(_), _) => None,

@@ -144,8 +144,10 @@ impl ZooKeeper {
                 server.addresses.first().map(|place| authority(&place.host, place.election_port))
             && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
         {
-            let problem =
-                format!("{error}, but its election port is open; let all agents reach the client port");
+            let problem = format!(
+                "cannot connect to this ZooKeeper server's client port ({error}), although its election port is \
+                 open; let all agents reach the client port"
+            );
             return Err(port.fault(STATUS, Fault::Refused(problem)));
         }
         status

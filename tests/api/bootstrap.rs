@@ -625,7 +625,7 @@ fn certificate_verifies_offline_and_detects_tampering() {
     let CliOutput { code, stdout: out, stderr: error } =
         run(["bootstrap", "verify", &whole_file, "--ids", &two]);
     assert!(
-        code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of these nodes"),
+        code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of the certificate's"),
         "{out}{error}"
     );
 

@@ -303,7 +303,9 @@ async fn query_source(
 /// Adds a hint about the usual cause, the hop limit, to a timeout error from instance metadata.
 pub(crate) fn add_hop_limit_hint(reason: &str) -> String {
     if reason.contains("timeout") || reason.contains("timed out") {
-        return format!("{reason}; in a container the hop limit of instance metadata has to be 2");
+        return format!(
+            "{reason}; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2"
+        );
     }
     reason.to_owned()
 }

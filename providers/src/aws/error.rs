@@ -227,7 +227,7 @@ fn classify_error_code(code: &str, status: u16, message: &str, service: Service)
             (Rejected, Renew, "the credentials are wrong: check access key, secret and session token")
         }
         "OptInRequired" => {
-            (Rejected, Keep, "this account may not use the region: enable it, or check region")
+            (Rejected, Keep, "this account may not use the region: enable it, or check region= in the spec")
         }
         "RequestLimitExceeded" | "Throttling" | "ThrottlingException" | "EC2ThrottledException" => {
             (Throttled, Keep, "the account has exceeded its API rate limit")

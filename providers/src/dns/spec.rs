@@ -96,7 +96,7 @@ fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecE
     match search.as_deref() {
         Some("yes") if is_complete => {
             let problem = format!(
-                "name={name} ends with a dot, so no search list is tried: leave out the dot or search=yes"
+                "name={name} ends with a dot, so no search list is tried: leave out either the dot or search=yes"
             );
             Err(keys.conflict(problem))
         }

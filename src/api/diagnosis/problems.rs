@@ -78,7 +78,10 @@ pub(crate) fn data_loss_fix(observations: Observations<'_>, name: &str) -> Strin
 fn replacement(snapshot: &Snapshot, name: &str, voters: &[VoterStatus]) -> String {
     let intact: Vec<_> = voters.iter().filter(|voter| voter.server != ServerStatus::DataLost).collect();
     if intact.len() < snapshot.quorum.required {
-        return format!("too few voters have data to replace {name}; {}", recovery(snapshot, voters));
+        return format!(
+            "{name} cannot be replaced, because fewer than a majority of the voters still have their data; {}",
+            recovery(snapshot, voters)
+        );
     }
     // The request needs an agent whose server knows the leader, which excludes the voter's own.
     let hosts = intact.iter().filter(|voter| voter.available && has_agent(voter));

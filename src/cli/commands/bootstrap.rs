@@ -204,7 +204,11 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         adopt: args.adopt,
     };
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
-    writeln!(output.out, "cluster {cluster_id} is established; the decision is {}", response.decision)?;
+    writeln!(
+        output.out,
+        "cluster {cluster_id} is established; the decision for the local server is {}",
+        response.decision
+    )?;
     for voter in response.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
         let endpoint = || voter.endpoints.iter().next().map(|(name, address)| format!("{name}={address}"));
         let known = voter.name.as_ref().map(ToString::to_string).or(voter.id.map(|id| id.to_string()));
@@ -261,7 +265,11 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
 async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let response: Bootstrap = client.delete("/v1/bootstrap/established").await?;
-    writeln!(output.out, "the report is retracted; the decision is {}", response.decision)?;
+    writeln!(
+        output.out,
+        "this node's report that the cluster exists is retracted; the decision for the local server is {}",
+        response.decision
+    )?;
     Ok(Outcome::Done)
 }
 
@@ -308,7 +316,7 @@ async fn send_directive(
     let response: Bootstrap = client.post(path, request).await?;
     writeln!(
         output.out,
-        "{done}{}; the decision is {}",
+        "{done}{}; the decision for the local server is {}",
         describe_directive_scope(client).await?,
         response.decision
     )?;

@@ -154,10 +154,18 @@ impl fmt::Display for Note {
                 write!(f, "from this step until the server of {name} runs, the cluster has no quorum")
             }
             Self::VoteAfter(wait) => {
-                write!(f, "it cannot be promoted until this is resolved: {}", wait.sentence())
+                write!(
+                    f,
+                    "the new member cannot be promoted to voter until this is resolved: {}",
+                    wait.sentence()
+                )
             }
             Self::AddAfterwards(name) => {
-                write!(f, "no gossip key is set, so run `chronik-agent voters add {name}` after this step")
+                write!(
+                    f,
+                    "without a gossip key no server is admitted automatically, so run `chronik-agent voters add \
+                     {name}` after this step"
+                )
             }
         }
     }

@@ -442,7 +442,8 @@ fn replacement_uses_learner_joiner_or_same_server_emptied() {
     assert_eq!(
         ask(&lost, &OperatorRequest::Replace(member(0))),
         "first remove a, then start the server of a, then promote a to voter once it has caught up; 2 voters tolerate \
-         no more failures than 1; no gossip key is set, so run `chronik-agent voters add a` after this step"
+         no more failures than 1; without a gossip key no server is admitted automatically, so run `chronik-agent \
+         voters add a` after this step"
     );
     let mut without = look(CHRONIK, 3, 1);
     mark_down(&mut without, 0, true);

@@ -150,7 +150,8 @@ impl MembershipWaitReason {
                 format!("{answered} of {need} voters' agents have reported which server numbers are already assigned")
             }
             Self::NumberNotKept { number, have, need, .. } => {
-                format!("{have} of {need} remaining voters have saved server number {number} as assigned")
+                format!("{have} of {need} remaining voters have saved server number {number} as assigned, which keeps \
+                it from being reused")
             }
             Self::NumbersSpent => "the highest possible server number has been assigned".to_owned(),
         }

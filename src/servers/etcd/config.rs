@@ -134,7 +134,8 @@ fn merge(
     let no_data_dir = || {
         config_error(
             format!(
-                "{named}, but no data directory is known in which to write a copy with the cluster settings"
+                "{named}; the cluster settings go into a copy of that file in the data directory, but no data \
+                 directory is known"
             ),
             "add --attest DIR",
         )
@@ -195,10 +196,11 @@ fn check_membership(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -
         .enabled("force-new-cluster")
         .filter(|_| members.contains(',') && !context.renderer.is_recovering())
     {
-        let cause = format!("{force}, which would split this member from its cluster");
+        let cause =
+            format!("{force}, so etcd would drop the other members and run as a separate one-member cluster");
         return Err(config_error(
             cause,
-            "remove it; if the majority is lost, use `chronik-agent voters recover`",
+            "remove the setting; if the majority is lost, use `chronik-agent voters recover`",
         ));
     }
     if let Some(proxy) = settings.enabled("proxy") {
@@ -218,7 +220,9 @@ fn check_membership(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -
     let others = listed.as_ref().filter(|own| !remote(&own.value).is_subset(&remote(members)));
     match own("initial-cluster-state").as_ref().filter(|own| own.value == "existing").or(others) {
         Some(own) if rendered_flag_value(context, "initial-cluster-state") == "new" => Err(config_error(
-            format!("{own}, but the agents decided to bootstrap a new cluster of {members}"),
+            format!(
+                "{own}, which refers to another cluster, but the agents decided to bootstrap a new cluster of {members}"
+            ),
             "remove the setting, or take over an existing cluster with `chronik-agent bootstrap adopt`",
         )),
         _ => Ok(()),
@@ -263,7 +267,10 @@ fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) 
          (if the peer URL was already updated while this member was stopped, add --set peer_url_updated=true)",
         changed.join(",")
     );
-    Err(config_error(format!("{listen}, but the other members connect to {registered}"), &fix))
+    Err(config_error(
+        format!("{listen}, but the other members connect to {registered}, which has a different scheme"),
+        &fix,
+    ))
 }
 
 /// Checks the data directory, and returns the one to set if etcd has none.

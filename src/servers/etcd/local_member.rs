@@ -98,8 +98,9 @@ impl LocalEtcdMember {
         let text = match self.session.client.get_prefix(METRICS, READ_TIMEOUT).await {
             Ok(text) => text,
             Err(_) if is_learner => {
-                let problem = "a learner cannot serve a login, and /metrics is unavailable on this port; authenticate with \
-                               a client certificate, or point --server at --listen-client-http-urls";
+                let problem = "this etcd member is a learner, which cannot process password logins, and /metrics is \
+                               unavailable on this port; authenticate with a client certificate, or point --server \
+                               at --listen-client-http-urls";
                 return Err(self.error("", Fault::refused(problem)));
             }
             Err(_) => return Err(login),

@@ -27,7 +27,8 @@ impl ReportedDataDir {
         if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
             return Ok(());
         }
-        let cause = format!("{setting}, but the attested data directory is {}", self.dir.display());
+        let cause =
+            format!("{setting}, but `exec` looks for the server's data in {} (--attest)", self.dir.display());
         Err(config_error(cause, "make --attest and that setting name the same directory"))
     }
 }
@@ -81,7 +82,10 @@ impl ConfigMergeContext<'_> {
     }
 
     pub(crate) fn note_replaced(&mut self, setting: &Setting) {
-        self.notes.push(format!("{} is superseded by the cluster settings", setting.origin));
+        self.notes.push(format!(
+            "{} is superseded by the cluster settings that the agent generates",
+            setting.origin
+        ));
     }
 
     /// Replaces the user's `file` with the generated copy on the command line, for a server that rewrites its

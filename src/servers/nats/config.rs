@@ -63,7 +63,7 @@ fn check(
     let expected = |key| generated.get(&[key]).map(|setting| setting.value).unwrap_or_default();
     let lost = |block: &str, key: &str| {
         let origin = file.get(&[block]).map_or_else(|| block.to_owned(), |block| block.origin);
-        let cause = format!("{origin} replaces the generated block and has no `{key}`");
+        let cause = format!("{origin} replaces the block that the agent generates, and has no `{key}`");
         config_error(cause, &format!("remove the block, or add `{key}` to it"))
     };
     context
@@ -96,7 +96,7 @@ fn check(
     let is_wider = |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
     match file.get(&["host", "net"]).filter(is_wider) {
         Some(host) if context.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
-            format!("{host}, but the server must accept clients at {listen}"),
+            format!("{host}, a loopback address, but the server must accept clients at {listen}"),
             "remove the setting; `--set bind=ADDRESS` restricts the listeners",
         )),
         _ => Ok(()),

@@ -41,7 +41,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let is_classic = !main.with_extension("conf").exists() && main.with_extension("config").exists()
         || main.extension().is_some_and(|extension| extension == "config");
     if let Some(named) = is_named.filter(|it| it.origin != CONFIG_FILE || is_classic || !it.is_literal()) {
-        let cause = format!("{named}, so RabbitMQ would not read the cluster settings");
+        let cause =
+            format!("{named}, so RabbitMQ would not read the generated file with the cluster settings");
         let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
         return if context.has_data { Ok(()) } else { Err(config_error(cause, fix)) };
     }
@@ -76,7 +77,7 @@ fn check_identity(context: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> 
     let host = context.evaluate("host(endpoint(node, 'rabbitmq'))")?;
     let fix = "start the agent with --endpoint rabbitmq=HOST:25672 for the node rabbit@HOST";
     if !context.has_data && name.value != format!("rabbit@{host}") {
-        let cause = format!("{name}, but the other nodes look for rabbit@{host}");
+        let cause = format!("{name}, but the other nodes expect this node to be named rabbit@{host}");
         return Err(config_error(cause, &format!("remove the setting, or {fix}")));
     }
     // The data is in a subdirectory named after the node. Under another name, RabbitMQ starts empty.

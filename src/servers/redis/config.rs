@@ -70,7 +70,10 @@ fn merge(
             Some(own) if key == "bind" && is_remote(own) => continue,
             Some(own) if key == "min-replicas-to-write" && own.value != "0" => continue,
             Some(own) if key == "bind" && generated.get("masterauth").is_none() => {
-                let cause = format!("{own}, so replicas cannot connect, and Redis has no password");
+                let cause = format!(
+                    "{own}, so replicas cannot connect, and `exec` does not open Redis to other hosts \
+                     without a password"
+                );
                 return Err(config_error(
                     cause,
                     "give the agent --server-secret-file, or change the setting",

@@ -47,7 +47,10 @@ fn check_log_dir(context: &ConfigMergeContext<'_>, properties: &Properties) -> R
     let applies = context.has_data && !context.renderer.is_recovering() && !context.launch.is_in_container();
     match properties.get("dataLogDir") {
         Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => Err(config_error(
-            format!("{dir}, which has no transaction log although the server has data"),
+            format!(
+                "{dir}, but that directory has no transaction log although the server has data, so acknowledged \
+                 writes may be missing"
+            ),
             "mount that disk, or move the data directory aside and replace this voter",
         )),
         _ => Ok(()),

@@ -90,7 +90,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("admit this server with `chronik-agent voters add NODE`", added()),
         ("then run `chronik-agent voters add NODE`", added()),
         ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
-        ("no gossip key is set, so run `chronik-agent voters add {name}`", added()),
+        (
+            "without a gossip key no server is admitted automatically, so run `chronik-agent voters add {name}`",
+            added(),
+        ),
         ("the name is too long for a node name", added()),
         ("start it through `chronik-agent exec`, or report its state", added()),
         ("or remove it with `chronik-agent voters remove {member}`", judged()),
@@ -115,7 +118,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("`chronik-agent bootstrap` shows what to do", Informational),
         ("the server does not respond: see", Informational),
         (
-            "remove it; if the majority is lost",
+            "remove the setting; if the majority is lost",
             Test("test_etcd_forms_one_cluster_from_files_variables_and_wrappers"),
         ),
         (

@@ -81,7 +81,11 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         adopt: true,
     };
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
-    writeln!(output.out, "cluster {cluster_id} is adopted; the decision is {}", response.decision)?;
+    writeln!(
+        output.out,
+        "cluster {cluster_id} is adopted; the decision for the local server is {}",
+        response.decision
+    )?;
     Ok(Outcome::Done)
 }
 

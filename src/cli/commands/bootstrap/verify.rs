@@ -129,7 +129,10 @@ fn print_verification(
     let all = signers.iter().copied().chain(certificate.ids()).collect::<BTreeSet<_>>();
     let untrusted = ids.map_or(0, |ids| all.difference(ids).count());
     if untrusted > 0 {
-        writeln!(output.err, "{untrusted} of these nodes are not among the ids that you gave")?;
+        writeln!(
+            output.err,
+            "{untrusted} of the certificate's signers and founders are not among the ids that you gave"
+        )?;
     }
     Ok(untrusted)
 }

@@ -120,8 +120,8 @@ reasons! {
         /// Servers whose setting differs from this node's.
         others: DisplayList<NodeName>,
     } = "expect_mismatch",
-        "some servers name the founders with --founders and others use --bootstrap-expect: {others} differ from this \
-         one",
+        "some servers name the founders with --founders and others use --bootstrap-expect: the setting on \
+         {others} differs from this server's",
         "set the same --founders everywhere, or the same --bootstrap-expect";
 
     /// A discovery provider has not answered yet, so its seed addresses are unknown.
@@ -249,7 +249,7 @@ reasons! {
 
     /// Another founder is checking that no founder has data, and the local server must not start meanwhile.
     OthersLook = "settling",
-        "another founder is checking that no server has data",
+        "another founder is checking that no server has data, and this server must not start meanwhile",
         "nothing to do";
 
     /// The local server has not reported whether it has data, so a lost disk would go undetected.

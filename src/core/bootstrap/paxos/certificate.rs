@@ -77,8 +77,7 @@ pub enum InvalidConfigCertificate {
     Mixed,
     /// The configuration does not match its id or its bootstrap settings.
     #[error(
-        "its id does not match its digest, or it does not match the bootstrap settings under which it was \
-        accepted"
+        "the initial configuration does not match its cluster id, or the bootstrap settings under which it was accepted"
     )]
     NotGenuine,
     /// Too few eligible servers accepted the configuration. The fields are the actual and the required number.

@@ -125,7 +125,11 @@ impl GossipComponents {
             return;
         }
         let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
-        tracing::warn!(%epoch, "the cluster has recorded a higher epoch (start counter) for this node; advancing this node's epoch past it");
+        tracing::warn!(
+            %epoch,
+            "peers remember a later start of this agent than the current one; advancing this node's epoch (start \
+             timestamp) past it, so that they accept this node"
+        );
         self.events.push_back(Event::SaveEpoch(epoch));
         self.swim.change_identity(self.swim.me().with_generation(epoch, 0));
         // This cannot fail: the epoch does not affect the size of the metadata.
