@@ -374,8 +374,9 @@ pub struct JoinResult {
 pub struct ForgetResponse {
     /// The id of the member that was removed from the member list.
     pub forgotten: NodeId,
-    /// True if bootstrap still counts the member as a server, because it may have voted. `POST /v1/bootstrap/vouch`
-    /// stops it from being counted.
+    /// True if the removed member is still counted as a server when the agents bootstrap a cluster, because it may
+    /// already have voted on the initial members. `POST /v1/bootstrap/vouch` declares it permanently gone, so that it
+    /// is no longer counted.
     pub counts: bool,
 }
 

@@ -250,8 +250,9 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// Creates an unnumbered notice from a template. `more` supplies values for the placeholders that `subjects` and
-    /// `tally` do not fill.
+    /// Creates a notice (an event for operators) from the message template `row`. The template's placeholders are
+    /// filled from `subjects`, `tally` and the name-value pairs in `more`. The sequence number is assigned later, when
+    /// the notice is added to the history.
     pub(crate) fn new(
         row: &NoticeRow,
         (at, since): (Instant, Instant),

@@ -47,8 +47,9 @@ pub fn check_files(config: &Config) -> FileProblems {
     problems
 }
 
-/// Returns every problem that would prevent an agent with this configuration from starting. Returns none if an agent is
-/// already running on the state directory, because that agent holds the ports.
+/// Returns every problem with the state directory or the listen addresses that would prevent the agent from starting.
+/// If an agent is already running on that state directory, returns no problems: the ports are then expected to be in
+/// use.
 pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
     let state = match StateDir::look(&config.state_dir) {
         Ok(false) => return Vec::new(),

@@ -53,8 +53,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of consecutive failed polls after which the server counts as unresponsive. A single failure may just be a
 /// restart.
 const UNRESPONSIVE_THRESHOLD: u32 = 3;
-/// Number of consecutive polls with a differing voter list before the mismatch is reported. This gives gossip time to
-/// deliver a change that another agent has already reported.
+/// Number of consecutive polls in which the server's voter list must differ from the agent's before this is reported as
+/// a problem. The delay gives gossip time to deliver a change that another agent already knows.
 const MISMATCH_THRESHOLD: u32 = 2;
 
 /// The task that polls the local server and manages its cluster's membership.
@@ -70,7 +70,8 @@ pub(crate) struct Reconciler {
     error_log: ServerErrorLog,
     /// Number of consecutive failed polls.
     failures: u32,
-    /// Number of consecutive polls in which the server's voter list differed from the one that the agent has accepted.
+    /// Number of consecutive polls in which the voter list read from the server differed from the voter list in the
+    /// agent's cluster state.
     mismatches: u32,
     last_reported: Option<ReportedVoterList>,
     applier: ChangeApplier,
@@ -83,7 +84,8 @@ pub(crate) struct Reconciler {
 struct ReportedVoterList {
     cluster_id: ClusterId,
     list: VoterMap,
-    /// The version of the voter list that the agent had accepted when it made this report.
+    /// The version of the voter list in the agent's cluster state at the time of this report. A different version later
+    /// shows that another report has replaced the list.
     config_index: u64,
 }
 
@@ -185,7 +187,8 @@ impl Reconciler {
         ServerRequestError { place: self.driver.place(), path: String::new(), fault }
     }
 
-    /// Records a poll without a usable answer. Only conclusive failures count towards reporting the server as down.
+    /// Records a failed poll of the local server, logs the problem and publishes the new status. If `state` is
+    /// `Unknown`, for example after a rejected login, the poll does not count towards declaring the server down.
     async fn handle_failed_poll(
         &mut self,
         state: LocalServerState,
@@ -288,7 +291,8 @@ impl Reconciler {
         self.publish_status(seen, ServerHealth { state, unknown, replication_pending }, differing).await
     }
 
-    /// Reports the server's identity and progress to the bootstrap state machine.
+    /// Passes the local server's identity and progress, as read by the latest poll, to the agent's bootstrap state
+    /// machine.
     async fn report_server(
         &self,
         response: &ServerPollResult,
@@ -324,9 +328,12 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Returns true if the voter list should be reported: the cluster is not established yet, this agent has not
-    /// reported this list, or a different list has been accepted since. In this way, agents correct a wrong list when
-    /// they learn of it.
+    /// Returns true if `list`, the voter list just read from the server, should be reported to the bootstrap state
+    /// machine. That is the case if the cluster is not yet known to have formed, or if this list has not been reported
+    /// before.
+    ///
+    /// The list is also reported again if a different one has since replaced it in the agent's cluster state. This is
+    /// how a wrong list gets corrected.
     fn should_report_voters(&self, list: &VoterMap, cluster: &Cluster) -> bool {
         let is_reported = self.last_reported.as_ref().is_some_and(|last| {
             last.cluster_id == cluster.id
@@ -336,8 +343,9 @@ impl Reconciler {
         !cluster.established || !is_reported
     }
 
-    /// Polls the server and returns its status and cluster, if it is the leader of the cluster that this agent knows.
-    /// Otherwise returns the response with which to defer or reject a membership change request.
+    /// Checks that the local server may carry out an operator's membership change: a fresh poll must show that it is
+    /// the leader of this agent's cluster. Returns the poll result and the cluster. If the check fails, the error is
+    /// the reply that tells the operator to wait or refuses the request.
     async fn confirm_leader(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
         let (waits, refused) =
             (ChangeResult::of(ChangeResultKind::Waits), ChangeResult::of(ChangeResultKind::Refused));
@@ -362,7 +370,8 @@ impl Reconciler {
         }
     }
 
-    /// Reports the voter list to the agent. Returns a description of the problem if it is rejected or not persisted.
+    /// Passes the voter list read from the server to the agent's bootstrap state machine. Returns an error message if
+    /// the list is rejected or cannot be written to disk.
     async fn report_voters(
         &mut self,
         report: EstablishedReport,
@@ -385,7 +394,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns the server's voter list if it has differed from the accepted one for several consecutive polls.
+    /// Compares the voter list read from the server with the one in the agent's cluster state. Returns the server's
+    /// list if the two have differed for several consecutive polls, and otherwise `None`.
     fn persistent_mismatch(
         &mut self,
         list: &VoterMap,

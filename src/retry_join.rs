@@ -96,8 +96,8 @@ impl ProviderPoller {
         Self { provider, position, report, rng: StdRng::seed_from_u64(seed), forming_polls: 0 }
     }
 
-    /// Restores this provider's report from before a reload, so that its last seeds stay in use until it responds
-    /// again.
+    /// Carries this provider's status over a configuration reload, by copying the entry with the same spec from the
+    /// earlier `reports`. The seeds that it found before then stay in use until it responds again.
     pub(crate) fn restore_report(&mut self, reports: &[ProviderReport]) {
         if let Some(known) = reports.iter().find(|known| known.spec == self.report.spec) {
             self.report = known.clone();
@@ -176,8 +176,9 @@ impl ProviderPoller {
         wait
     }
 
-    /// Returns the delay after a successful poll. While the node is alone or sees too few servers, the delay backs off
-    /// but never exceeds the steady-state interval.
+    /// Returns how long to wait after a successful poll of a seed provider. Normally this is the provider's
+    /// steady-state interval. While the node is alone or sees too few servers, it polls sooner, with a backoff that
+    /// starts at the provider's minimum interval.
     fn delay_after_success(
         &mut self,
         cadence: Cadence,

@@ -23,7 +23,8 @@ const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 /// Number of invalid entries that are reported individually.
 const MAX_REPORTED: usize = 8;
 
-/// Parses an address list without resolving names, and returns its problems.
+/// Parses a seed file's contents without resolving host names. Returns a warning for each invalid entry, or a single
+/// message if the whole file is unusable.
 #[cfg(feature = "file")]
 pub(crate) fn problems(document: &[u8]) -> Vec<String> {
     ParsedAddressList::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)

@@ -43,8 +43,8 @@ use crate::{
 pub(crate) const REGISTRATION: Registration =
     Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(Query::read(keys)?)) };
 
-/// Connection timeout. A handshake within a region takes milliseconds; three attempts of this length, with backoff, fit
-/// into [`OPERATION_TIMEOUT`].
+/// Timeout for connecting to an AWS endpoint. A handshake within a region takes milliseconds. Three attempts of this
+/// length, with backoff, fit into [`OPERATION_TIMEOUT`].
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Timeout for one request attempt. Listing 270 instances takes 1.4 s against moto (an AWS mock written in Python),
@@ -65,10 +65,12 @@ const RENEW_BEFORE: Duration = Duration::from_secs(60);
 /// IPv4 endpoint of the EC2 instance metadata service (IMDS).
 const IMDS_ENDPOINT: &str = "http://169.254.169.254";
 
-/// Poll intervals. EC2 allows an account a burst of 100 calls and then 20 per second in each region, shared with all
-/// its other API users. 1000 agents polling every 15 s would need three times that rate, so the minimum interval is for
-/// an isolated agent; once agents have found each other, the interval applies to the cluster as a whole. One call every
-/// 5 min is then enough to find the other side of a partitioned cluster.
+/// The poll intervals of the AWS provider: at least 15 s, and 5 min once the agents have found each other.
+///
+/// EC2 allows an account a burst of 100 calls and then 20 per second in each region, shared with all its other API
+/// users. 1000 agents polling every 15 s would need three times that rate, so only an isolated agent polls that often.
+/// Connected agents make about one call every 5 min between them, which is enough to find the other side of a
+/// partitioned cluster.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
 
@@ -86,8 +88,8 @@ impl Source for Query {
 struct Provider {
     spec: Query,
     default_port: u16,
-    /// The session, opened on the first poll and then reused: it holds connections, and opening one costs four requests
-    /// to instance metadata. Concurrent polls may each open one, which is harmless.
+    /// The AWS client, created on the first poll and then reused, because it holds connections and creating one costs
+    /// four requests to instance metadata. Concurrent polls may each create one, which is harmless.
     session: watch::Sender<Option<Session>>,
 }
 
@@ -164,8 +166,8 @@ impl Session {
     }
 }
 
-/// Returns the endpoint URL from the spec, or else from the environment. The SDK reads the same variables, but mistakes
-/// an empty one for an endpoint.
+/// Returns the custom AWS endpoint URL from the provider spec, or else from the `AWS_ENDPOINT_URL*` environment
+/// variables. The SDK reads the same variables, but mistakes an empty one for an endpoint.
 fn endpoint(spec: &Query) -> Option<String> {
     let own = format!("AWS_ENDPOINT_URL_{}", spec.target.service().name());
     let variables = || env_var(&own).or_else(|| env_var("AWS_ENDPOINT_URL"));

@@ -41,9 +41,9 @@ pub(crate) const REGISTRATION: Registration =
 /// Timeout for resolving the host name of the name server given in the spec's `resolver` key.
 const RESOLVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Poll intervals. The minimum is twice the time that a query waits before trying the next name server. The
-/// steady-state interval is 30 s, the usual TTL of cluster resolvers, so each answer is fetched once. Any intermediate
-/// cache serves queries that come sooner.
+/// The poll intervals of the DNS provider. The minimum, 2 s, is twice the time that a query waits before it tries the
+/// next name server. Once the agent has found its peers, it polls every 30 s, which is the usual TTL of cluster
+/// resolvers. More frequent queries would only get the cached answer again.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(30), rationed: false };
 

@@ -15,7 +15,8 @@ use crate::{
 pub(crate) struct Registration {
     /// The keys that the provider accepts.
     pub(crate) schema: &'static Schema,
-    /// Validates the values of a spec. Opens no file and does not use the network.
+    /// A function that validates the key-value pairs of a `provider=NAME KEY=VALUE…` spec for this provider. It opens
+    /// no file and does not use the network.
     pub(crate) read: fn(Keys) -> Result<Arc<dyn Source>, SpecError>,
 }
 

@@ -32,8 +32,8 @@ pub(crate) struct HostNameResolver {
     default_port: u16,
     soft_timeout: Duration,
     hard_timeout: Duration,
-    /// True if some lookups were slow on the previous poll, in which case the next poll waits for all of them. On the
-    /// first such poll, slow lookups do not delay the addresses that are already resolved.
+    /// True if some host name lookups exceeded the soft timeout on the previous poll. If so, the next poll waits for
+    /// all lookups, up to the hard timeout. If not, a poll stops waiting after the soft timeout once it has an address.
     was_slow: AtomicBool,
 }
 
@@ -73,7 +73,8 @@ impl HostNameResolver {
         if seeds.addrs.is_empty() { Err(seeds.warnings.join("; ")) } else { Ok(seeds) }
     }
 
-    /// Collects the lookup results that arrive in time.
+    /// Collects the results of host name lookups until all are done or the soft timeout expires. Waits longer, up to
+    /// the hard timeout, if no address has been found yet or if the previous poll was slow too.
     async fn gather(&self, lookups: impl Stream<Item = IndexedHostLookup>) -> Vec<IndexedHostLookup> {
         let (mut lookups, mut answers) = (pin!(lookups), vec![]);
         let all = async {

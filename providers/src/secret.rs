@@ -34,7 +34,8 @@ pub(crate) enum SecretSource {
 }
 
 impl SecretSource {
-    /// Removes and parses the value of a secret key, if the spec has one.
+    /// Takes the value of `key`, such as `secret_access_key`, out of a provider spec and parses it as the source of a
+    /// secret. Returns `None` if the key is missing or empty.
     pub(crate) fn take(keys: &mut Keys, key: &'static str) -> Result<Option<Self>, SpecError> {
         keys.take_optional(key).map(|value| Self::parse(key, &value)).transpose()
     }

@@ -56,8 +56,8 @@ pub fn read_pem(path: &Path) -> io::Result<String> {
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
-/// Appends all of `source` to `bytes`. A caller that reads a secret reserves the buffer first, so that no copy is left
-/// behind.
+/// Appends all of `source` to `bytes`. To read a secret, reserve enough capacity in `bytes` first: a reallocation would
+/// leave a copy of the secret in freed memory.
 ///
 /// # Errors
 /// Reading fails, or there are more than `limit` bytes.

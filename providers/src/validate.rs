@@ -107,8 +107,9 @@ impl Discover for ValidatingProvider {
     }
 }
 
-/// Drops addresses that cannot be seeds, with a warning. Fails if that empties a non-empty list, because an empty
-/// result would make the caller forget the members that it knows.
+/// Filters a provider's result, dropping duplicates and addresses that are invalid or in an unreachable address family.
+/// Invalid addresses produce warnings. Fails if the provider listed addresses but none is left, because an empty result
+/// would make the caller forget the seeds that it knows.
 fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
     let Seeds { addrs, valid_for, mut warnings, instances } = seeds;
     let listed = addrs.len();

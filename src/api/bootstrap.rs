@@ -244,16 +244,16 @@ pub struct ServerRequest {
     /// True if this is a one-off report, so that missing heartbeats do not mark the server as down.
     #[serde(default)]
     pub once: bool,
-    /// True if the server is about to start according to the bootstrap decision in the response. The agent records the
-    /// start before it responds.
+    /// True if this report announces that the server is about to start, and will follow the bootstrap decision in the
+    /// response. The agent records the start before it responds.
     #[serde(default)]
     pub begun: bool,
     /// The start counter stored with the server's data, which increases with every start. A lower value than the agent
     /// has recorded means that the data was restored from a backup. Null disables this check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starts: Option<u64>,
-    /// True if the last start failed without writing to the data directory, so an empty directory does not indicate
-    /// data loss.
+    /// True if the server's last start failed before it wrote anything. The agent then does not treat the empty data
+    /// directory as data loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
 }
@@ -264,8 +264,8 @@ pub struct ServerRequest {
 pub struct EstablishedRequest {
     /// The id of the cluster that has formed.
     pub cluster_id: String,
-    /// The server's version number for the voter list; the highest wins. If omitted, the list supersedes all earlier
-    /// lists that had no version.
+    /// The server's version number for the list in `voters`. Agents keep the list with the highest version. If omitted,
+    /// this list supersedes all earlier lists that were reported without a version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_index: Option<u64>,
     /// The voters, without duplicates. An empty list keeps the known voters.
@@ -276,8 +276,9 @@ pub struct EstablishedRequest {
     pub adopt: bool,
 }
 
-/// A reference to a voter by exactly one of `id`, `ordinal` and `endpoint`. If `ordinal` accompanies `id` or
-/// `endpoint`, it sets that voter's small integer id, such as ZooKeeper's `myid`.
+/// One voter in a report of the cluster's voter list. It is identified by one of `id`, `endpoint` and `ordinal` (a
+/// small integer id, such as ZooKeeper's `myid`). `ordinal` may also be given together with `id` or `endpoint`, which
+/// assigns that number to the voter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VoterRequest {
@@ -343,7 +344,7 @@ pub(crate) struct ResetResponse {
     /// Whether the reset gave up one cluster or all bootstrap state. Some earlier agents omit it.
     #[serde(default)]
     pub(crate) forgotten: Option<ResetScope>,
-    /// The agent's new identity.
+    /// The rest of the response: the agent's new node id, if the reset gave it one.
     #[serde(flatten)]
     pub(crate) answer: ResetAnswer,
 }

@@ -15,7 +15,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Computes the cluster's status. `index` is its change index.
+/// Builds the response to `GET /v1/status`: the cluster's health, voters and problems. `index` is the change index for
+/// long polling that the response carries.
 pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterStatus {
     let snapshot = observations.snapshot;
     let voters = observations.voters();

@@ -92,8 +92,9 @@ pub struct WaitingServerEntry {
 pub struct VoterChangeRequest {
     /// The agent or member to add, remove or replace, by id or name.
     pub node: String,
-    /// The one-time number returned with an earlier plan for this change. Sending it executes that plan's first step.
-    /// If omitted, the request only returns a plan and changes nothing.
+    /// The confirmation number from an earlier response that described the plan for this membership change. Sending it
+    /// executes the first step of that plan, and it is valid only once. If omitted, the request only returns a plan and
+    /// changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
 }
@@ -120,7 +121,8 @@ pub struct VoterChangeResponse {
     /// A number to send with the next request in order to execute the plan. It is valid for one use within two minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
-    /// The agent whose server should be added next, if a voter is removed to make room for it.
+    /// When a voter is being replaced: the agent of the replacement server, which the client should add once the old
+    /// voter has been removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newcomer: Option<String>,
 }

@@ -26,7 +26,8 @@ use crate::{
     storage::api_token::Token,
 };
 
-/// The path that reads the bootstrap decision without recording the read as a request from the local server.
+/// The API path for reading the bootstrap decision without side effects. Without `look=true`, the agent would assume
+/// that the local server is asking, and record that it has been given the decision.
 pub(crate) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
 
 /// The response timeout, added to any long-poll duration. A loopback request takes a millisecond, but joining many
@@ -138,7 +139,8 @@ impl Client {
         self.parse(path, &self.get(path, Duration::ZERO).await?)
     }
 
-    /// Fetches the bootstrap decision without recording the read as a request from the local server.
+    /// Fetches the bootstrap decision without side effects: the agent does not record that the local server has been
+    /// given the decision.
     pub(crate) async fn peek_bootstrap(&self) -> Result<Bootstrap, ClientError> {
         self.get_json(BOOTSTRAP_PEEK_PATH).await
     }
@@ -185,7 +187,8 @@ impl Client {
         ClientError::NotUnderstood { at, path, error }
     }
 
-    /// Sends a request, and repeats it without the optional parts that an older agent rejects.
+    /// Sends a request to the agent. If an older agent rejects an optional query key or JSON field as unknown, sends
+    /// the request again without it.
     async fn request(
         &self,
         method: Method,

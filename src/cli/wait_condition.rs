@@ -93,7 +93,8 @@ impl Condition {
         }
     }
 
-    /// Returns the query parameters that identify the requester.
+    /// Returns the query parameters that a launcher such as `exec` adds to `GET /v1/bootstrap`: `look=true`, so that
+    /// the agent does not record the request, and the server's id if it is known. Other requests get none.
     fn requester_query(self, requester: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
         let launcher = match requester {
             DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),

@@ -52,7 +52,8 @@ impl Config {
     }
 }
 
-/// Returns true if a flag that can contain secrets differs between two builders, comparing the masked parts too.
+/// Returns true if `flag` is one that can contain secrets (`retry-join` or `on`) and its value differs between the two
+/// configurations. Comparing the displayed values would miss a changed secret, because secrets are masked there.
 fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,

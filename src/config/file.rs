@@ -169,10 +169,11 @@ impl Parser<'_> {
         Ok(pairs)
     }
 
-    /// Detects a setting that was appended below a `[table]` header, where TOML makes it part of that table.
+    /// Checks whether `key`, found inside a TOML table such as `[tag]`, is really a top-level setting that the user
+    /// wrote below the table's header by mistake.
     ///
-    /// This is an error if the setting protects the cluster, or if the line is invalid in the table. Otherwise it is a
-    /// warning, because names such as `role` and `cluster` are also legitimate tags.
+    /// That is an error if the setting is safety-critical, or if the line is not a valid entry of the table. Otherwise
+    /// it is at most a warning, because names such as `role` and `cluster` are also legitimate tags.
     fn check_placement(
         &mut self,
         table: &Flag,

@@ -190,8 +190,8 @@ impl RawFlagValues {
     }
 }
 
-/// Retries a value that is invalid as written: without surrounding whitespace, then in lower case unless it may hold a
-/// path or a command.
+/// Parses a flag value that was rejected as written, tolerating common slips. First it trims surrounding whitespace. If
+/// that fails, it also tries lower case, unless the value contains `/`, `=` or `:` and so may be a path or a command.
 fn parse_leniently<T>(value: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     let value = value.trim();
     let lower = || (!value.contains(['/', '=', ':'])).then(|| value.to_ascii_lowercase());

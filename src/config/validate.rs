@@ -24,9 +24,12 @@ fn conflict_error(message: impl Into<String>) -> Result<(), ConfigError> {
     Err(ConfigError::Together(message.into()))
 }
 
-/// Rejects `--founders` with a different `--bootstrap-expect`, or with `--join-only` or `--cluster-id`: the other
-/// founders would wait for this node's vote. `--bootstrap-expect` is allowed with those two flags, because it describes
-/// the cluster, and all servers may share one config file, including those that only join.
+/// Rejects flags that contradict `--founders`: a `--bootstrap-expect` with a different count, `--join-only` and
+/// `--cluster-id`. The last two stop this node from bootstrapping, so the other founders would wait for its vote in
+/// vain.
+///
+/// Without `--founders`, `--bootstrap-expect` may be combined with those two flags. It describes the whole cluster, and
+/// servers that only join may share a config file with the others.
 fn check_founders(draft: &ConfigBuilder) -> Result<(), ConfigError> {
     let Some(founders) = &draft.founders else { return Ok(()) };
     let named = founders.ids().len();
@@ -64,7 +67,8 @@ fn check_role(draft: &ConfigBuilder) -> Result<(), ConfigError> {
     }
 }
 
-/// Rejects `--bootstrap-expect 1` with seeds, because a single-server cluster bootstraps without waiting for any seed.
+/// Rejects `--bootstrap-expect 1` together with `--join` or `--retry-join`, unless the agent may only join. Such an
+/// agent would immediately bootstrap a cluster of its own, without waiting for the listed agents.
 fn check_single_server(draft: &ConfigBuilder) -> Result<(), ConfigError> {
     let joins = draft.join_only || draft.cluster_id.is_some();
     let has_seeds = !draft.retry_join.is_empty() || !draft.join.is_empty();

@@ -24,14 +24,16 @@ use super::{
 };
 use crate::snapshot::printable_time;
 
-/// Returns true if hyper cannot format the current time, so the connection must be served without hyper.
+/// Returns true if the system clock is outside the range of dates that hyper can format for the `Date` header. The
+/// connection must then be served by this module's fallback instead of hyper.
 #[expect(clippy::disallowed_methods, reason = "checks the clock that hyper reads")]
 pub(super) fn is_needed() -> bool {
     let now = SystemTime::now();
     printable_time(now) != now
 }
 
-/// Responds to one request. Closing the connection marks the end of the body.
+/// Serves one HTTP request without hyper, for use while the system clock is out of range. The connection is closed
+/// afterwards, which marks the end of the response body.
 pub(super) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     info: ApiConnectionInfo,

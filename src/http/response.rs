@@ -48,7 +48,8 @@ pub(super) struct IndexedResponse {
 }
 
 impl IndexedResponse {
-    /// Creates a response whose ETag is derived from `index`, so changes to details such as ages do not invalidate it.
+    /// Creates a response whose ETag is made of the agent's start counter and the change index `index`. The ETag
+    /// therefore stays the same when only details such as ages change in the body.
     pub(super) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
         // Include the epoch, because indexes begin again when the agent restarts.
         let tag = format!("{}-{index}", snapshot.about.epoch);

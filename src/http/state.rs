@@ -69,8 +69,9 @@ impl SharedApiState {
 }
 
 impl Api {
-    /// Returns the agent's latest state or, for a long poll, waits for a state whose `index` differs from the client's.
-    /// An index larger than the current one comes from a previous run of the agent and counts as changed.
+    /// Returns the agent state from which to answer a `GET` request. For a long poll whose `index` parameter equals the
+    /// resource's current index, first waits for a change or the timeout. Any other index returns at once, even a
+    /// larger one, which comes from before the agent restarted.
     pub(super) async fn snapshot(
         &self,
         query: &Query,

@@ -38,7 +38,7 @@ pub(super) struct ReconcileStatus {
     pub(super) replication_pending: Option<String>,
 }
 
-/// The inputs of one membership decision.
+/// Everything that is gathered about the cluster in order to decide on the next membership change.
 struct ReconcileInputs<'a> {
     response: &'a ServerPollResult,
     cluster: ClusterObservation,
@@ -84,8 +84,9 @@ impl ChangeApplier {
         self.refusals.problem(now()).or_else(|| self.replication.problem())
     }
 
-    /// Evaluates the membership in the server's latest status. If the local server is the leader, makes at most one
-    /// change, or notifies waiting servers of why they must wait.
+    /// Runs one round of membership management, using the latest poll of the local server. If that server is the
+    /// leader, makes at most one membership change, or tells the agents of servers that want to join why they must
+    /// wait.
     pub(super) async fn reconcile(
         &mut self,
         response: &ServerPollResult,
@@ -136,7 +137,9 @@ impl ChangeApplier {
         Ok(members)
     }
 
-    /// Checks replication, then probes the members in `reported` and asks their agents for status reports.
+    /// Gathers the facts needed to decide on the next membership change. Checks whether the data is fully replicated,
+    /// and probes the members listed in the poll result `reported`. If the local server is the leader or some member is
+    /// not up, also asks the members' agents for their status.
     async fn observe<'a>(
         &mut self,
         capabilities: Ability,
@@ -176,7 +179,8 @@ impl ChangeApplier {
         Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs), safeguards })
     }
 
-    /// Makes a membership change. A failed one is not retried: the next poll of the cluster decides again.
+    /// Asks the server to make a membership change, and records whether it refused. A failed change is not retried
+    /// here: the next poll decides afresh whether it is still needed.
     async fn apply_and_record(
         &mut self,
         change: &Change,
@@ -228,8 +232,9 @@ impl ChangeApplier {
         if is_here { Ok(()) } else { self.driver.change(&member_change, observation.list.version).await }
     }
 
-    /// Reports a newly added voter and its numeric id immediately, if the server's cluster configuration has no log
-    /// index. Such a configuration may list only numbers, and no other agent would know which node has the new one.
+    /// Right after a voter is added, reports the new voter list to the bootstrap state machine, including the new
+    /// voter's numeric server id. This is done only for servers that report no log index. Such a server may list its
+    /// members by number alone, so other agents could not tell which node has the new number.
     async fn report_new_voter(
         &self,
         change: &Change,
@@ -325,7 +330,8 @@ impl ChangeApplier {
     }
 }
 
-/// Marks a member as up if the driver could not check it and the member's own agent reports that its server responds.
+/// Marks members as up in `health` on the word of their own agents. This applies only to members that the driver could
+/// not check from this host, and whose agent reports that its server responds.
 fn consult_agents(
     kind: Kind,
     response: &ServerPollResult,

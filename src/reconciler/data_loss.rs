@@ -14,10 +14,11 @@ use crate::{
 /// Interval between checks for voters that have lost their data, on an agent without `--server`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Asks the agents of all voters whose servers have no data whether that data was lost, and publishes the result.
+/// Finds the voters that have lost their data, and publishes that set in the agent's state. The candidates are voters
+/// whose data directory is empty according to gossip; each one's agent is asked to confirm the loss.
 ///
-/// A new query of other agents ends the one in progress, so this must not run concurrently with the reconciler's own
-/// queries.
+/// This must not run concurrently with the reconciler's own queries to other agents, because starting a query cancels
+/// the one in progress.
 pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     let mut candidates = LostVoters::candidates(&handle.snapshot());
     if !candidates.is_empty() {

@@ -51,7 +51,8 @@ impl ChangeDecider {
         self.observer.build(inputs)
     }
 
-    /// Returns the other failed voters that may be removed together with `change`.
+    /// Returns the other failed voters that may safely be removed along with the member that `change` removes. Some
+    /// servers cannot forget one failed member without forgetting all of them.
     pub(super) fn removable_with(
         &self,
         change: &Change,
@@ -112,7 +113,8 @@ impl ChangeDecider {
     }
 }
 
-/// Returns the agent whose server will replace a removed member, if exactly one live agent matches.
+/// Returns the agent of the server that will replace a removed member. `then` lists the steps planned after the
+/// removal, and the first of them names that agent. Returns `None` unless exactly one live agent has that name.
 fn find_replacement(then: &[PlannedStep], observation: &ClusterObservation) -> Option<NodeId> {
     let name = match then.first()? {
         PlannedStep::Starts(name) | PlannedStep::Votes(name) | PlannedStep::Admitted(name) => name,
@@ -169,8 +171,9 @@ fn resolve_request(
     }
 }
 
-/// Translates a membership change into the driver's representation. Returns `None` for a joining server that announces
-/// no address. The voters in `gone` may be removed together with a removed member.
+/// Converts a planned membership change into the request that the server's driver executes. For a removal, `gone` lists
+/// other failed voters that the driver may remove at the same time. Returns `None` if the server to be added has no
+/// known address.
 pub(super) fn member_change(
     change: &Change,
     observation: &ClusterObservation,
@@ -208,7 +211,8 @@ pub(super) fn member_name(id: &ServerId) -> String {
     id.to_string().rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Returns the admission status to send to each live agent whose server is not yet a running voter.
+/// Builds the messages in which the leader's agent tells other agents whether their server has been added to the
+/// cluster, or why it must wait. There is one for each live agent whose server is not yet a running voter.
 pub(super) fn admission_statuses(
     (id, endpoint): (ClusterId, Option<EndpointName>),
     observation: &ClusterObservation,
@@ -246,15 +250,16 @@ fn voter(member: &ClusterMemberEntry, endpoint: Option<&EndpointName>) -> Voter 
     }
 }
 
-/// Builds a reason to wait that quotes a server's error. The text is cut to what agents accept: 512 bytes without
-/// control characters.
+/// Wraps a server's error message and a suggested fix as the reason why a joining server must wait. The message is cut
+/// to 512 bytes and its control characters are replaced, because the receiving agent would otherwise reject it.
 pub(super) fn wait_reason_from_error(problem: &str, remedy: String) -> AdmissionDelay {
     let mut problem = problem.replace(char::is_control, " ");
     problem.truncate(problem.floor_char_boundary(512));
     AdmissionDelay::Other(problem, remedy)
 }
 
-/// Converts a reason to wait into the form that is sent to the waiting agent.
+/// Converts the reason why a server must wait for a membership change into the message format that is sent to that
+/// server's agent.
 fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
     if let MembershipWaitReason::VoterToReplace { voter, .. } = wait {
         AdmissionDelay::VoterToReplace(voter.name.clone())
@@ -270,7 +275,8 @@ fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
     }
 }
 
-/// Returns the waiting servers and their reasons, to be published as part of the agent's state.
+/// Lists the servers that are waiting for a membership change, each with the reason for its wait, for publication in
+/// the agent's state.
 pub(super) fn waiting_servers(
     observation: &ClusterObservation,
     waits: &BTreeMap<NodeId, MembershipWaitReason>,

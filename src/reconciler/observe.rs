@@ -37,12 +37,12 @@ pub(crate) struct MembershipPolicy {
     pub(crate) has_gossip_key: bool,
 }
 
-/// The builder of the view of the cluster on which membership changes are decided. It remembers each member's agent,
-/// even after gossip has forgotten that agent.
+/// Builds the description of the cluster's members and their agents from which membership changes are decided. It
+/// remembers which agent belongs to each member, even after that agent has been dropped from the gossip member list.
 #[derive(Debug, Default)]
 pub(super) struct ObservationBuilder {
-    /// The last known agent of each member, keyed by the server's member id. An agent that gossip has forgotten counts
-    /// as gone.
+    /// The last known agent of each member, keyed by the server's member id. If that agent is no longer in the gossip
+    /// member list, it is treated as gone.
     agents_by_member: BTreeMap<String, NodeId>,
 }
 
@@ -62,8 +62,8 @@ pub(super) struct ObservationInputs<'a> {
 }
 
 impl ObservationBuilder {
-    /// Updates the mapping from members to agents, and returns the agents' ids, including agents that gossip has
-    /// forgotten.
+    /// Updates the record of which agent belongs to each cluster member, and returns the node ids of those agents. This
+    /// includes agents that have been dropped from the gossip member list.
     pub(super) fn member_agents(
         &mut self,
         kind: Kind,
@@ -165,8 +165,9 @@ impl ObservationInputs<'_> {
         self.gossip_member(node).map(|member| member.name.to_string())
     }
 
-    /// Returns the name of the endpoint that holds a server's peer address: the local endpoint that appears in the
-    /// cluster configuration, or else the default for this kind of server.
+    /// Returns the name, such as `peer`, of the endpoint under which agents advertise their server's peer address. It
+    /// is the name of the local endpoint whose address appears in the server's member list, or else the default name
+    /// for this kind of server.
     pub(super) fn endpoint(&self) -> Option<EndpointName> {
         let me = self.response.members.iter().find(|member| member.member == self.response.identity.member);
         let is_mine =
@@ -195,8 +196,8 @@ impl ObservationInputs<'_> {
         if is_me || member.votes || has_caught_up { ObservedHealth::CaughtUp } else { ObservedHealth::Up }
     }
 
-    /// Describes an agent for the policy that decides membership changes. If the agent is down, includes whether all
-    /// live voters' agents agree.
+    /// Collects what is known about the agent `node`, as input for deciding membership changes. If that agent is down,
+    /// the result also says whether the live agents of all other voters see it as down too.
     fn agent(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Agent {
         let gossiped = self.gossip_member(node);
         let is_me = node == self.snapshot.about.id;

@@ -11,8 +11,9 @@ use crate::{
 pub(super) struct PendingJoins(Vec<ServerMember>);
 
 impl PendingJoins {
-    /// Records an admission, or the removal of a pending join. Returns true if that completes the change, so that no
-    /// request to the server is needed.
+    /// Updates the list of servers that are about to join: adds one that is being admitted, or drops one that is being
+    /// removed before it has joined. Returns true in both cases, which means that the change is complete and needs no
+    /// request to the server.
     pub(super) fn record_change(&mut self, change: &Change, made: &MemberChange) -> bool {
         match (change, made) {
             (
@@ -40,7 +41,8 @@ impl PendingJoins {
         }
     }
 
-    /// Returns the server's status with the pending joins added as members, and forgets those that have completed.
+    /// Returns a copy of the poll result whose member list also includes the servers that were admitted but have not
+    /// joined yet. Servers that the poll result already lists have joined, and are no longer tracked.
     pub(super) fn merge_into(&mut self, response: &ServerPollResult) -> ServerPollResult {
         let has_joined = |joiner: &ServerMember| {
             response.members.iter().any(|member| member.addresses == joiner.addresses)

@@ -52,8 +52,8 @@ impl RefusalTracker {
         persists.then(|| format!("the leader cannot {change}: {error}"))
     }
 
-    /// Returns true, at most once per [`TRANSFER_INTERVAL`], if the leader keeps refusing a change although every voter
-    /// is up, so that its leadership should be transferred.
+    /// Returns true if leadership should be transferred now, because the leader keeps refusing a membership change
+    /// although every voter is up. Returns true at most once per [`TRANSFER_INTERVAL`].
     pub(super) fn take_transfer(&mut self, now: Instant) -> bool {
         let is_due = self.count_while_healthy >= STUCK_AFTER
             && self.transferred.is_none_or(|at| now >= at + TRANSFER_INTERVAL);

@@ -22,8 +22,8 @@ pub(super) struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Returns the server state and the problem to report if the poll result must be discarded, because it comes from
-    /// another host's server or a separate cluster.
+    /// Checks whether the poll result must be discarded, because it came from another host's server or from a server in
+    /// a separate cluster. If so, returns the state to show for the local server and an error message.
     pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
         self.not_local().or_else(|| Some((LocalServerState::WrongCluster, self.separate_cluster()?)))
     }
@@ -51,8 +51,9 @@ impl Verifier<'_> {
         ClusterMatch::of(self.driver, &about.cluster, &self.response.identity, bootstrap.cluster.as_ref())
     }
 
-    /// Detects split brain for servers that have no cluster id: the server has a leader, yet a majority of the voters
-    /// are running and missing from its member list. No single membership change has that result.
+    /// Detects split brain for kinds of server that have no cluster id, and returns an error message if it is found.
+    /// The sign is a server that has a leader, but whose member list lacks running servers that make up a majority of
+    /// the known voters. A single membership change cannot cause that.
     fn separate_cluster(&self) -> Option<String> {
         let Self { driver, response, snapshot, .. } = *self;
         let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
@@ -81,8 +82,9 @@ impl Verifier<'_> {
         })
     }
 
-    /// Returns the state and the problem if the responding server is not the local one. A server is local if this agent
-    /// announces its peer address or has reported its data before.
+    /// Checks that the server which answered the poll belongs to this agent. It does if this agent advertises its peer
+    /// address, or has earlier reported holding its data. If it does not, returns the state to show for the local
+    /// server and an error message.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
         let Self { response, snapshot, .. } = *self;
         let (kind, url) = (self.driver.kind(), self.driver.place());

@@ -18,8 +18,8 @@ pub(super) struct VoterMap {
 }
 
 impl VoterMap {
-    /// Extracts the voters from the server's status. The list is empty if any voter has neither a known agent nor an
-    /// address, because omitting it would understate the quorum.
+    /// Extracts the voter list from a poll of the server. If some voter has neither a known agent nor an address, the
+    /// whole list is left empty, because a list without that voter would make the quorum seem smaller than it is.
     pub(super) fn from_response(kind: Kind, response: &ServerPollResult, snapshot: &Snapshot) -> Self {
         let voters = response.members.iter().filter(|member| member.votes);
         let report = |member: &ServerMember| {
@@ -34,9 +34,12 @@ impl VoterMap {
         }
     }
 
-    /// Returns a report of this voter list, or `None` if the list is not known to be committed, for example without a
-    /// leader. If the configuration has no index, only the leader's copy is known to be current, so a follower's copy
-    /// is reported only while the leader's agent has no authority to report.
+    /// Converts this voter list into a report for the bootstrap state machine, provided that the list can be trusted as
+    /// committed. Returns `None` otherwise, and always if there is no leader.
+    ///
+    /// The list is trusted if it was read from the leader or comes with a log index. A follower's list without an index
+    /// may be stale. It is used only if the leader's agent cannot report the list itself, because it is not known as a
+    /// founder or voter.
     pub(super) fn committed_report(
         &self,
         cluster: &Cluster,
@@ -65,7 +68,7 @@ impl VoterMap {
         })
     }
 
-    /// Returns true if this list matches the accepted voters of `cluster`.
+    /// Returns true if this list, read from the server, has the same voters as the agent's record of `cluster`.
     pub(super) fn matches_cluster(&self, cluster: &Cluster) -> bool {
         let is_it = |report: &VoterReport, voter: &Voter| {
             let is_named = match &report.voter {
@@ -153,7 +156,8 @@ fn known_agent<'a>(
     announcing.first().copied()
 }
 
-/// Returns the agent that reported having this member's data.
+/// Returns the agent whose local server holds this member's data, according to the server ids that the agents have
+/// reported.
 fn agent_by_data(
     kind: Kind,
     response: &ServerPollResult,
@@ -163,7 +167,8 @@ fn agent_by_data(
     response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
 }
 
-/// Returns the agent that the accepted voter list records at this member's address. That agent may no longer exist.
+/// Looks up this member's address in the agent's own record of the voters, and returns the node id stored with it. That
+/// node may no longer exist.
 pub(super) fn agent_by_recorded_address(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
     let voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
     let is_it = |voter: &&Voter| voter.endpoints.values().any(|address| member.addresses.contains(address));

@@ -7,8 +7,8 @@ use chronik_providers::text;
 use super::driver::Fault;
 use crate::os::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT};
 
-/// Maximum length of a credential in bytes. Earlier versions truncate to it, so a longer one would give a mixed cluster
-/// two passwords.
+/// Maximum length of the server's admin credential, in bytes. Earlier agent versions truncate the credential to this
+/// length, so with a longer one, old and new agents in a cluster would use different passwords.
 const MAX_LENGTH: usize = 512;
 
 /// Reads a credential that consists of one line.

@@ -31,7 +31,8 @@ const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
 
 /// Timeout for each of the three requests of a poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// Timeout for connecting to a Raft port after an API request failed: what is left of the time for a poll or a probe.
+/// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
+/// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const _: () =
     assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < SERVER_POLL_TIMEOUT.as_millis());
@@ -45,12 +46,14 @@ const ADD: &str = "/admin/add-node";
 const REMOVE: &str = "/admin/remove-node";
 /// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The smallest cluster from which Chronik removes a member without `force`. The agent has made its own quorum check
-/// before it forces a removal.
+/// The smallest cluster size at which Chronik removes a member without the `force` option. In smaller clusters the
+/// agent sets `force`, after checking for itself that the removal keeps quorum.
 const MIN_MEMBERS_WITHOUT_FORCE: usize = 4;
-/// Versions that discard their Raft log at startup. With other versions, a restart alone does not hold back changes.
+/// The Chronik versions that discard their Raft log at startup. With these versions, a follower's restart blocks
+/// membership changes until the next election. With other versions it does not.
 const VERSIONS_THAT_DISCARD_LOG: &[&str] = &["2.10.0", "2.10.1", "2.10.2", "2.10.3", "2.10.4"];
-/// Chronik has no learners and no conditional changes.
+/// The membership changes that Chronik supports. It has no learners, and cannot make a change conditional on the
+/// configuration's version.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
@@ -135,7 +138,8 @@ impl Chronik {
         })
     }
 
-    /// Distinguishes a hung local server from a stopped one: Chronik opens its Raft port first and its API last.
+    /// Adds a hint to the `error` of a failed API request if the local Chronik server seems hung rather than stopped.
+    /// Chronik opens its Raft port first and its API last, so an open Raft port shows that the process is running.
     async fn diagnose(&self, error: ServerRequestError) -> ServerRequestError {
         let symptom = if let Fault::Unreachable(cause) = &error.fault {
             // The next reply comes from a new process.
@@ -193,7 +197,8 @@ impl Chronik {
         health
     }
 
-    /// Requests a member's view from the host of its Raft address, on the same API port as the local server's.
+    /// Asks another Chronik member for its view of the cluster, to find out whether it is up and which voters it knows.
+    /// The request goes to the host of the member's Raft address, on the same API port as the local server uses.
     async fn probe_peer(&self, member: &ServerMember) -> ChronikPeerProbe {
         // A node id without an address is not assigned to any agent, so `exec` starts no server with it.
         let Some(raft_addr) = member.addresses.first() else { return ChronikPeerProbe::Down };
@@ -256,8 +261,8 @@ impl Chronik {
         }
     }
 
-    /// Proposes to add or remove node `id` and waits until the leader has applied that. Chronik replies before the
-    /// commit.
+    /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change. The wait is needed
+    /// because Chronik replies before the change is committed.
     async fn propose(
         &self,
         path: &str,
@@ -335,7 +340,8 @@ impl Driver for Chronik {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Returns a single empty name, because Chronik has no name for its cluster.
+    /// Returns the cluster names that a Chronik server may report. Chronik does not name its cluster, so the only one
+    /// is the empty string.
     fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }

@@ -7,15 +7,16 @@ use crate::{
     string_enum::StringEnum as _,
 };
 
-/// The cluster that a server belongs to, as far as the server's own identity proves it.
+/// The result of comparing the cluster identifier in a server's own data with the cluster that this agent knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterMatch {
     /// The server belongs to the cluster that this agent knows.
     Same(ClusterId),
-    /// The server belongs to another cluster, which agents would adopt under this id.
+    /// The server belongs to a different cluster. Holds the cluster id that the agents would give to that cluster if
+    /// they adopted it.
     Other(ClusterId),
-    /// Undetermined: the agent knows no cluster, or cannot derive the expected server identity from the one that it
-    /// knows.
+    /// It is unknown which cluster the server belongs to. Either the agent knows no cluster yet, or it cannot compute
+    /// the identifier that a server of its cluster would report.
     Open,
 }
 
@@ -50,8 +51,8 @@ impl ClusterMatch {
     }
 }
 
-/// Returns the id that agents give to a cluster that existed before them. It is derived from the servers' own name for
-/// that cluster.
+/// Returns the cluster id under which the agents adopt an existing cluster that they did not bootstrap. It is derived
+/// from the servers' own identifier for that cluster, so every agent computes the same id.
 pub fn adopted(driver: &dyn Driver, name: &ClusterName, identity: &Identity) -> ClusterId {
     ClusterId::adopted_group(name, driver.kind().word(), &identity.group)
 }

@@ -33,7 +33,8 @@ pub(crate) struct Properties {
     pub(super) facts: ServerKindProperties,
     /// Checks that the file given by `--server-secret-file` is readable and has the format that this server needs.
     pub(super) check_secret: fn(&Path) -> Result<(), Fault>,
-    /// True if a poll may omit the leader and which members are up. The agents then rely on their own view.
+    /// True if a poll of this kind of server need not say who the leader is or which members are up. The agents then
+    /// use what they know about each other's servers.
     pub(crate) is_status_optional: bool,
     /// The templates that `exec` renders if the user gives no `--template`.
     pub(crate) templates: &'static [BuiltInTemplate],

@@ -36,8 +36,9 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Fails if there is data but it does not identify its server.
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError>;
 
-    /// Returns the directory that the server writes or replaces just before it first takes part in a cluster, and
-    /// leaves untouched until then.
+    /// Returns a directory whose modification shows that the server has started to take part in a cluster. The server
+    /// must write or replace it just before it first does so, and not earlier. `exec` watches it to tell a start that
+    /// wrote nothing from a loss of data.
     fn first_filled(&self, place: &ServerDataDirs) -> PathBuf {
         place.dir.clone()
     }
@@ -68,8 +69,10 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the cluster names that this kind of server would derive from the initial configuration, one for each way
-    /// of writing the founders' addresses. The list is empty if the name cannot be derived.
+    /// Returns the cluster identifiers that this kind of server could report if it was bootstrapped from
+    /// `initial_config`. The agent uses them to check that a server belongs to its cluster. There can be several,
+    /// because the founders' addresses can be written in several ways. The list is empty if the identifier cannot be
+    /// computed.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String>;
 
     /// Returns the extra values that the server's configuration template needs in addition to the bootstrap decision.
@@ -102,8 +105,8 @@ pub trait Driver: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Renames the members in a poll result to the names that agents know them by, if the server reports them under
-    /// other names.
+    /// Corrects the member names in a poll result, for servers that sometimes list a member under an internal id
+    /// instead of its usual name. The iterator yields the server ids that the agents know. The default does nothing.
     fn recognise(&self, _: &mut ServerPollResult, _: &mut dyn Iterator<Item = &ServerId>) {}
 
     /// Returns which membership changes this kind of server supports; `None` if the driver cannot change the
@@ -152,9 +155,9 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Tries to clear a leader that keeps refusing a change although all members are up, by transferring its
-    /// leadership. Returns `None` if that does not help with this kind of server or this `refusal`. The future ends
-    /// within six seconds.
+    /// Transfers leadership to another member, as a remedy for a leader that keeps refusing a membership change
+    /// although all members are up. Returns `None` if a transfer would not help with this kind of server or this
+    /// `refusal`. The future completes within six seconds.
     fn clear_stuck_leader<'a>(
         &'a self,
         _: &'a ServerPollResult,
@@ -236,8 +239,9 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// Returns the member to remove and the failed members that may be removed with it. Fails for any other change:
-    /// servers that join automatically need only removals.
+    /// If this change is a removal, returns the member to remove and the other failed members that may be removed with
+    /// it. Fails for any other change. It is used by drivers whose servers join a cluster by themselves, and so support
+    /// only removals.
     pub(super) fn as_removal(&self) -> Result<(&str, &BTreeSet<String>), Fault> {
         match self {
             Self::Remove { member, gone } => Ok((member, gone)),

@@ -46,8 +46,9 @@ use crate::{
 /// The peer port, under the endpoint names that templates accept.
 const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], port: 2380 };
 
-/// The limits that hold on every supported version: one learner, one change at a time, and no new member while a voter
-/// is disconnected. Versions 3.5.30 and 3.6.11 relax the last one, but still refuse with one of three voters down.
+/// The membership changes that every supported etcd version allows: at most one learner, one change at a time, and no
+/// new member while a voter is disconnected. Versions 3.5.30 and 3.6.11 relax the last rule, but still refuse a new
+/// member if one of three voters is down.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 
@@ -145,11 +146,11 @@ impl Etcd {
     }
 }
 
-/// Returns the next running voter after the local member in id order, so that repeated leadership transfers reach every
-/// voter.
+/// Chooses the voter to transfer leadership to: the next running voter after the local member, in id order. Repeated
+/// transfers therefore reach every voter.
 ///
-/// A voter whose health is unknown is the second choice. That is safe, because Raft abandons a transfer to a member
-/// that does not catch up.
+/// If no other voter is known to be up, one whose health is unknown is chosen. That is safe, because Raft abandons a
+/// transfer to a member that does not catch up.
 fn successor<'a>(poll: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
     let me = &poll.identity.member;
     let voters = poll.members.iter().filter(|voter| voter.votes && voter.member != *me);
@@ -233,9 +234,11 @@ impl Driver for Etcd {
         })
     }
 
-    /// Transfers leadership if etcd refuses a change with "unhealthy cluster". A request that times out after a peer
-    /// has reconnected leaves that peer marked inactive, and the leader then refuses changes indefinitely. The mark is
-    /// local to the leader.
+    /// Transfers leadership if etcd refused a membership change with "unhealthy cluster".
+    ///
+    /// An etcd leader can wrongly keep a peer marked as inactive, if a request to it times out after it has
+    /// reconnected. The leader then refuses changes indefinitely. Only that leader has the mark, so a new leader
+    /// accepts the change.
     fn clear_stuck_leader<'a>(
         &'a self,
         poll: &'a ServerPollResult,

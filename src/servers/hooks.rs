@@ -196,8 +196,9 @@ impl Driver for Hooks {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Returns the cluster names that the `members` hook may report: the id of the initial configuration, or an empty
-    /// name if the server does not name its cluster.
+    /// Returns the values that the `members` hook may print as its cluster identifier if the server belongs to the
+    /// cluster bootstrapped from `initial_config`. These are that cluster's id, and the empty string for servers that
+    /// do not name their cluster.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
         vec![initial_config.id().to_string(), String::new()]
     }

@@ -45,7 +45,8 @@ pub struct ServerKindProperties {
     pub default_url: Option<&'static str>,
     /// The settings that locate the server's data; `None` if that data does not record the server's identity.
     pub data: Option<LogDirSettings>,
-    /// True if the server's own name is the id that `exec` stores alongside its data.
+    /// True if the server is configured to use, as its member name, the server id that `exec` stores in its data
+    /// directory. Agents can then use a member's name directly as its server id.
     pub is_named_by_exec: bool,
     /// True if a server joins the cluster simply by starting, with no explicit membership change. A removed server
     /// rejoins in the same way.

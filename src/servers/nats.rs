@@ -50,7 +50,8 @@ const CAPABILITIES: admission::ReconfigCapabilities =
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Time to wait for all servers to answer a broadcast, which takes one round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time that followers get to reach the position their leader reported: several round trips and a disk write.
+/// How long the replication check lets JetStream followers catch up with the position that their leader reported. It
+/// allows for several round trips and a disk write.
 const CATCH_UP_TIME: Duration = Duration::from_millis(200);
 const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 const VARZ: &str = "$SYS.REQ.SERVER.PING.VARZ";
@@ -181,8 +182,9 @@ async fn inventory(
     Ok(Inventory::new(server.gather(JSZ, &options, running, REQUEST_TIMEOUT).await?, running))
 }
 
-/// Moves single-replica streams off `member`, and fails until none is left. Removing it would recreate them elsewhere,
-/// empty.
+/// Starts moving the JetStream streams whose only replica is on `member` to other servers. Returns an error as long as
+/// any such stream remains, so the caller must retry. Removing the member earlier would lose their messages, because
+/// NATS would recreate the streams elsewhere, empty.
 async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str>) -> Result<(), Fault> {
     let inventory = inventory(server, running).await?.map_err(Fault::Refused)?;
     let streams = inventory.unreplicated_on(member);
@@ -255,8 +257,8 @@ impl Driver for Nats {
         self.user.as_ref().map(User::name)
     }
 
-    /// Replaces peer ids with server names. A restarted leader knows only the peer id of a member that it has not heard
-    /// from since.
+    /// Replaces NATS peer ids (hashes of server names) in the poll result with the matching names from `known`. After a
+    /// restart, the leader lists a member only by its peer id until it hears from that member.
     fn recognise(&self, poll: &mut ServerPollResult, known: &mut dyn Iterator<Item = &ServerId>) {
         let unnamed = |member: &&mut ServerMember| member.member.starts_with(PEER_ID_PREFIX);
         let mut unnamed: Vec<_> = poll.members.iter_mut().filter(unnamed).collect();

@@ -102,9 +102,12 @@ impl RabbitMq {
         }
     }
 
-    /// Returns the reason why a node without data must not start yet. RabbitMQ 4 joins the largest cluster it finds,
-    /// breaking ties by start time, so it would form a second cluster if no peer were running or its own clock were
-    /// behind.
+    /// Returns the reason why a RabbitMQ node without data must not start yet, or `None` if it may. It must wait if
+    /// none of the peers in `others` is running, or if this host's clock is behind the start time of the single node
+    /// that it would join.
+    ///
+    /// RabbitMQ 4 joins the largest cluster that it finds, and breaks ties by start time. In both cases the node would
+    /// therefore form a second cluster.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
         let others = others.iter().filter_map(|endpoints| Kind::RabbitMq.facts().endpoints[0].of(endpoints));
         let others: Vec<&str> = others.map(|(_, address)| address).collect();
@@ -145,8 +148,9 @@ impl RabbitMq {
         Ok((node, inventory))
     }
 
-    /// Runs the stages of a removal. Each is planned from the server's state, so a later call resumes where this one
-    /// stopped.
+    /// Removes the node `leaving` from the RabbitMQ cluster, in several stages that also deal with its queue and stream
+    /// replicas. Each stage is planned from the cluster's current state, so calling this again resumes an interrupted
+    /// removal.
     async fn remove(&self, leaving: &str) -> Result<(), Fault> {
         let mut node = self.connect().await?;
         loop {
@@ -172,7 +176,8 @@ impl RabbitMq {
         }
     }
 
-    /// Waits a bounded time for a change. The node finishes the current plan even if the wait ends first.
+    /// Runs `change` with the timeout for membership changes, and fails with "still in progress" if that expires.
+    /// RabbitMQ still finishes the steps that it has already been sent.
     async fn await_change(
         &self,
         change: impl Future<Output = Result<(), Fault>>,
@@ -215,8 +220,8 @@ impl Driver for RabbitMq {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Returns a single empty name. A node learns the cluster name only after joining, so the name is not part of its
-    /// identity.
+    /// Returns the cluster names that a RabbitMQ node may report as part of its identity: only the empty string. A node
+    /// learns the real cluster name only after joining, so that name is not used.
     fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }

@@ -42,7 +42,8 @@ const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master
 #[derive(Debug)]
 struct Redis {
     server: RedisClient,
-    /// The server's announced address and its Sentinel; `None` if the driver is used only for templates.
+    /// The address that the agent advertises for the local Redis server, and a client for the local Sentinel. `None` if
+    /// the driver is used only to render configuration templates.
     own: Option<(String, RedisClient)>,
     failover: PlannedRedisFailover,
 }
@@ -116,8 +117,12 @@ impl Redis {
         Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(problem)))
     }
 
-    /// Returns the state of the master that Sentinel has `elected`, if it is up and the local server agrees with
-    /// Sentinel. Resolves the two disagreements that Sentinel cannot.
+    /// Returns the `INFO` of the master at `elected`, the address that Sentinel reports, if that master is up and the
+    /// local server agrees that it is the master. Otherwise returns `None`.
+    ///
+    /// It also repairs two cases in which Sentinel would leave the local server misconfigured: a planned failover that
+    /// timed out, and a replica that still follows a dead master because Sentinel had not discovered it before the
+    /// failover.
     async fn agreed_master(
         &self,
         me: &str,
@@ -152,8 +157,12 @@ impl Redis {
         Ok(None)
     }
 
-    /// Promotes the local server and makes its Sentinel forget all others. The failover raises the configuration epoch
-    /// above that of any Sentinel that returns.
+    /// Recovers from quorum loss by making the local Redis server the only member. If it is a replica, this starts a
+    /// failover to promote it, and must be called again afterwards. Once it is the master, its Sentinel is made to
+    /// forget all other servers and Sentinels.
+    ///
+    /// The failover raises Sentinel's configuration epoch, so a lost Sentinel that comes back cannot restore the old
+    /// master.
     async fn recover(&self) -> Result<(), ServerRequestError> {
         let (_, sentinel) = self.own()?;
         let name = self.sentinel_view().await?.master.name;
@@ -196,8 +205,8 @@ impl Redis {
     }
 }
 
-/// Builds a member entry. A member that is not known to be up may still be synchronising, so its state is left to
-/// [`Driver::probe`].
+/// Builds the member list entry for the Redis server at `address`. Unless `is_known_up` is true, its liveness is left
+/// unset for [`Driver::probe`] to determine, because the server may be running but still synchronising.
 fn member(address: &str, is_known_up: bool) -> ServerMember {
     ServerMember {
         member: address.to_owned(),
@@ -224,7 +233,8 @@ impl Driver for Redis {
         Err(DataError { path: place.dir.clone(), problem })
     }
 
-    /// Returns a single empty name, because Redis has no cluster id.
+    /// Returns the cluster names that a Redis server may report. Redis has no cluster id, so the only one is the empty
+    /// string.
     fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }

@@ -40,7 +40,8 @@ use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
 /// Timeout for reading the configuration.
 const CONF_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a TCP connection to the election port of a host that has just refused another one.
+/// Timeout for connecting to a member's election port, to see whether ZooKeeper is running there after its client port
+/// could not be reached.
 const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for all requests of one poll. The rest of `SERVER_POLL_TIMEOUT` is reserved for diagnosing a failure.
 const POLL_TIMEOUT: Duration = SERVER_POLL_TIMEOUT.saturating_sub(Duration::from_millis(500));
@@ -129,8 +130,9 @@ impl ZooKeeper {
         })
     }
 
-    /// Fetches the status of another member. A closed client port means that it is down only if the election port is
-    /// closed too.
+    /// Fetches the `srvr` status of another ZooKeeper member. If its client port is unreachable but its election port
+    /// is open, the member is running, so the error says to open the client port instead of reporting the member as
+    /// down.
     async fn peer_status(
         &self,
         membership: &ZooKeeperMembership,
@@ -153,13 +155,15 @@ impl ZooKeeper {
         status
     }
 
-    /// Checks a member again after an inconclusive result, to get the error, which a [`ServerPollResult`] cannot carry.
+    /// Queries a ZooKeeper member again and returns the error, if any. It is used when the last poll could not tell
+    /// whether the member is up, because a [`ServerPollResult`] does not record why.
     async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
         let membership = configuration(&self.client).await.ok()?;
         self.peer_status(&membership, membership.server(member.number?)?, PROBE_TIMEOUT).await.err()
     }
 
-    /// Waits until another member serves a newer configuration than `before`, without the local server.
+    /// Waits until the removal of the local ZooKeeper server has taken effect: some other member reports a
+    /// configuration that is newer than `before` and no longer lists the local server.
     async fn await_handover(&self, before: &ZooKeeperMembership) {
         let others = before.servers.iter().filter(|server| server.id != before.local_id);
         let ports: Vec<_> = others.filter_map(|server| self.peer_client(before, server).ok()).collect();
@@ -263,7 +267,8 @@ impl Driver for ZooKeeper {
         files.filter_map(Result::transpose).collect()
     }
 
-    /// Returns a single empty name. An ensemble has no name, so the server's member list is trusted.
+    /// Returns the cluster names that a ZooKeeper server may report. An ensemble has no name, so the only one is the
+    /// empty string, and the server is assumed to belong to the agent's cluster.
     fn founded_as(&self, _: &InitialConfig) -> Vec<String> {
         vec![String::new()]
     }

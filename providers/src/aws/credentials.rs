@@ -117,8 +117,9 @@ impl CredentialSources<'_> {
         Err(self.no_credentials_error(half, profile, &metadata))
     }
 
-    /// Builds the error for when no source has credentials. It blames the source that the user apparently meant to use,
-    /// or else instance metadata, which is tried last.
+    /// Builds the error for when no source has AWS credentials. The message quotes the failure of the source that the
+    /// user apparently meant to use: a partly set access key (`half`) or a named profile. Otherwise it quotes the
+    /// failure of instance metadata, which is tried last.
     fn no_credentials_error(&self, half: Option<String>, profile: String, metadata: &str) -> AwsPollError {
         if let Some(half) = half {
             return AwsPollError::new(
@@ -138,8 +139,8 @@ impl CredentialSources<'_> {
         AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})"))
     }
 
-    /// Loads credentials from the AWS profile. The SDK does this, except for `credential_process`, whose command the
-    /// SDK would leave running.
+    /// Loads credentials from the AWS profile. Most profiles are left to the SDK. A `credential_process` command is run
+    /// by this crate instead, because the SDK would not kill a command that hangs.
     async fn profile(&self) -> Result<CredentialLookup, AwsPollError> {
         let name = self.settings.profile.as_str();
         if let Err(broken) = &self.settings.profiles {
@@ -300,7 +301,8 @@ async fn query_source(
     }
 }
 
-/// Adds a hint about the usual cause, the hop limit, to a timeout error from instance metadata.
+/// Appends a hint to an instance metadata error if it is a timeout. The usual cause is that the instance's metadata hop
+/// limit is too low for a container, which needs 2.
 pub(crate) fn add_hop_limit_hint(reason: &str) -> String {
     if reason.contains("timeout") || reason.contains("timed out") {
         return format!(

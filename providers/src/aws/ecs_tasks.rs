@@ -38,8 +38,8 @@ struct EcsTaskListing {
     tasks: usize,
 }
 
-/// Fetches all matching tasks from ECS. If any call fails, the whole poll fails, because a partial list would make the
-/// caller forget the remaining seeds.
+/// Lists the ECS tasks that match `filter`, and returns their addresses as seeds. If any API call fails, the whole poll
+/// fails: the caller replaces its seed list with the result, so a partial list would lose seeds.
 pub(crate) async fn list(
     client: &Client,
     filter: &EcsTaskFilter,

@@ -39,8 +39,8 @@ struct Ec2InstanceListing {
     warnings: Vec<String>,
 }
 
-/// Fetches all pages from EC2. If any page fails, the whole poll fails, because a partial list would make the caller
-/// forget the remaining seeds.
+/// Lists the EC2 instances that match `spec`, and returns their addresses as seeds. If any page fails, the whole poll
+/// fails: the caller replaces its seed list with the result, so a partial list would lose seeds.
 pub(crate) async fn list(
     client: &Client,
     spec: &Ec2InstanceFilter,

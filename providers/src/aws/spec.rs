@@ -240,7 +240,8 @@ impl EcsTaskFilter {
     }
 }
 
-/// Rejects keys that apply only to the other service.
+/// Fails if the spec sets one of the keys in `others`. These keys are valid only for `service` (EC2 or ECS), which is
+/// not the service that the spec selects.
 fn reject_keys(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
     match others.into_iter().find(|key| keys.take_optional(key).is_some()) {
         Some(key) => {

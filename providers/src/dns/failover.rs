@@ -46,18 +46,18 @@ pub(crate) const DEFAULT_TIMEOUTS: DnsQueryTimeouts = DnsQueryTimeouts {
 /// The timeouts for one DNS query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DnsQueryTimeouts {
-    /// How long to wait for a server before also querying it without EDNS, and querying the next one. The first
-    /// query may still be answered.
+    /// How long to wait for a name server's response before sending two more queries: one to the same server without
+    /// EDNS, and one to the next server. A late response to the first query is still accepted.
     pub(crate) failover_delay: Duration,
-    /// How long to hold a negative answer, measured from the start of the query, while name servers earlier in the list
-    /// have not replied. They may still return records.
+    /// How long to wait for preferred name servers after a less preferred one has said that there are no records. The
+    /// preferred servers may still return records. Measured from the start of the query.
     pub(crate) negative_answer_grace: Duration,
     /// Overall timeout for the query, across all servers.
     pub(crate) total: Duration,
 }
 
-/// The name servers for one poll, with what has been learnt about their behaviour. Without that, every SRV target
-/// would wait again for a server that is silent or ignores EDNS.
+/// The name servers used during one poll, with a note of which ones are unresponsive or do not support EDNS. Without
+/// these notes, the lookup of every SRV target would wait for the same timeouts again.
 pub(crate) struct NameServerPool {
     network: Arc<dyn Network>,
     transport: Transport,
@@ -122,8 +122,9 @@ impl NameServerPool {
         Err(format!("no name server answers for {name}: {}", failures.collect::<Vec<_>>().join(", ")))
     }
 
-    /// Queries the servers in order, with overlapping requests, until one returns records. Every other result is stored
-    /// in `outcomes`, at the server's index in `order`.
+    /// Sends `query` to the name servers in `order`, starting the next request without cancelling slow earlier ones.
+    /// Returns the first answer that has records or a CNAME. Negative answers and errors are stored in `outcomes`, at
+    /// the server's index in `order`.
     async fn race(
         &self,
         order: &[&Server],
@@ -185,7 +186,8 @@ impl NameServerPool {
     }
 }
 
-/// Returns the index of the earliest server that gave a negative answer, and the kind of that answer.
+/// Finds the first name server in `outcomes` that answered NXDOMAIN or NODATA. Returns its index and which of the two
+/// it answered.
 fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, NegativeAnswerKind)> {
     outcomes.iter().enumerate().find_map(|(index, outcome)| match outcome {
         Some(Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence)))) => Some((index, *absence)),

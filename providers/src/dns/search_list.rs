@@ -29,8 +29,8 @@ fn is_below_ndots(name: &Name, conf: &ResolvConf) -> bool {
     name.num_labels().saturating_sub(1) < conf.ndots
 }
 
-/// Combines the failed lookups of all candidate names into one error. It is a definite negative answer only if every
-/// lookup gave one.
+/// Combines the errors from looking up a name under each search domain into one error. The result is `NotFound` only if
+/// every lookup confirmed that there are no records, and `Failed` otherwise.
 pub(crate) fn combine_errors(errors: Vec<DnsLookupError>) -> Result<DnsLookupResult, DnsLookupError> {
     let unknown = errors.iter().any(|error| matches!(error, DnsLookupError::Failed(_)));
     let message = errors.iter().map(DnsLookupError::message).collect::<Vec<_>>().join("; ");

@@ -99,8 +99,8 @@ impl Network for SocketDnsNetwork {
     }
 }
 
-/// Opens hickory's standard connections, and turns what its connection pool would discard into errors that reach the
-/// caller.
+/// A factory for the hickory resolver's connections to a name server. It wraps the standard connections so that the
+/// caller sees the real cause of a failure, which hickory's connection pool would otherwise discard.
 #[derive(Clone)]
 struct Connector {
     sockets: Sockets,
@@ -151,8 +151,8 @@ impl DnsHandle for Connection {
     }
 }
 
-/// Turns an I/O error, which hickory's connection pool would replace with "no connections available", into a phrase
-/// that follows the server's address in an error message.
+/// Converts an I/O error from a DNS query into a text error, such as "is not a name server: the port is closed". Left
+/// as an I/O error, hickory's connection pool would replace it with "no connections available".
 fn keep_cause(error: NetError, follows_truncation: bool) -> NetError {
     let NetError::Io(cause) = error else { return error };
     NetError::Msg(if follows_truncation {

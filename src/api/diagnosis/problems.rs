@@ -9,8 +9,8 @@ use crate::{
     snapshot::{ProviderReport, Snapshot},
 };
 
-/// Reason codes that do not degrade the health: they describe a normal wait, such as that of a spare server, or a
-/// failed voter that is reported separately.
+/// The codes of bootstrap wait reasons that do not make the cluster's health `degraded`. Each describes either a normal
+/// wait, such as that of a spare server, or a failed voter, which the status already lists as a separate problem.
 const INFORMATIONAL: &[&str] = &[
     "enough_voters",
     "learning",
@@ -70,7 +70,8 @@ pub(super) fn find(
     problems
 }
 
-/// Returns the fix for the voter `name`, whose server has lost its data. The log shows the same text as the status.
+/// Returns instructions for replacing the voter `name`, whose server has lost its data. The same text appears in the
+/// log and in `GET /v1/status`.
 pub(crate) fn data_loss_fix(observations: Observations<'_>, name: &str) -> String {
     replacement(observations.snapshot, name, &observations.voters())
 }
@@ -131,7 +132,8 @@ fn quorum_problem(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem 
     StatusProblem::new("quorum_lost", None, "the cluster cannot accept writes".to_owned(), Some(fix))
 }
 
-/// Describes an agent that hears no peer. It cannot tell whether they have failed or it is cut off.
+/// Builds the status problem for when this agent has no contact with any other agent. The suggested fix covers both
+/// possible causes: the other agents have failed, or this host is cut off from the network.
 fn isolated(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem {
     let missing: Vec<_> = voters.iter().filter(|it| !it.available).map(|it| it.name.as_str()).collect();
     let fix = format!(
@@ -185,8 +187,8 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
     Some(StatusProblem::new(code, Some(name), message, Some(fix)))
 }
 
-/// Returns the problems that only this agent knows: those behind its bootstrap decision, and those found by polling its
-/// server.
+/// Returns the status problems of the local node, which other agents cannot see: the reasons and warnings that come
+/// with its bootstrap decision, and the problems found by polling its server.
 fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusProblem> {
     let Snapshot { founding: bootstrap, server, about, .. } = observations.snapshot;
     let me = own_name(observations.snapshot);

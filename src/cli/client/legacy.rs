@@ -6,15 +6,15 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-/// Query keys of `GET /v1/bootstrap` that only control what the agent records. They can be dropped for the first
-/// release, which records nothing on a read.
+/// The query keys of `GET /v1/bootstrap` that the client may omit if an agent of the first release rejects them. They
+/// only control what the agent records about the request, and that release records nothing on a read.
 const OPTIONAL_KEYS: [&str; 2] = ["look", "server_id"];
-/// Fields of `PUT /v1/server` that can be dropped for the first release. It lacks the checks that use them, and records
-/// the server's id on every report.
+/// The JSON fields of `PUT /v1/server` that the client may omit if an agent of the first release rejects them. That
+/// release lacks the checks that use these fields, and records the server's id on every report.
 const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 
-/// Returns the request without the part that the agent rejected in `detail`, or `None` if removing it would change the
-/// meaning.
+/// Rewrites a request for an older agent, whose error message `detail` names an unknown query key or JSON field.
+/// Returns the path and body without that key or field, or `None` if omitting it would change the request's meaning.
 pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
     let rejected = |prefix| Some(detail.split_once(prefix)?.1.split_once('`')?.0);

@@ -304,8 +304,8 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 
-/// Sends an operator's manual intervention in bootstrap to the agent, then prints the `done` message, the nodes on
-/// which it applies, and the resulting decision.
+/// Posts an operator command that changes the bootstrap state to the agent's API. Then prints the `done` message, the
+/// nodes on which the command takes effect, and the resulting bootstrap decision.
 async fn send_directive(
     client: &Client,
     path: &str,

@@ -39,12 +39,12 @@ use server_config::ServerConfigArgs;
 
 pub use crate::servers::launch::error::ExecError;
 
-/// The interval at which a waiting server's state is reported to the agent. Each report that the server has no data
-/// stays fresh for three seconds.
+/// How often `exec` reports the state of the data directory to the agent while it waits to start the server. The report
+/// must be repeated, because the agent trusts a report of an empty directory for only three seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time allowed for a newly started agent to learn what the others decided in its absence. This takes two seconds
-/// on a busy host.
+/// How long `exec` may delay the server's start after the agent has started, so that the agent can learn of membership
+/// changes made while it was down. Learning them takes two seconds on a busy host.
 const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -115,7 +115,8 @@ pub(crate) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<O
 /// The server command to execute, or the outcome with which `exec` exits instead.
 type CommandOrOutcome = Result<Command, Outcome>;
 
-/// Waits for a condition that does not depend on the local server's data, then prepares the command.
+/// Handles `exec --for` with a condition that does not depend on the local server's data. Waits for the condition, then
+/// returns the command to run.
 async fn start_without_decision(
     client: &Client,
     args: &ExecArgs,
@@ -130,7 +131,9 @@ async fn start_without_decision(
     Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
 }
 
-/// Waits for the bootstrap decision on behalf of a command without a known data directory, exactly as `wait` does.
+/// Handles `exec` when the server's data directory is unknown. Warns that data loss cannot be detected, waits for the
+/// bootstrap decision as the `wait` command does, and returns the command to run. Fails if the agent has `--server`,
+/// which requires a data directory.
 async fn start_without_data_dir(
     client: &Client,
     args: &ExecArgs,
@@ -157,8 +160,11 @@ async fn start_without_data_dir(
     Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
 }
 
-/// Waits for the decision while repeatedly reporting the state of the data directory `dir`. Reports the server's start
-/// to the agent immediately before it happens, and keeps waiting if the decision no longer allows a start.
+/// Waits until the bootstrap decision allows the server to start, and returns the command to run. While waiting, it
+/// regularly tells the agent whether the data directory `dir` has data.
+///
+/// Just before returning, it tells the agent that the server is starting. If the decision in the agent's reply no
+/// longer allows a start, the wait continues.
 async fn start_with_data_dir(
     client: &Client,
     dir: &Path,
@@ -216,8 +222,9 @@ async fn start_with_data_dir(
     }
 }
 
-/// Returns true if the start should be delayed because the agent has only just started. It may not know yet that this
-/// server was removed or that peer addresses have changed. The delay is bounded even if the wall clock jumps.
+/// Returns true if `exec` should delay the server's start because the agent started only seconds ago. Such an agent may
+/// not know yet that this server was removed from the cluster, or that peer addresses have changed. The delay is
+/// bounded even if the wall clock jumps.
 async fn must_wait_for_sync(
     client: &Client,
     server_data: &DataDir,
@@ -251,8 +258,8 @@ fn allows_start(decision: &Value) -> bool {
     matches!(decision["decision"].as_str(), Some("bootstrap" | "resume" | "join"))
 }
 
-/// Returns the endpoints of the servers that precede this one: founders with a lower member number during bootstrap,
-/// and otherwise the existing members.
+/// Returns the endpoints of the servers that should already be running when the local server starts. In a new cluster,
+/// these are the founders with a lower member number. In an existing cluster, they are its members.
 fn predecessor_endpoints(decision: &Value) -> Vec<Endpoints> {
     let cluster_exists = decision["decision"] != "bootstrap";
     let group = ["members", "voters"].iter().find_map(|field| decision[*field].as_array());
@@ -290,8 +297,9 @@ async fn report_server_state(
     Ok(waiting.retry(async || client.put("/v1/server?launcher=true", &request).await).await?)
 }
 
-/// Renders the server's command and configuration files from the decision. `data` is set if the server has data, in
-/// which case the files that it maintains are kept and only their peer addresses are updated.
+/// Renders the server's command from the bootstrap decision, and writes its configuration files. Pass `data` if the
+/// server already has data. Files that the server itself maintains are then not overwritten; only the peer addresses in
+/// them are updated.
 async fn prepare_command(
     client: &Client,
     decision: &Value,
@@ -312,8 +320,9 @@ async fn prepare_command(
     Ok(command)
 }
 
-/// Selects the driver and default templates from the agent's `--server` setting, and returns the data directory to
-/// inspect. Templates given on the command line take precedence.
+/// Reads the agent's `--server` setting, and uses it to select the default templates and the driver that inspects the
+/// data directory `dir`. Returns that directory, ready to be inspected. Templates given on the command line take
+/// precedence over the defaults.
 async fn configure_from_agent(
     client: &Client,
     dir: &Path,
@@ -351,7 +360,8 @@ async fn configure_from_agent(
     }
 }
 
-/// Prints the reason and returns the exit outcome if the wait ended in a conflict or the overall timeout expired.
+/// Checks whether `exec` must stop waiting, because the bootstrap decision is `conflict` or `--timeout` has expired. If
+/// so, prints the reason and returns the outcome to exit with. Otherwise returns `None`.
 fn outcome_if_unmet(
     waited: &ConditionWaitResult,
     waiting: &mut WaitProgress<'_, '_>,

@@ -194,7 +194,8 @@ fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) 
     Ok(())
 }
 
-/// Returns the quorum recovery method of the kind of server named in the response, if it has one.
+/// Returns how the kind of server named in `voters` recovers from permanent quorum loss, or `None` if it does not
+/// support recovery.
 fn recovery_method(voters: &Voters) -> Option<Recovery> {
     let server = voters.server.parse::<ServerFlag>().ok()?;
     server.kind().facts().recovery
@@ -265,7 +266,8 @@ impl VoterChangeSession<'_> {
         self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
     }
 
-    /// Switches to adding the planned replacement if the voter's removal completed after its request timed out.
+    /// Continues a `voters replace` command after its request to remove the old voter timed out. If the member list
+    /// shows that the voter was removed anyway, the next request adds the replacement server.
     async fn switch_to_add_if_removed(&mut self) {
         let Ok(voters) = self.client.get_json::<Voters>("/v1/voters").await else { return };
         let is_listed = voters.members.iter().any(|it| {
@@ -296,7 +298,9 @@ fn is_transient_error(error: &ClientError) -> bool {
     }
 }
 
-/// Returns true if a failed request for a plan should be retried.
+/// Returns true if the CLI should ask the agent again for the plan of a membership change, after a request failed with
+/// `error`. `has_begun` is true once a step of the change has been made. Until then, a missing leader is waited for
+/// only until `elected_by`.
 fn should_retry_plan(error: &ClientError, has_begun: bool, elected_by: Instant) -> bool {
     match error {
         // The leader may have just failed while the other servers still report it as leader.

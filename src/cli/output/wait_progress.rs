@@ -18,12 +18,13 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before the first progress message and between messages, so that short waits print nothing.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout extension repeatedly requested from systemd. It is below systemd's shortest usual timeout, and far
-/// longer than a busy host needs to renew it.
+/// The extra start-up time that a waiting command repeatedly requests from systemd, so that the unit does not time out
+/// during the wait. It is below systemd's shortest usual timeout, and far longer than a busy host needs to repeat the
+/// request.
 const SYSTEMD_EXTENSION: Duration = Duration::from_secs(30);
 const SYSTEMD_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout extension requested when the wait ends. It equals systemd's default start timeout, because the server
-/// only starts then.
+/// The extra start-up time that is requested from systemd just before the server is launched. It equals systemd's
+/// default start timeout, so the server gets the usual time however long the wait before it was.
 const SERVER_START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The timeout and progress reporting of a command that is waiting for the agent or for a condition.
@@ -140,7 +141,8 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         Ok(Outcome::TimedOut)
     }
 
-    /// Notifies systemd that the server is starting with this decision, and extends the start timeout.
+    /// Tells systemd that the server is about to start, and extends the unit's start timeout. `decision` is the name of
+    /// the bootstrap decision, which is shown in the unit's status.
     pub(crate) fn notify_starting(&self, decision: &str) {
         systemd::ask_for_time(&format!("started: {decision}"), SERVER_START_TIMEOUT);
     }

@@ -254,7 +254,8 @@ pub(crate) fn summary(bootstrap: &Status) -> api::BootstrapOverview {
     }
 }
 
-/// Returns the distinct reason codes of the current decision, including any fault.
+/// Returns the distinct codes of the reasons and warnings that come with the current bootstrap decision. If the agent
+/// cannot read, trust or write its persistent state, the code of that error is included.
 pub(crate) fn reason_codes(bootstrap: &Status) -> BTreeSet<&'static str> {
     let mut codes: BTreeSet<_> = match &bootstrap.decision {
         Decision::Wait { reasons } => reasons.iter().map(|reason| reason.code()).collect(),
@@ -287,8 +288,9 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
     }
 }
 
-/// Returns the reasons for the decision, or the warnings that accompany it. A fault is included with any decision,
-/// because it needs action even if the server may start.
+/// Returns the `reasons` field of `GET /v1/bootstrap`. For a `wait` or `conflict` decision, these explain the decision;
+/// for the others, they are warnings. An error in the agent's persistent state is always included, because it needs
+/// action even if the server may start.
 fn reasons(bootstrap: &Status) -> Vec<schema::Reason> {
     let reason = |why: &Reason| schema::Reason { code: why.code().to_owned(), message: why.to_string() };
     let mut reasons: Vec<_> = match &bootstrap.decision {

@@ -118,7 +118,8 @@ impl SseCursor {
             || self.bootstrap != Some(now.founding.index)
     }
 
-    /// Returns the events that bring the client up to the agent state `now`, and records that state as sent.
+    /// Returns the server-sent events for everything that has changed between the state last sent to this client and
+    /// the agent's current state `now`. Advances the cursor to `now`.
     fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
         let (cache, mut events) = (&api.shared.response_cache, VecDeque::new());
         if self.membership_index() != Some(now.membership.index) {

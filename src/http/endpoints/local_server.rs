@@ -38,8 +38,11 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.founding.index
 }
 
-/// Returns the bootstrap decision. The request is recorded as coming from the local server, unless it has `look=true`
-/// or has no server id while a launcher manages the server.
+/// Handles `GET /v1/bootstrap`, which returns the bootstrap decision.
+///
+/// The agent normally assumes that the local server is asking, and records that it has been given the decision. Nothing
+/// is recorded if the request has `look=true`, or if it has no server id and the server is started by a launcher such
+/// as `exec`.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["look", "server_id"])?;
     let is_peek = parse_bool("look", query.one("look")?)?;
@@ -67,7 +70,8 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     Ok(IndexedResponse::new(&latest, index, body).to_response(&headers))
 }
 
-/// Handles the server's report and returns its decision.
+/// Handles `PUT /v1/server`, with which the local server reports its identity and state. Returns the bootstrap decision
+/// for that server.
 pub(crate) async fn put(
     State(api): State<Api>,
     uri: Uri,
@@ -95,8 +99,8 @@ pub(crate) async fn put(
     Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
 }
 
-/// Passes a server's report to the state machine, and returns the bootstrap decision for that server. Not for reports
-/// that announce a start.
+/// Passes the local server's report of its state to the bootstrap state machine, and returns the decision for that
+/// server. Must not be used for a report that says that the server is about to start (`begun`).
 async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
@@ -142,7 +146,8 @@ fn parse_server_id(text: &str) -> Result<ServerId, Problem> {
     text.to_owned().try_into().map_err(|error| invalid_field("server_id", &error))
 }
 
-/// Maps the server's own cluster identifier `group` to a cluster id, if the driver can prove the match.
+/// Translates `group`, the server's own identifier for its cluster, into the cluster id that the agents use. Returns
+/// `None` if the agent has no `--server` driver, or if the identifier does not prove which cluster it is.
 fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     let driver = api.shared.driver.as_deref()?;
     let identity = Identity { group, member: String::new() };
@@ -150,8 +155,9 @@ fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
 }
 
-/// Returns the JSON decision for the server `server_id`, from the cache if it equals the decision that is given without
-/// a server id.
+/// Returns the JSON body with the bootstrap decision for the server `server_id`. This is usually the cached body of
+/// `GET /v1/bootstrap`. A separate body is built if this server's decision differs, as when another server is already
+/// running with this agent.
 fn decision_body_for(
     cache: &ApiResponseCache,
     snapshot: &Arc<Snapshot>,

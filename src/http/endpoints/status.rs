@@ -32,8 +32,9 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     summarize(Observations { snapshot, server_health, data_lost }, index(snapshot))
 }
 
-/// Returns the change index of `GET /v1/status`: the sum of the indexes of everything that it reports. Newly confirmed
-/// data loss raises it through the event that reports the loss.
+/// Returns the change index for long polling `GET /v1/status`. It is the sum of the change indexes of all the state
+/// that the response shows. Data loss has no index of its own, but it produces a notice, and the number of the latest
+/// notice is part of the sum.
 fn index(snapshot: &Snapshot) -> u64 {
     let Snapshot { membership, quorum, founding: bootstrap, discovery, server, notices, .. } = snapshot;
     let server = server.as_ref().map_or(0, |server| server.index);

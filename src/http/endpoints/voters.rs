@@ -143,7 +143,8 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
     ))
 }
 
-/// Describes why the local server's state is unknown, if it is.
+/// Returns an explanation if the agent cannot tell whether the local server is up: either the last poll's error, or
+/// that there has been no poll yet. Otherwise returns `None`.
 fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
     let is_unknown = api.handle.server_health.borrow().state == LocalServerState::Unknown;
     is_unknown.then(|| {
@@ -187,8 +188,9 @@ fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Pro
     })
 }
 
-/// Returns the id and name of the leader's agent. Uses the leader reported by the local server, or else the agent that
-/// recently sent an admission status for that server. Fails if no leader is known, such as during an election.
+/// Returns the id and name of the agent that runs beside the cluster's leader. Normally the local server says who the
+/// leader is. A server that is still waiting to join cannot, so the fallback is the agent that recently sent word about
+/// its admission. Fails if no leader is known, such as during an election.
 fn find_leader_agent(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
     let seen = require_server_status(snapshot)?;
     let by_server = seen.leader.as_ref().and_then(|leader| leader.id);

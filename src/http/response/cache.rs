@@ -14,8 +14,8 @@ pub(crate) struct ApiResponseCache(watch::Sender<Arc<CachedResponseBodies>>);
 /// The cached response bodies for one version of the agent's state, each serialised on first use.
 #[derive(Debug, Default)]
 pub(crate) struct CachedResponseBodies {
-    /// The version of the agent's state that these bodies belong to. A weak reference prevents reuse of its address
-    /// without keeping its content alive.
+    /// The snapshot of the agent's state from which these bodies are serialised. Snapshots are compared by address. The
+    /// weak reference stops that address from being reused, without keeping the snapshot's contents in memory.
     for_snapshot: Weak<Snapshot>,
     /// The body of `GET /v1/members` without filters.
     pub(crate) members: OnceLock<Bytes>,
@@ -40,8 +40,9 @@ impl ApiResponseCache {
         Self(watch::Sender::default())
     }
 
-    /// Returns the cache entry for this version of the agent's state. Only the entry of the newest requested version is
-    /// kept; an older version gets a temporary entry.
+    /// Returns the cached response bodies for `snapshot`, creating an empty set if needed. The cache holds the bodies
+    /// of only the newest snapshot requested so far. A request for an older snapshot gets a temporary set that is not
+    /// stored.
     pub(crate) fn entry(&self, snapshot: &Arc<Snapshot>) -> Arc<CachedResponseBodies> {
         let known = self.0.borrow().clone();
         if known.is_for(snapshot) {

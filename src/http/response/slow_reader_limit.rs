@@ -15,8 +15,9 @@ use http_body_util::BodyExt as _;
 use super::problem::Problem;
 use crate::{http::limits::MAX_QUOTA_EXEMPT_BYTES, os::quota::Quota};
 
-/// Charges a large response to the quota until its body is dropped, or replaces it with a 503 if the quota is
-/// exhausted. All clients share one quota.
+/// Limits the memory held by large responses that clients have not finished reading. The size of a large response
+/// counts against `quota`, which all clients share, until its body is dropped. If the quota is exhausted, returns a 503
+/// response instead.
 pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
     let Some(length) = response.body().size_hint().exact().filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
     else {

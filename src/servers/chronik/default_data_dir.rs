@@ -31,8 +31,8 @@ fn uses_default(file: &Path) -> bool {
     table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT_DATA_DIR))
 }
 
-/// Returns true if the default directory has data and `named` has none of its own. If the data was copied to `named`,
-/// that copy is used.
+/// Returns true if Chronik's data is in its default directory and not in `named`, the directory given on the command
+/// line. Returns false if both have data, so that data which the user has copied to `named` is used.
 fn has_data_only_in_default(named: &Path, outputs: &[PathBuf]) -> bool {
     let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
     let Ok(default) = fs::canonicalize(DEFAULT_DATA_DIR) else { return false };

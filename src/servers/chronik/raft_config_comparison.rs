@@ -29,7 +29,8 @@ pub(super) enum ChronikPeerProbe {
     Unknown(String),
 }
 
-/// The agent's observations of the members. Pass every local reply to `handle_local` and every probe to `handle_peers`.
+/// The cluster configuration that each Chronik member reports, tracked in order to detect members that disagree. Pass
+/// every health reply of the local server to `handle_local`, and all probe results of other members to `handle_peers`.
 #[derive(Debug, Default)]
 pub(super) struct ChronikMemberViews {
     local: ChronikMemberView,
@@ -45,7 +46,8 @@ pub(super) struct ChronikMemberViews {
 #[derive(Debug, Default)]
 struct Leadership {
     seen_up: BTreeSet<u16>,
-    /// Followers that stopped after they were seen up. The leader never resends the log entries that they acknowledged.
+    /// The followers that have stopped during this leader's term, after being seen up. They lose their Raft log when
+    /// they restart, and the leader never resends entries that they have already acknowledged.
     lost_log: BTreeSet<u16>,
     has_uncommitted_change: bool,
 }
@@ -89,15 +91,18 @@ impl ChronikMemberViews {
         }
     }
 
-    /// Returns true if the local server was elected with a configuration that may be stale. Publishing that
-    /// configuration would undo a committed change.
+    /// Returns true if the local server is the leader, but its voter list is not trusted because it may have missed a
+    /// membership change before its election. The agent must not publish that list, which would undo a committed
+    /// change.
     pub(super) fn is_disputed_leader(&self) -> bool {
         self.local.is_leader && self.leadership.is_none()
     }
 
-    /// Returns the reason why the configuration must not change now. The member that is `leaving` need not agree.
+    /// Returns why a membership change would be unsafe now, such as a running member whose voter list differs from the
+    /// local one; `None` if it is safe. The member being removed, `leaving`, is not checked.
     ///
-    /// Raft is safe only while configurations differ by at most one change, so no member may fall two changes behind.
+    /// Raft is safe only while the members' configurations differ by at most one change, so no member may fall two
+    /// changes behind.
     pub(super) fn change_blocker(&self, leaving: Option<u16>) -> Option<String> {
         self.peers.iter().filter(|(id, _)| Some(**id) != leaving).find_map(|(id, peer)| match peer {
             ChronikPeerProbe::Up(view) => self.problem(view),
@@ -109,7 +114,8 @@ impl ChronikMemberViews {
         })
     }
 
-    /// Returns the persistent problems, each with its fix.
+    /// Describes disagreements between the Chronik members about the leader or the voters, each with its fix. A
+    /// difference seen in only one probe is left out, because followers apply changes slightly after the leader.
     pub(super) fn problems(&self) -> Vec<String> {
         let ChronikMemberView { node_id, voters, .. } = &self.local;
         if self.is_disputed_leader() && !self.is_in_majority() {

@@ -103,13 +103,15 @@ impl Client {
         &self.url
     }
 
-    /// Adds the server's address and the request path to a fault.
+    /// Wraps `fault`, the reason why a request failed, in an error that also names the server's URL and the request
+    /// path.
     pub(crate) fn fault(&self, path: &str, fault: Fault) -> ServerRequestError {
         ServerRequestError { place: self.url.to_string(), path: path.to_owned(), fault }
     }
 
-    /// POSTs `body` to `path`, or GETs `path` without one. Takes at most `within`, plus [`tls::diagnose`] if the
-    /// connection breaks.
+    /// Sends a `POST` request with `body` to `path`, or a `GET` request if `body` is `None`. The request times out
+    /// after `within`. If the connection breaks, the check for a TLS mismatch in [`tls::diagnose`] takes a little extra
+    /// time.
     pub(crate) async fn send(
         &self,
         path: &str,
@@ -235,7 +237,8 @@ async fn exchange(
     Ok(Reply { headers: head.headers, body })
 }
 
-/// Classifies a failed exchange. A server that sends a TLS alert, or something other than HTTP, is running.
+/// Converts hyper's error into the reason why the request failed. A TLS alert or a reply that is not HTTP is kept apart
+/// from a broken connection, because it shows that the server is running.
 fn broken(error: hyper::Error) -> Fault {
     match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
         Some(cause) if cause.kind() == io::ErrorKind::InvalidData => Fault::Tls(cause.to_string()),

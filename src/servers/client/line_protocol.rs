@@ -96,7 +96,9 @@ impl LineConnection {
         Ok(bytes)
     }
 
-    /// Charges a read to the limit. An incomplete read has reached either the limit or the end of the stream.
+    /// Checks the result of a read, and subtracts its size from the bytes that this connection may still read. If the
+    /// read was incomplete, fails with the cause: either the size limit was reached or the server closed the
+    /// connection.
     fn finish_read(&mut self, read: io::Result<usize>, is_complete: bool) -> Result<(), Fault> {
         let read = read.map_err(|error| self.fault(&error))?;
         self.is_handshake_unconfirmed &= read == 0;

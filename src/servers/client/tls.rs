@@ -14,7 +14,8 @@ use tokio::{
 use super::url::Url;
 use crate::servers::driver::Fault;
 
-/// Timeout of [`diagnose`]: the part of the two seconds for checking a member that is left after the request itself.
+/// Timeout for the extra connection with which [`diagnose`] checks for a TLS mismatch. It is short enough that a failed
+/// request and this check together fit into the two seconds allowed for probing a member.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The files of `--server-ca-file`, `--server-cert-file` and `--server-key-file` (all PEM), and of
@@ -78,10 +79,12 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     Err(Fault::Tls("this build has no TLS".to_owned()))
 }
 
-/// Returns [`Fault::Tls`] if a TLS mismatch caused `fault`, and `fault` otherwise.
+/// Checks whether a request failed with `fault` because the agent's TLS settings do not match the server's. Returns
+/// [`Fault::Tls`] if so, and `fault` unchanged otherwise.
 ///
-/// Many servers just close or stall a mismatched connection, which looks like a crash. One more connection, which
-/// carries no password, tells the two apart. Not for protocols that send a plain greeting before TLS.
+/// Many servers just close or stall a mismatched connection, which looks like a crash. This function opens one more
+/// connection, without sending a password, to tell the two apart. Do not use it for protocols that send a plain-text
+/// greeting before TLS.
 pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
     let mismatch = async {
         match (&fault, url.is_secure) {

@@ -42,10 +42,11 @@ impl Session {
         Self { client, token: watch::Sender::new(None) }
     }
 
-    /// Calls `method`, and once more after a login if etcd rejects the caller. `limit` applies to each attempt.
+    /// Calls the etcd API `method`. If etcd replies with an authentication error, logs in and calls it again. `limit`
+    /// is the timeout for each attempt.
     ///
-    /// Trying first covers etcd without users, a client certificate that names the user, and a token that is still
-    /// valid.
+    /// The first attempt is made without logging in, because no login is needed if authentication is disabled, if the
+    /// client certificate names the user, or if the previous token is still valid.
     pub(super) async fn call<R: Message + Default + DeserializeOwned>(
         &self,
         method: Method,
@@ -134,7 +135,8 @@ pub(super) fn is_refusal(error: &ServerRequestError, text: &str) -> bool {
     matches!(&error.fault, Fault::Refused(message) if message.contains(text))
 }
 
-/// Separates authentication errors, and those of a member that is starting or stopping, from other refusals.
+/// Turns etcd's generic refusal into a more specific error, based on its message: authentication failed, the member has
+/// no leader, or the member is stopping. Other errors are returned unchanged.
 fn classify(fault: Fault) -> Fault {
     let Fault::Refused(message) = &fault else { return fault };
     match message.as_str() {

@@ -85,7 +85,8 @@ pub(super) fn read_directories(
     Ok(Directories { data: settings.get("data-dir"), log: settings.get("wal-dir") })
 }
 
-/// Makes the template's `scheme` default to the scheme of etcd's peer listener.
+/// Sets the default of the template variable `scheme` to `http` or `https`, whichever etcd's `listen-peer-urls` setting
+/// uses.
 pub(super) fn set_default_scheme(
     launch: &ServerCommandLine,
     pending: &[RenderedConfigFile],
@@ -97,7 +98,8 @@ pub(super) fn set_default_scheme(
     Ok(())
 }
 
-/// Applies the template's flags, as flags or in a merged copy of the configuration file.
+/// Passes the cluster settings rendered from the template to etcd, after checking them against the user's own settings.
+/// They are added as command-line flags or, if etcd uses a configuration file, merged into a copy of that file.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let settings = EtcdSettings::load(context.launch, context.files)?;
     check_wrapper(context, &settings)?;
@@ -229,8 +231,11 @@ fn check_membership(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -
     }
 }
 
-/// Rejects a peer URL scheme that differs from the one the other members use. A single mismatched member still works
-/// over its outgoing connections, so health checks pass and a rolling restart continues until quorum is lost.
+/// Refuses to start etcd if its peer listener uses a different URL scheme (`http` or `https`) from the one that the
+/// other members use to reach it.
+///
+/// The mistake would otherwise go unnoticed. One such member still works over its outgoing connections, so health
+/// checks pass and a rolling restart continues until quorum is lost.
 fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
     let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next()) else {
@@ -273,7 +278,8 @@ fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) 
     ))
 }
 
-/// Checks the data directory, and returns the one to set if etcd has none.
+/// Returns the directory to pass to etcd as `--data-dir`, or `None` if no flag should be added, as when etcd's own
+/// settings name one. Fails if etcd would use a different directory from the one that `exec` reports to the agent.
 fn missing_data_dir(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,

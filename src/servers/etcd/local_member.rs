@@ -42,7 +42,9 @@ pub(super) struct LocalEtcdMember {
 }
 
 impl LocalEtcdMember {
-    /// Reads the member's state. `known` are the server ids that agents have reported.
+    /// Reads the state of the local etcd member through the v3 API, falling back to `/metrics` or the peer port if the
+    /// API cannot serve the request. `known` lists the server ids that agents have reported, from which the cluster id
+    /// is inferred if etcd does not give it.
     pub(super) async fn read_state(
         &self,
         known: &[ServerId],
@@ -65,7 +67,8 @@ impl LocalEtcdMember {
         }
     }
 
-    /// Reads the state through the v3 API. The index is read first, so the list is at least as new.
+    /// Reads the local etcd member's state through the v3 API. The applied index is read before the member list, so the
+    /// list is at least as recent as that index.
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
         let identity = self.identity(STATUS, &status.header)?;
@@ -130,7 +133,9 @@ impl LocalEtcdMember {
         })
     }
 
-    /// Identifies the member through its peer port, after the client port failed with the error `unserved`.
+    /// Reads the cluster id and member list from the local etcd member's peer port. This is the fallback for when the
+    /// client port did not serve the request, as happens before the first leader is elected. `unserved` is the client
+    /// port's error, which is returned if the peer port is down too.
     async fn read_from_peer_port(
         &self,
         unserved: ServerRequestError,
@@ -168,8 +173,9 @@ impl LocalEtcdMember {
         Ok(members)
     }
 
-    /// Returns the member list from a learner's peer port, or only the learner itself if that port rejects the agent. A
-    /// list without voters is never reported to other agents.
+    /// Returns the member list when the local etcd member is a learner. `listed` is the result of querying its peer
+    /// port. If that port rejected the agent, returns a list of only the learner itself. That is safe, because a list
+    /// without voters is never reported to other agents.
     async fn learner_members(
         &self,
         identity: &Identity,
@@ -194,8 +200,8 @@ impl LocalEtcdMember {
         }
     }
 
-    /// Returns true if `--server` names this host or the advertised one, so that the advertised peer address belongs to
-    /// that server.
+    /// Returns true if the host in the `--server` URL is this machine, or is the host of the peer address that the
+    /// agent advertises. Only then can that peer address be assumed to belong to the polled server.
     async fn is_on_advertised_host(&self) -> bool {
         let url = self.session.client.url();
         if self.address.iter().flat_map(|address| Url::of_port(address)).any(|peer| peer.host == url.host) {

@@ -34,8 +34,9 @@ impl EtcdPeerClient {
         members.into_iter().map(ServerMember::from).collect()
     }
 
-    /// Returns the peer URL for `address`. The scheme is taken from its entry in the member list, else from the other
-    /// members, else from the client port.
+    /// Turns a peer's `HOST:PORT` into a URL by adding `http://` or `https://`. Uses the scheme that etcd's member list
+    /// gives for that address. If the address is not listed, uses the scheme of another member, or failing that the
+    /// scheme of the client port.
     pub(super) fn url(&self, address: &str) -> String {
         let urls = self.urls.borrow();
         let mut listed = urls.iter().filter_map(|url| url.split_once("://"));
@@ -62,8 +63,8 @@ impl EtcdPeerClient {
         Ok((cluster, self.record(members)))
     }
 
-    /// Checks the peer ports of `members` concurrently. An etcd of another cluster at a member's address means that it
-    /// is down.
+    /// Checks concurrently which of `members` are up, by querying their peer ports. A member counts as up only if the
+    /// etcd at its address reports the cluster id `cluster`.
     pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
         let checks = members
             .iter()

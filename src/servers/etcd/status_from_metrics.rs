@@ -40,8 +40,10 @@ impl Metrics {
         })
     }
 
-    /// Returns the cluster id that agents have reported for this member or its peers, if the reports agree. Members
-    /// only connect within one cluster.
+    /// Infers this etcd member's cluster id, which its metrics do not include. `known` lists the server ids that agents
+    /// have reported, each of which contains a cluster id and a member id. Returns the cluster id found there for this
+    /// member and its peers, or `None` unless there is exactly one. Peers count because etcd members connect only
+    /// within one cluster.
     pub(super) fn cluster(&self, known: &[ServerId]) -> Option<String> {
         let cluster = |id: &ServerId| {
             let id = id.to_string();

@@ -20,7 +20,8 @@ pub(crate) struct BuiltInTemplate {
     pub(crate) programs: &'static [&'static str],
     /// True if the server never modifies the file, so it is rendered again at every start.
     pub(crate) is_always_rewritten: bool,
-    /// True if quorum recovery is applied through the rendered file rather than through the running server.
+    /// True if the server's configuration file must be rendered again to recover from quorum loss, even though the
+    /// server has data. False if recovery is done by sending commands to the running server.
     pub(crate) is_rewritten_on_recovery: bool,
     /// True if the rendered file contains the server's credential.
     pub(crate) holds_secret: bool,
@@ -61,7 +62,8 @@ pub(crate) struct Directories {
 }
 
 impl BuiltInTemplate {
-    /// Creates a template whose rendered text is used unchanged, and kept once the server has data.
+    /// Creates a template with the default rules: the rendered text is not merged with the server's own configuration,
+    /// and the output file is not overwritten once the server has data.
     pub(crate) const fn new(name: &'static str, text: &'static str) -> Self {
         Self {
             name,

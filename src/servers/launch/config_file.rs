@@ -64,8 +64,8 @@ impl RenderedConfigFile {
     }
 }
 
-/// Reads a configuration file as it will be once `pending` is written. Invalid UTF-8 is tolerated in comment lines
-/// only.
+/// Reads a server configuration file. If `path` is one of the `pending` files, which are rendered but not written yet,
+/// returns that text instead. Invalid UTF-8 is tolerated in comment lines only.
 pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String, ExecError> {
     if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
         return Ok(file.text.clone());
@@ -79,8 +79,8 @@ pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Reads an `--output` file from an earlier start. The server owns it by now, so an unreadable or oversized one counts
-/// as empty.
+/// Reads an `--output` file that `exec` wrote on an earlier start. Returns an empty string if the file is unreadable or
+/// too large. That is not an error, because the server may have changed the file since.
 pub(crate) fn read_previous(path: &Path) -> String {
     String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default()).into_owned()
 }

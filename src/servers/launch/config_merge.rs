@@ -20,8 +20,8 @@ pub(crate) struct ReportedDataDir {
 }
 
 impl ReportedDataDir {
-    /// Rejects a data directory setting that points outside the reported directory, where the agent would not notice
-    /// data loss.
+    /// Fails if the server's data directory `setting` points away from the directory that `exec` reports to the agent.
+    /// The agent would then watch the wrong directory and not notice data loss.
     pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
         if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
@@ -66,12 +66,14 @@ impl ConfigMergeContext<'_> {
         resolve(path) == resolve(self.path)
     }
 
-    /// Reads a file as it will be when the server starts.
+    /// Returns the contents that the file at `path` will have when the server starts. For a file that `exec` is about
+    /// to write, this is the generated text.
     pub(crate) fn read(&self, path: &Path) -> Result<String, ExecError> {
         if self.is_generated(path) { Ok(self.text.clone()) } else { config_file::read(path, self.files) }
     }
 
-    /// Passes the generated file to the server after `flag`, unless the command already names it.
+    /// Appends `flag`, if given, and the path of the generated configuration file to the server's command line. Does
+    /// nothing if the command line already names that file.
     pub(crate) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
         if !self.launch.arguments().iter().any(|word| self.is_generated(word)) {
             self.launch.require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
@@ -88,8 +90,8 @@ impl ConfigMergeContext<'_> {
         ));
     }
 
-    /// Replaces the user's `file` with the generated copy on the command line, for a server that rewrites its
-    /// configuration file.
+    /// Changes the server's command line to name the generated configuration file instead of the user's `file`, whose
+    /// settings have been merged into it. This is for servers that rewrite their own configuration file.
     pub(crate) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
         let path = self.path.display();
         self.notes.push(format!(

@@ -28,8 +28,9 @@ const ID_MODE: u32 = 0o644;
 /// The file that stores the start counter. It is in the data directory, so restoring a backup also restores an older
 /// counter.
 const START_COUNTER_FILE: &str = ".chronik-server-starts";
-/// The period after a start during which an unchanged data directory means that the start failed. After that, it
-/// suggests that the server ran and wrote elsewhere. This exposes a wrong `--attest` directory before a disk is lost.
+/// How long after a server's start an unchanged data directory is taken to mean that the start failed. If the directory
+/// is still unchanged after this time, the server probably ran and stored its data elsewhere. The limit reveals a wrong
+/// `--attest` directory early, before a disk is lost.
 const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
 const IGNORED_ENTRIES: [&str; 5] = [
@@ -77,8 +78,9 @@ pub(crate) enum DataDir {
         driver: Box<dyn Driver>,
         /// The server's data and log directories.
         dirs: ServerDataDirs,
-        /// The placeholder id used while the server has no data. It changes as soon as anything is written to the
-        /// directory.
+        /// The server id that is reported to the agent while the server has no data, and so no id of its own. It
+        /// contains the directory's modification stamp, so a later `exec` gets a different id if anything was written
+        /// in between.
         placeholder_id: String,
     },
 }
@@ -139,8 +141,8 @@ impl DataDir {
         matches!(self, Self::Generic { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
     }
 
-    /// Returns what a server without data must still wait for before it may start alongside the servers at `others`, if
-    /// anything.
+    /// Asks the driver whether a server without data may start now. Returns the reason why it must wait, or `None` if
+    /// it may start. `others` are the endpoints of the servers that should already be running.
     pub(crate) async fn unmet_precondition(&self, others: &[Endpoints]) -> Option<String> {
         match self {
             Self::Generic { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
@@ -161,8 +163,9 @@ impl DataDir {
         }
     }
 
-    /// Inspects the directory again immediately before the server starts. Also increments the start counter, unless a
-    /// driver reads the data, in which case there is no counter file.
+    /// Inspects the data directory one last time, immediately before the server starts. If `exec` keeps a start counter
+    /// file in the directory, also increments it. The counter lets the agent detect data that was restored from a
+    /// backup.
     pub(crate) fn record_start(&self) -> Result<DataDirInspection, ExecError> {
         let Self::Generic { dir, .. } = self else {
             // A server without data has a placeholder id from `exec`, so this is the first start under that id.

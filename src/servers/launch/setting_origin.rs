@@ -62,8 +62,8 @@ impl Setting {
         Err(config_error(cause, "remove the setting, or put the same value in that file"))
     }
 
-    /// Returns the error for a setting that would override the agreed membership. Omits the value, which may contain
-    /// credentials.
+    /// Builds the error for a user's setting that would override the cluster membership that the agents decided. The
+    /// message names the setting but not its value, which may contain credentials.
     pub(crate) fn overrides_membership(&self) -> ExecError {
         config_error(
             format!("{} would override the membership that the agents decided", self.origin),

@@ -140,7 +140,8 @@ impl TemplateRenderer {
     }
 }
 
-/// Returns the expression in `range`, extended to include the preceding name if it starts with `[` or `.`.
+/// Returns the template expression at `range` in `text`, for an error message. If the range covers only a suffix such
+/// as `.field` or `[0]`, the variable name before it is included.
 fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
     let before = text.get(..range.start)?;
     let name = before.rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_').map_or(0, |at| at + 1);
@@ -148,8 +149,9 @@ fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
     text.get(begins..range.end).map(str::trim)
 }
 
-/// Sets the id in this node's founder entry to its current node id. The initial configuration keeps the original ids,
-/// which differ if a new agent has taken over a founder's data.
+/// If the local server is a founder, overwrites the node id in its entry of the `founders` list with this agent's
+/// current id. The list holds the ids from bootstrap time, which are out of date if a new agent has since taken over a
+/// founder's data.
 fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
     let founders = bootstrap.get_mut("founders").and_then(Json::as_array_mut);

@@ -131,8 +131,9 @@ impl ServerCommandLine {
         words.any(|word| self.is_program(word)).then(|| lines.join("\n"))
     }
 
-    /// Rejects a wrapper script that ignores its arguments, unless it contains `substitute`, which shows that it
-    /// supplies the cluster settings itself.
+    /// Fails if the server is started by a shell script that does not pass on its arguments, because the cluster
+    /// settings that `exec` appends would be lost. A script that contains the text `substitute` is accepted: it
+    /// supplies those settings itself.
     pub(crate) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
         let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
         if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {

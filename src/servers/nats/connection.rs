@@ -71,9 +71,11 @@ impl Connection {
         timeout(within, self.reply(&reply_to)).await.unwrap_or(Err(Fault::Silent(within)))
     }
 
-    /// Broadcasts a request and returns the replies that `servers` send in time, by server name.
+    /// Broadcasts a NATS request, and collects the replies of the named `servers` for up to `within`. Returns them
+    /// keyed by server name.
     ///
-    /// If a reply is missing, the timeout may have interrupted a read, and the connection must not be used again.
+    /// If any reply is missing from the result, do not use this connection again: the timeout may have interrupted a
+    /// read.
     pub(super) async fn gather<T: DeserializeOwned>(
         &mut self,
         subject: &str,

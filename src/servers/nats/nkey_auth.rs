@@ -13,8 +13,9 @@ const PREFIX: u8 = 20 << 3;
 pub(super) struct User(SigningKey);
 
 impl User {
-    /// Derives the NATS user from the agent's key. A separate key is needed because NATS chooses the data to sign, and
-    /// such a signature must not be valid as a statement by the agent.
+    /// Derives the key pair of the agent's NATS user from the agent's node key. The node key is not used directly,
+    /// because at login the NATS server chooses the data to sign, and could use that to obtain a forged message from
+    /// the agent.
     pub(super) fn derive_from(key: &NodeKey) -> Self {
         Self(SigningKey::from_bytes(&key.derive("nats")))
     }

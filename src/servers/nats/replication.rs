@@ -78,7 +78,8 @@ struct Asset {
 pub(super) struct Inventory(BTreeMap<AssetName, Asset>);
 
 impl Inventory {
-    /// Merges the reports of `servers`. Fails if one is missing or incomplete.
+    /// Builds the list of all JetStream streams and consumers from the per-server `reports`. Fails if the report of any
+    /// server in `servers` is missing or incomplete.
     pub(super) fn new(
         mut reports: BTreeMap<String, Report>,
         servers: &BTreeSet<&str>,
@@ -125,10 +126,11 @@ impl Inventory {
         }
     }
 
-    /// Describes the first stream or consumer that is not fully replicated on `members`, which are peer ids.
+    /// Describes the first JetStream stream or consumer that is not fully replicated, or returns `None` if all are.
+    /// `members` holds the peer ids of the cluster's current members.
     ///
-    /// Followers of a busy stream always trail their leader, so they only have to reach its position in the `earlier`
-    /// inventory.
+    /// Followers of a busy stream always trail their leader. A follower therefore counts as caught up once it has
+    /// reached the position that the leader had in `earlier`, a listing taken shortly before this one.
     pub(super) fn first_problem(&self, earlier: &Self, members: &BTreeSet<String>) -> Option<String> {
         self.0.iter().find_map(|(name, asset)| {
             let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };

@@ -39,8 +39,9 @@ impl Status {
         }
     }
 
-    /// Returns the first running node by name, if a majority is running. RabbitMQ has no cluster-wide leader, but all
-    /// nodes agree on this one.
+    /// Returns the node that the agents treat as the leader, since RabbitMQ has no cluster-wide leader. It is the
+    /// running node whose name sorts first, so all agents choose the same one. Returns `None` unless a majority of the
+    /// members is running.
     pub(super) fn leader(&self) -> Option<&String> {
         self.running.first().filter(|_| self.running.len() * 2 > self.members.len())
     }

@@ -33,13 +33,15 @@ const VERSION: u16 = 6;
 const MAX_MESSAGE: u16 = 2048;
 /// The first two bytes of a TLS alert record.
 const TLS_ALERT: u32 = 0x1503;
-/// Delay before a stalled TLS handshake is investigated. It leaves time to do so within a member probe.
+/// How long a TLS handshake with a RabbitMQ node may stall before the agent checks whether the node expects plain text
+/// instead. It is short enough for that check to finish within the timeout for probing a member.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// Returns the connection, the node's name, and a process id under the temporary node name assigned to the agent.
+/// Connects to a RabbitMQ node's inter-node port, and authenticates with the Erlang `cookie`. Returns the connection,
+/// the node's name, and the Erlang process id that the agent uses as the sender of its messages.
 pub(super) async fn connect(
     url: &Url,
     files: &TlsFiles,
@@ -75,8 +77,8 @@ async fn dial(url: &Url) -> Result<TcpStream, Fault> {
     Ok(socket)
 }
 
-/// Creates a hidden Erlang node that asks its peer to assign it a name. The peer reuses these names, so its atom table
-/// does not grow.
+/// Creates the identity with which the agent connects to RabbitMQ: a hidden Erlang node that asks RabbitMQ to assign it
+/// a name. RabbitMQ reuses the names that it assigns, so repeated connections do not fill its atom table.
 fn local_node() -> Result<LocalNode, Fault> {
     let name = NodeName::new("agent", "localhost").map_err(Fault::not_understood)?;
     let mut node = LocalNode::new(name, Creation::random());
@@ -87,8 +89,9 @@ fn local_node() -> Result<LocalNode, Fault> {
     Ok(node)
 }
 
-/// Detects a node that does not use TLS. Such a node reads a TLS greeting as the start of a long message and waits, so
-/// it looks hung. The check sends only the first handshake message, which does not involve the cookie.
+/// Returns an error if the RabbitMQ node at `url`, which is expected to use TLS, accepts a plain-text Erlang handshake.
+/// Such a node would otherwise look hung: it reads the TLS greeting as the start of a long message and waits for the
+/// rest. The check sends only the first handshake message, which does not involve the Erlang cookie.
 async fn detect_plain_text(url: &Url) -> Option<Fault> {
     tokio::time::sleep(STALLED_AFTER).await;
     let mut handshake = ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");

@@ -46,7 +46,8 @@ pub(super) enum GroupKind {
 }
 
 impl Inventory {
-    /// Reads all replicated groups, and the classic queues of the node `classic_on`.
+    /// Queries RabbitMQ for the replicas of all quorum queues, all streams and the stream coordinator. If `classic_on`
+    /// names a node, that node's unreplicated classic queues are included too.
     pub(super) async fn read(
         node: &mut Node,
         members: BTreeSet<String>,
@@ -57,8 +58,8 @@ impl Inventory {
         Ok(Self { members, ..node.evaluate(include_str!("inventory.erl"), &input).await? })
     }
 
-    /// Returns the number of replicas that `group` should have. It follows from the server's state alone, so any agent
-    /// can resume a repair.
+    /// Returns the number of replicas that the queue or stream `group` should have. The number is computed only from
+    /// RabbitMQ's current state, so any agent can continue a repair that another one began.
     pub(super) fn target(&self, group: &Group) -> usize {
         let count = group.replicas.len();
         let default = match group.kind {

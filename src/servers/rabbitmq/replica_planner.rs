@@ -9,7 +9,7 @@ use super::replica_placement::{Group, GroupKind, Inventory};
 /// The input of execute.erl: phases of concurrent steps. A phase starts only if all earlier steps succeeded.
 pub(super) type Plan<'a> = Vec<Vec<Step<'a>>>;
 
-/// The smallest group that keeps its quorum when one replica stops.
+/// The smallest number of replicas with which a queue or stream keeps its quorum when one replica stops.
 const FAULT_TOLERANT_SIZE: usize = 3;
 
 #[derive(Debug, Serialize)]
@@ -17,7 +17,7 @@ pub(super) struct Step<'a> {
     action: Action,
     node: &'a str,
     group: Option<&'a Group>,
-    /// The text for logs and errors.
+    /// A description of this step, for logs and error messages.
     description: String,
 }
 
@@ -32,7 +32,9 @@ enum Action {
     Forget,
 }
 
-/// Drops replicas on removed nodes and adds missing ones. Raft allows one change per group at a time.
+/// Plans the repair of RabbitMQ's queues and streams: deleting replicas on nodes that are no longer members, and adding
+/// missing replicas. The plan has at most one step for each queue or stream, because Raft allows only one membership
+/// change at a time.
 pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
     let mut placement = Placement::new(inventory);
     let steps = inventory.groups.iter().filter_map(|group| {
@@ -99,7 +101,8 @@ pub(super) fn remove<'a>(
     })
 }
 
-/// Moves groups of one or two replicas away from a running node, since they would lose their quorum when it stops.
+/// Plans how to move replicas off the running `node` before it is removed, for queues and streams that have only one or
+/// two replicas. These would lose their quorum when the node stops.
 fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -> Plan<'a> {
     let mut placement = Placement::new(inventory);
     let (mut first, mut second) = (Vec::new(), Vec::new());
@@ -128,7 +131,8 @@ impl<'a> Placement<'a> {
         Self(inventory.available.iter().map(|node| (node.as_str(), load(node))).collect())
     }
 
-    /// Adds a replica on the least loaded node, provided that the group has an in-sync majority to copy from.
+    /// Plans a new replica of the queue or stream `group`, on the available node that has the fewest replicas. Returns
+    /// `None` if no node is free, or if a majority of the existing replicas is not in sync.
     fn add(&mut self, group: &'a Group) -> Option<Step<'a>> {
         if group.in_sync.len() * 2 <= group.replicas.len() {
             return None;

@@ -13,18 +13,24 @@ use super::{
 };
 use crate::servers::driver::{Fault, ServerRequestError};
 
-/// Length of the write pause if the agent dies: three times the template's `failover-timeout`. The pause also blocks
-/// the Sentinels' hello messages, so they consider the master down and replace it in that time.
+/// The duration of the `CLIENT PAUSE` that blocks writes during a planned failover. The agent normally ends the pause
+/// sooner, so this matters only if the agent dies.
+///
+/// It is three times the `failover-timeout` in the Sentinel template. The pause also blocks the Sentinels' hello
+/// messages, so within that time they consider the paused master down and replace it.
 const PAUSE_MILLISECONDS: &str = "60000";
 
-/// Remembers a handover that timed out, so that a later poll can finish it.
+/// A deliberate transfer of the Redis master role to a replica. It remembers whether a transfer is unfinished, so that
+/// a later poll can complete one that timed out.
 #[derive(Debug, Default)]
 pub(super) struct PlannedRedisFailover {
     is_pending: AtomicBool,
 }
 
 impl PlannedRedisFailover {
-    /// Transfers the master role from `server`, which `monitor` names as the master. Safe to cancel.
+    /// Transfers the master role from `server` to a replica: pauses writes, asks `sentinel` for a failover, and waits
+    /// for the new master. `monitor` is that Sentinel's view, and must name `server` as the master. The future may be
+    /// cancelled safely.
     pub(super) async fn run(
         &self,
         server: &RedisClient,
@@ -57,7 +63,8 @@ impl PlannedRedisFailover {
         self.is_pending.load(Ordering::Relaxed)
     }
 
-    /// Makes `server` a replica of the new master, and releases its clients.
+    /// Completes a planned failover: makes the old master `server` a replica of the new master at `host` and `port`,
+    /// and ends the pause of its clients' writes.
     pub(super) async fn finish(
         &self,
         server: &RedisClient,
@@ -69,7 +76,7 @@ impl PlannedRedisFailover {
         server.run_command(&["CONFIG", "REWRITE"]).await.map(drop)
     }
 
-    /// Ends the handover and resumes writes.
+    /// Ends the write pause on `server`, and records that no planned failover is in progress.
     pub(super) async fn unpause(&self, server: &RedisClient) -> Result<(), ServerRequestError> {
         self.is_pending.store(false, Ordering::Relaxed);
         server.run_command(&["CLIENT", "UNPAUSE"]).await.map(drop)

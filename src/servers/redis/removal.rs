@@ -56,8 +56,9 @@ pub(super) async fn remove(
     sentinel.run_command(&reset).await.map(drop)
 }
 
-/// Refuses the removal of `member` if resetting the Sentinels would also make them forget a member that is not in
-/// `gone`.
+/// Fails if removing `member` would make the Sentinels forget another replica too. A removal resets the Sentinels,
+/// which then rediscover only the replicas that are connected to the master. The failed members in `gone` are exempt,
+/// because they may be forgotten.
 pub(super) async fn check_others(
     master: &RedisClient,
     monitor: &SentinelView,
@@ -74,8 +75,9 @@ pub(super) async fn check_others(
     }
 }
 
-/// Closes the master's connections to the leaving members. After a host has died, the master lists its replica until
-/// `repl-timeout`, and the Sentinels would rediscover it.
+/// Closes the master's replication connections to `member` and to the failed members in `gone`, which are being
+/// removed. Otherwise the master would keep listing the replica of a dead host until `repl-timeout`, and the Sentinels
+/// would rediscover it from that list.
 async fn disconnect(
     master: &RedisClient,
     member: &str,
@@ -102,7 +104,8 @@ async fn disconnect(
     Ok(())
 }
 
-/// Stops a server or Sentinel. On success there is no reply: the connection closes and the client's retry is refused.
+/// Sends `SHUTDOWN` to a Redis server or Sentinel. A refused connection counts as success: the process exits without
+/// replying, so the client's retry cannot connect.
 async fn shut_down(port: &RedisClient) -> Result<(), ServerRequestError> {
     match port.run_command(&["SHUTDOWN"]).await {
         Ok(_) | Err(ServerRequestError { fault: Fault::Unreachable(_), .. }) => Ok(()),
@@ -110,7 +113,8 @@ async fn shut_down(port: &RedisClient) -> Result<(), ServerRequestError> {
     }
 }
 
-/// Returns `None` for an instance that is down, and an error if its state is unknown.
+/// Converts the result of a request to a Redis server or Sentinel, so that an error which shows that it is down becomes
+/// `Ok(None)`. Errors that leave its state unknown, such as a rejected password, remain errors.
 fn unless_down<T>(result: Result<T, ServerRequestError>) -> Result<Option<T>, ServerRequestError> {
     match result {
         Err(error) if !error.fault.is_inconclusive() => Ok(None),
@@ -118,8 +122,9 @@ fn unless_down<T>(result: Result<T, ServerRequestError>) -> Result<Option<T>, Se
     }
 }
 
-/// Returns true if `sentinel` belongs to `member`: they share a host and, if that host has several members, their ports
-/// are as far apart as those of the local master and Sentinel.
+/// Returns true if the Sentinel at the address `sentinel` is the one that runs beside the Redis server `member`. They
+/// must be on the same host. If that host has several Redis servers, the difference between the two ports must also
+/// equal that between the local Sentinel's port and the master's.
 fn belongs_to(sentinel: &str, member: &str, monitor: &SentinelView, local_sentinel_port: u16) -> bool {
     let host = split(member).0;
     let mut servers = monitor.replicas.iter().chain([&monitor.master]);

@@ -17,7 +17,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);
 /// Interval between replication checks, short because writes may be paused.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks every running replica and Sentinel. Members that are down are left to the membership rules.
+/// Checks that every running Redis replica has caught up with the master, and that the Sentinels have discovered all
+/// members. Members that are down are ignored here; the quorum checks for membership changes account for them.
 pub(super) async fn check(
     client: &RedisClient,
     monitor: &SentinelView,
@@ -30,7 +31,8 @@ pub(super) async fn check(
     Ok(replica.or(sentinel).map_or(Replication::Complete, Replication::Pending))
 }
 
-/// Describes a replica that does not reach the offset in `master`, if there is one.
+/// Checks that the running replicas catch up with the replication offset in `master`, the master's `INFO` reply.
+/// Returns a description of one that does not, or that Sentinel has not discovered yet; otherwise `None`.
 pub(super) async fn lagging_replica(
     client: &RedisClient,
     monitor: &SentinelView,
@@ -70,7 +72,8 @@ async fn catch_up(replica: &RedisClient, master: &Info) -> Result<bool, ServerRe
     }
 }
 
-/// Describes the problem if fewer Sentinels than running servers know the current master, its replicas and each other.
+/// Checks that there are at least as many up-to-date Sentinels as running Redis servers, and returns an error message
+/// if not. A Sentinel is up to date if it knows the current master, its replicas and the other Sentinels.
 async fn lagging_sentinel(
     client: &RedisClient,
     monitor: &SentinelView,

@@ -83,7 +83,8 @@ impl ZooKeeperClient {
         }
     }
 
-    /// Adds the address and the request to a fault.
+    /// Wraps `fault`, the reason why a request failed, in an error that also names the server's address and the
+    /// request.
     pub(super) fn fault(&self, request: &str, fault: Fault) -> ServerRequestError {
         ServerRequestError { place: self.to_string(), path: format!(" ({request})"), fault }
     }

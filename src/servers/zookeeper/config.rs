@@ -41,8 +41,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     context.use_copy_of(&word)
 }
 
-/// Refuses to resume from snapshots without the transaction log, because the server would vote while missing writes
-/// that it has acknowledged.
+/// Refuses to start a ZooKeeper server that has snapshots but no transaction log in its `dataLogDir`. It would take
+/// part in elections while missing writes that it has acknowledged.
 fn check_log_dir(context: &ConfigMergeContext<'_>, properties: &Properties) -> Result<(), ExecError> {
     let applies = context.has_data && !context.renderer.is_recovering() && !context.launch.is_in_container();
     match properties.get("dataLogDir") {

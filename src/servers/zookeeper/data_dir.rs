@@ -50,9 +50,12 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     Ok(Some(Identity { group: String::new(), member: id.to_string() }))
 }
 
-/// Returns the path and updated contents of the file that lists the members for this configuration, if any member's
-/// address there differs from `addresses`. Returns `None` if the configuration does not exist yet, because it will be
-/// written with the current addresses.
+/// Updates the member addresses for the ZooKeeper configuration file `configuration`, without writing anything.
+/// `addresses` maps server ids to current peer addresses. Returns the path and new contents of the file that lists the
+/// members, which may be a separate dynamic configuration file.
+///
+/// Returns `None` if no address has changed, or if `configuration` does not exist yet and so will be written with the
+/// current addresses.
 pub(super) fn updated_member_file(
     configuration: &Path,
     addresses: &BTreeMap<u16, &str>,

@@ -79,8 +79,12 @@ impl ZooKeeperMembership {
         Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
     }
 
-    /// Returns the whole configuration after a change, if `joining` has no plain client port: an incremental `reconfig`
-    /// rejects such a line. A hierarchical quorum is never replaced, because that would drop its groups.
+    /// Returns the complete new member list for a non-incremental `reconfig`, with `joining` added and `leaving`
+    /// removed. This is needed if `joining` has no plain-text client port, because an incremental `reconfig` rejects
+    /// such a member.
+    ///
+    /// Returns `None` if `joining` has such a port. Also returns `None` if the ensemble uses a hierarchical quorum,
+    /// because replacing the member list would drop its groups.
     pub(super) fn full_replacement(&self, joining: &Server, leaving: Option<u16>) -> Option<String> {
         if joining.client_endpoint.is_some() || self.has_groups {
             return None;

@@ -89,8 +89,9 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// Derives the id of the adopted cluster. Uses the server's own cluster identifier if a driver knows it, so that every
-/// node derives the same id. Otherwise uses the ids of the given voters.
+/// Computes the cluster id to give to an existing cluster that is being adopted. If the agent has read the server's own
+/// cluster identifier, the id is derived from that, so every node computes the same one. Otherwise it is derived from
+/// the node ids in `voters`.
 async fn derive_cluster_id(
     client: &Client,
     name: &ClusterName,

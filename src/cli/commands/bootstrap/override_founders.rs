@@ -79,8 +79,9 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     report_override_result(&send_override(&client, &args).await?, output)
 }
 
-/// Returns a phrase that lists the clusters an override replaces: those known to this agent, and those that founders
-/// have `reported`.
+/// Returns the phrase " in place of cluster …" for a forced bootstrap (`bootstrap override`). It lists the clusters
+/// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's founders know.
+/// The phrase is empty if there are none.
 fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
     let overrides = known.words.overrides.iter().map(|directive| directive.cluster_id);
     let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());

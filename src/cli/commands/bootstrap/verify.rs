@@ -85,7 +85,8 @@ fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
     ids.map(|(line, id)| id.parse().map_err(|error| VerifyInputError::Id { line, error })).collect()
 }
 
-/// Prints what the certificate proves, and returns the number of its founders and signers that are not in `ids`.
+/// Prints the contents of a verified bootstrap certificate, which proves that the agents agreed on the cluster's
+/// founders. Returns how many of its founders and signers are missing from the trusted node ids in `ids`.
 fn print_verification(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,

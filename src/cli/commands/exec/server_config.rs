@@ -106,8 +106,9 @@ impl ServerConfigArgs {
         self.templates.iter().any(|template| !matches!(template, Template::File(_)))
     }
 
-    /// Returns the data directory to use, given the one `named` on the command line. It differs only if a template has
-    /// its own default and there is no `--set data_dir`.
+    /// Returns the server's data directory. This is normally `named`, the directory given on the command line. A
+    /// built-in template that has its own default directory may choose a different one, unless the user passed
+    /// `--set data_dir`.
     pub(crate) fn choose_data_dir(
         &self,
         named: Option<PathBuf>,
@@ -153,8 +154,9 @@ impl ServerConfigArgs {
         })
     }
 
-    /// Records `dir` as the data directory reported to the agent, and checks that the server's configuration names no
-    /// other. `is_exact` is true if a driver reads the data at fixed paths in `dir`.
+    /// Records that `dir` is the data directory whose state `exec` reports to the agent. Fails if the server's command
+    /// line `words` or its configuration puts the data somewhere else. A subdirectory of `dir` is accepted unless
+    /// `is_exact` is true.
     pub(crate) fn set_reported_data_dir(
         &mut self,
         words: &[OsString],
@@ -167,8 +169,9 @@ impl ServerConfigArgs {
         used.map_or(Ok(()), |used| attested.check(&used))
     }
 
-    /// Selects the templates of `kind` unless the user has named others, and gives them the data directory and the
-    /// driver's values.
+    /// Fills in what the user has not specified. Without `--template`, selects the built-in templates for this `kind`
+    /// of server. Also defines the template variable `data_dir` as `dir`, and the variables in `values`, unless `--set`
+    /// already defines them.
     pub(crate) fn apply_defaults(
         &mut self,
         kind: Option<Kind>,
@@ -233,7 +236,7 @@ impl ServerConfigArgs {
         Ok(plan)
     }
 
-    /// Adds one template to the plan.
+    /// Renders one template, and adds the resulting files and command changes to `plan`. Nothing is written yet.
     fn add_template(
         &self,
         plan: &mut ServerLaunchPlan,
@@ -309,8 +312,10 @@ impl ServerConfigArgs {
         Ok(())
     }
 
-    /// Returns the unrendered command and the directories in the server's own configuration, or `None` if no template
-    /// can read them. Without any `--template`, the server is recognised by the name of its executable.
+    /// Reads the data and log directories from the server's own arguments and configuration, and returns them with the
+    /// server's command, whose `{{ }}` templates are not rendered yet. The kind of server is taken from `--template`,
+    /// or else from the name of the executable. Returns `None` if reading the directories is not supported for that
+    /// kind.
     fn directories(&self, words: &[OsString]) -> Result<Option<(ServerCommandLine, Directories)>, ExecError> {
         for template in Kind::all_templates() {
             let Some(read) = template.read_directories else { continue };

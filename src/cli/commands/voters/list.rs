@@ -64,8 +64,8 @@ pub(super) async fn run(
     Ok(Outcome::Done)
 }
 
-/// Returns a member's table row. Only a terminal shows `leader` and `data lost`; piped output keeps `leads` and `down`,
-/// which scripts may match.
+/// Returns a member's row in the `voters` table. On a terminal, the state column may say `leader` or `data lost`. Piped
+/// output says `leads` and `down` instead, because scripts may match those words.
 fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
     let state = if response.data_lost.contains_key(&member.name) {
         if terminal { "data lost" } else { "down" }

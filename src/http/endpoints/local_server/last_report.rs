@@ -9,7 +9,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// The time for which a heartbeat counts as recent: three documented heartbeat intervals, as in the core.
+/// How long a heartbeat from the local server counts as recent: three times the documented heartbeat interval. The
+/// bootstrap state machine uses the same limit.
 const HEARTBEAT_TTL: Duration = Duration::from_secs(30);
 
 /// The local server's last report that arrived over HTTP.
@@ -25,8 +26,9 @@ struct ReceivedServerReport {
 }
 
 impl LastReport {
-    /// Records the local server's report. Call it before the report is passed to the state machine, so that the agent's
-    /// published state never shows a newer one.
+    /// Remembers a report that the local server sent over HTTP. Call this before passing the report to the state
+    /// machine. Otherwise a concurrent request could see the new report in the agent's state while the old one is still
+    /// stored here.
     pub(crate) fn set(&self, report: &ServerReport, is_launcher: bool) {
         #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
         let at = Instant::now();
@@ -34,21 +36,25 @@ impl LastReport {
         self.0.send_replace(Some(ReceivedServerReport { server_id, once: report.once, is_launcher, at }));
     }
 
-    /// Returns true if the current report came from a launcher such as `exec`, which announces every start with
-    /// `begun`. A request without a server id then cannot be the one that starts the server.
+    /// Returns true if the latest report about the local server came from a launcher such as `exec`. A launcher tells
+    /// the agent explicitly when it starts the server, so the agent need not treat an anonymous `GET /v1/bootstrap` as
+    /// coming from a starting server.
     pub(crate) fn is_from_launcher(&self, snapshot: &Snapshot) -> bool {
         self.is_current_and(snapshot, |last| last.once && last.is_launcher)
     }
 
-    /// Returns true if the server has sent a heartbeat recently. This is for display only: counting towards quorum and
-    /// excluding a second server both need repeated heartbeats, and a driver's observation takes precedence.
+    /// Returns true if the local server has sent a heartbeat over HTTP in the last 30 s. Always false if the agent
+    /// polls the server itself (`--server`).
+    ///
+    /// Use this for display only. One heartbeat is not enough to count the server towards quorum, or to keep a second
+    /// server from using this agent; both need repeated heartbeats.
     pub(crate) fn is_fresh_heartbeat(&self, snapshot: &Snapshot) -> bool {
         snapshot.server.is_none()
             && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= HEARTBEAT_TTL)
     }
 
-    /// Applies `test` to the last HTTP report. Returns false if the core holds a different report, such as one from a
-    /// driver or a library call.
+    /// Returns true if the last server report received over HTTP is still the agent's current one, and passes `test`.
+    /// It is no longer current if a report from elsewhere, such as a driver or a library call, has replaced it.
     fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&ReceivedServerReport) -> bool) -> bool {
         let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
             return false;
