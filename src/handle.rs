@@ -6,11 +6,17 @@ pub mod live_config;
 mod membership_command;
 mod request_methods;
 
-use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    net::SocketAddr,
+    sync::Arc,
+};
 
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
+    admission::RepairCause,
     bootstrap::{
         ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
         ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
@@ -194,6 +200,8 @@ pub struct Handle {
     /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
+    /// The number of automatic repairs that this agent has made, by cause.
+    pub(crate) repairs: watch::Sender<BTreeMap<RepairCause, u64>>,
 }
 
 impl Handle {
@@ -205,6 +213,7 @@ impl Handle {
             server_health: Default::default(),
             versions: Default::default(),
             data_loss: Default::default(),
+            repairs: Default::default(),
         }
     }
 

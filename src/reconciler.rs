@@ -9,6 +9,7 @@ mod observe;
 mod operator_requests;
 mod pending_joins;
 mod refused_changes;
+mod repair_log;
 mod replication;
 mod verify_server;
 mod voter_agents;
@@ -287,8 +288,13 @@ impl Reconciler {
         };
         let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
-        let ReconcileStatus { unknown, replication_pending, .. } = members;
-        self.publish_status(seen, ServerHealth { state, unknown, replication_pending }, differing).await
+        let ReconcileStatus { unknown, replication_pending, next_repair, .. } = members;
+        self.publish_status(
+            seen,
+            ServerHealth { state, unknown, replication_pending, next_repair },
+            differing,
+        )
+        .await
     }
 
     /// Passes the local server's identity and progress, as read by the latest poll, to the agent's bootstrap state

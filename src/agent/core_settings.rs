@@ -72,6 +72,7 @@ pub(super) fn policy(config: &Config) -> MembershipPolicy {
     MembershipPolicy {
         voters: config.voters,
         replace_failed: config.replace_failed.0,
+        is_timeout_explicit: config.draft.replace_failed.is_some(),
         has_gossip_key: config.encrypt_key_file.is_some(),
     }
 }

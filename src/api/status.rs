@@ -114,4 +114,15 @@ pub(crate) struct StatusProblem {
     pub(crate) message: String,
     /// What the operator should do; null if the message says so itself, or if no action is needed.
     pub(crate) fix: Option<String>,
+    /// What the agents will do by themselves if the problem persists; null if they plan nothing.
+    pub(crate) next_action: Option<NextAction>,
+}
+
+/// An automatic repair that is planned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct NextAction {
+    /// A description of the repair.
+    pub(crate) action: String,
+    /// The earliest time at which the leader's agent starts the repair.
+    pub(crate) due: Time,
 }

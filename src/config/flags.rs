@@ -177,8 +177,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "replace-failed",
         arity: FlagArity::One("DURATION|never"),
-        help: "How long a voter must be down before a standby server replaces it",
-        default: Some("10m; never for Chronik"),
+        help: "How long a voter must be down before it is replaced",
+        default: Some("12s to 10m by cause; never for Chronik"),
         set: |draft, given| given.store_optional(&mut draft.replace_failed, str::parse),
         show: |draft| to_strings(draft.replace_failed),
     },

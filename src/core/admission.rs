@@ -2,7 +2,7 @@
 //! which ordinal.
 //!
 //! A wrong, premature or surplus change can cost the quorum. [`Admission`] evaluates one observation of the cluster and
-//! returns at most one change. It does no I/O and reads no clock. Its only state is two timers per member.
+//! returns at most one change. It does no I/O and reads no clock. Its only state is timers.
 //!
 //! # How to drive it
 //!
@@ -55,6 +55,8 @@
 //! - A member's address is updated to the one that its agent advertises, provided that the other voters form a quorum.
 //! - Every change needs a quorum, and is conditional on the configuration version if the server has one. A server
 //!   without versions is safe only if the leader alone makes changes and the member list is read from the leader.
+//! - [`Admission::plan_repair`] also removes a voter that has crashed or lost its data, and lets a running spare take
+//!   over sooner.
 //! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete
 //!   replication.
 //!
@@ -90,6 +92,7 @@ mod ordinals;
 mod outcome;
 mod policy;
 mod policy_input;
+mod repair;
 mod request_planner;
 mod safeguards;
 mod voter_count;
@@ -117,6 +120,7 @@ pub use operator_request::{
 pub use ordinals::PersistedOrdinals;
 pub use outcome::PolicyOutcome;
 pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
+pub use repair::{Repair, RepairCause, RepairInputs};
 pub use safeguards::{Hold, Safeguards};
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;
@@ -125,6 +129,7 @@ use crate::{bootstrap::ServerId, node::NodeId};
 use absence_timers::AbsenceTimers;
 use mutants::Rules;
 use policy::PolicyEvaluator;
+use repair::{RepairRules, RepairTimers};
 use request_planner::Planner;
 
 pub use crate::compat::admission::*;
@@ -133,6 +138,7 @@ pub use crate::compat::admission::*;
 #[derive(Debug, Clone, Default)]
 pub struct Admission {
     timers: AbsenceTimers,
+    repairs: RepairTimers,
 }
 
 impl Admission {
@@ -171,6 +177,29 @@ impl Admission {
             holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
         }
         (outcome, holds)
+    }
+
+    /// Returns the next automatic repair, if one is planned. Call it after each [`Self::reconcile`], with the same
+    /// observation. The leader's agent applies the repair once it is due and `reconcile` returns no step, and then calls
+    /// [`Self::record_repair`].
+    pub fn plan_repair(
+        &mut self,
+        observation: &ClusterObservation,
+        safeguards: &Safeguards,
+        inputs: &RepairInputs,
+        now: Instant,
+    ) -> Option<Repair> {
+        if !safeguards.unknown.is_empty() {
+            self.repairs.clear_outages();
+            return None;
+        }
+        let policy = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
+        self.repairs.plan(&RepairRules { policy, inputs, disabled: None })
+    }
+
+    /// Counts a repair that has been applied towards the rate limit.
+    pub fn record_repair(&mut self, now: Instant) {
+        self.repairs.record(now);
     }
 
     /// Evaluates an operator's membership change request, like [`Self::ask`], but delays it if the result depends on a

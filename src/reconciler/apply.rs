@@ -15,7 +15,7 @@ use super::{
 use crate::{
     admission::{
         Change, ClusterMemberEntry, ClusterObservation, ObservedHealth, ReconfigCapabilities as Ability,
-        Safeguards,
+        Repair, Safeguards,
     },
     bootstrap::{AdmissionStatus, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
     handle::{Handle, HandleError, MembershipRpcCommand, Stopped},
@@ -36,6 +36,7 @@ pub(super) struct ReconcileStatus {
     pub(super) waits: Vec<WaitingServerStatus>,
     pub(super) unknown: BTreeMap<String, String>,
     pub(super) replication_pending: Option<String>,
+    pub(super) next_repair: Option<Repair>,
 }
 
 /// Everything that is gathered about the cluster in order to decide on the next membership change.
@@ -100,6 +101,8 @@ impl ChangeApplier {
         let observed = self.observe(capabilities, response, cluster, is_leader).await?;
         let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
         let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
+        let agents = &self.handle.snapshot().membership;
+        let repair = self.decider.plan_repair(observation, safeguards, agents, now());
         let is_changing =
             outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
         self.is_in_progress = is_changing || !outcome.waits.is_empty();
@@ -108,14 +111,20 @@ impl ChangeApplier {
             waits: Vec::new(),
             unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
             replication_pending: safeguards.replication_pending.clone(),
+            next_repair: repair.clone(),
         };
         if !is_leader {
             self.refusals.clear();
             return Ok(members);
         }
         members.waits = decide::waiting_servers(observation, &outcome.waits, &holds);
-        if let Some(step) = &outcome.step {
+        let due = repair.as_ref().filter(|repair| repair.due <= now()).map(|repair| &repair.step);
+        if let Some(step) = outcome.step.as_ref().or(due) {
             if self.apply_and_record(&step.change, &observed).await.is_ok() {
+                if let Some(repair) = repair.as_ref().filter(|repair| repair.step == *step) {
+                    self.decider.record_repair(repair, observation, &self.handle, now());
+                    (self.is_in_progress, members.next_repair) = (true, None);
+                }
                 self.report_new_voter(&step.change, response, cluster, observation).await?;
             }
             let Some(problem) = self.refusals.problem(now()) else { return Ok(members) };

@@ -6,14 +6,18 @@ use std::{
     time::Instant,
 };
 
-use super::observe::{MembershipPolicy, ObservationBuilder, ObservationInputs};
+use super::{
+    observe::{MembershipPolicy, ObservationBuilder, ObservationInputs},
+    repair_log::RepairLog,
+};
 use crate::{
     admission::{
         Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry, ClusterObservation,
-        Hold, JoiningServer, MembershipWaitReason, NamedMember, OperatorRequest, PlannedStep, PolicyOutcome,
-        RequestEvaluation as Asked, Safeguards,
+        Hold, JoiningServer, MembershipWaitReason, NamedMember, ObservedHealth, OperatorRequest, PlannedStep,
+        PolicyOutcome, Repair, RepairInputs, RequestEvaluation as Asked, Safeguards,
     },
-    bootstrap::{AdmissionDelay, AdmissionStatus, ClusterId, ServerId, Voter, VoterName},
+    bootstrap::{AdmissionDelay, AdmissionStatus, Attestation, ClusterId, ServerId, Voter, VoterName},
+    handle::Handle,
     membership::Membership,
     membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind},
     node::{EndpointName, NodeId},
@@ -26,6 +30,7 @@ use crate::{
 pub(super) struct ChangeDecider {
     admission: Admission,
     observer: ObservationBuilder,
+    repair_log: RepairLog,
     pub(super) policy: MembershipPolicy,
 }
 
@@ -34,7 +39,12 @@ type ResolvedChangeRequest = Result<OperatorRequest, ChangeResult>;
 
 impl ChangeDecider {
     pub(super) fn new(policy: MembershipPolicy) -> Self {
-        Self { admission: Admission::default(), observer: ObservationBuilder::default(), policy }
+        Self {
+            admission: Admission::default(),
+            observer: ObservationBuilder::default(),
+            repair_log: RepairLog::default(),
+            policy,
+        }
     }
 
     /// Returns the node ids of the agents that belong to the cluster's members.
@@ -71,6 +81,56 @@ impl ChangeDecider {
         self.admission.reconcile(observation, safeguards, now)
     }
 
+    /// Returns the automatic repair that is due first, if any.
+    pub(super) fn plan_repair(
+        &mut self,
+        observation: &ClusterObservation,
+        safeguards: &Safeguards,
+        agents: &Membership,
+        now: Instant,
+    ) -> Option<Repair> {
+        let empty = agents.members.values().filter(|agent| agent.founding.attestation == Attestation::Blank);
+        let mut inputs = RepairInputs::default();
+        inputs.is_timeout_explicit = self.policy.is_timeout_explicit;
+        inputs.empty_servers = empty.map(|agent| agent.id).collect();
+        self.admission.plan_repair(observation, safeguards, &inputs, now)
+    }
+
+    /// Logs and counts a repair that the server has accepted.
+    pub(super) fn record_repair(
+        &mut self,
+        repair: &Repair,
+        observation: &ClusterObservation,
+        handle: &Handle,
+        now: Instant,
+    ) {
+        let agent = observation.list.members.get(&repair.voter.id).and_then(|voter| voter.node);
+        let aliases = agent.map(|id| id.to_string()).into_iter().chain([member_name(&repair.voter.id)]);
+        self.admission.record_repair(now);
+        self.repair_log.record(repair, aliases.collect(), handle, now);
+    }
+
+    /// Handles a request to replace `node` after automatic repair has done so. Returns the request that waits for the
+    /// replacement to vote, or `None` if there was no such repair or the node has failed again.
+    fn follow_repair(
+        &self,
+        node: &str,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Option<ResolvedChangeRequest> {
+        let repair = self.repair_log.find(node, now)?;
+        let has_failed = |member: &ClusterMemberEntry| {
+            member.name == repair.voter.name
+                && member.is_voter
+                && member.seen == ObservedHealth::Down
+                && member.has_run != Some(false)
+        };
+        if observation.list.members.values().any(has_failed) {
+            return None;
+        }
+        Some(resolve_request(ChangeOperation::Add, repair.replacement.as_ref()?, observation))
+    }
+
     /// Evaluates an operator's membership change request. Returns the change to make now, if any, and the response.
     pub(super) fn evaluate_request(
         &mut self,
@@ -80,7 +140,9 @@ impl ChangeDecider {
         now: Instant,
     ) -> (Option<Change>, ChangeResult) {
         let respond = |verdict, text: String| (None, ChangeResult { verdict, text, newcomer: None });
-        let request = match resolve_request(operation, node, observation) {
+        let repaired =
+            self.follow_repair(node, observation, now).filter(|_| operation == ChangeOperation::Replace);
+        let request = match repaired.unwrap_or_else(|| resolve_request(operation, node, observation)) {
             Ok(request) => request,
             Err(refused) => return (None, refused),
         };

@@ -33,6 +33,8 @@ pub(crate) struct MembershipPolicy {
     pub(crate) voters: Option<VoterCount>,
     /// `--replace-failed`; `None` for `never`.
     pub(crate) replace_failed: Option<Duration>,
+    /// True if `--replace-failed` was set, which replaces the default timeouts of automatic repair.
+    pub(crate) is_timeout_explicit: bool,
     /// True if a gossip encryption key is configured.
     pub(crate) has_gossip_key: bool,
 }

@@ -111,6 +111,11 @@ class Cluster:
 
         eventually(lambda: [check(host) for host in hosts])
 
+    def repairs(self, cause):
+        """Returns the number of automatic repairs with this cause that the live hosts have logged."""
+        lines = (line for host in self.hosts for line in host.log("agent").splitlines())
+        return sum("automatic repair" in line and cause in line for line in lines)
+
     def leader(self):
         def find():
             for host in self.hosts:

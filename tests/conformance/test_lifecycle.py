@@ -63,10 +63,8 @@ def test_replace_every_host(new_cluster, step, record_property, kind, version, s
             replace(leader if leader in remaining else remaining[0])
 
     with step("lost disk"):
-        first, second, _ = cluster.hosts
-        first.lose_disk()
-        eventually(lambda: "server_state_lost" in first.reasons())
-        eventually(lambda: second.check(f"chronik-agent voters replace {first.name} --yes"))
+        cluster.hosts[0].lose_disk()
+        eventually(lambda: cluster.repairs("data_lost") > 0)
         cluster.wait_for_voters()
     writer.wait_for_progress()
 

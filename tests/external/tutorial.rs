@@ -10,7 +10,7 @@ use super::{require_commands, require_root};
 use crate::support::process::TestDir;
 
 /// Timeout in seconds for the whole tutorial.
-const TIMEOUT_SECONDS: &str = "120";
+const TIMEOUT_SECONDS: &str = "150";
 
 /// A block of commands and their expected output lines, in which `…` matches anything.
 #[derive(Debug, Default)]
@@ -22,12 +22,16 @@ struct TutorialStep {
 impl TutorialStep {
     /// Returns the step's shell code. A reader repeats `status` until it has caught up, so the script does too.
     fn script(&self) -> String {
-        match self.expected.last().filter(|_| self.commands == "chronik-agent status\n") {
-            Some(last) => format!(
-                "until chronik-agent status >screen || true; grep -qF '{last}' screen; do sleep 1; done; cat screen\n"
-            ),
-            None => self.commands.clone(),
+        if self.commands != "chronik-agent status\n" {
+            return self.commands.clone();
         }
+        let messages = self.expected.iter().filter(|line| line.contains(':'));
+        let greps: Vec<_> =
+            messages.map(|line| format!("grep -qF '{}' screen", line.trim_end_matches('…'))).collect();
+        format!(
+            "until chronik-agent status >screen || true; {}; do sleep 1; done; cat screen\n",
+            greps.join(" && ")
+        )
     }
 }
 

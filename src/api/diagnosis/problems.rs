@@ -2,7 +2,11 @@
 
 use super::voter_states::{Observations, available, own_name};
 use crate::{
-    api::status::{ServerStatus, StatusProblem, VoterStatus},
+    admission::Repair,
+    api::{
+        Time,
+        status::{NextAction, ServerStatus, StatusProblem, VoterStatus},
+    },
     bootstrap::Reason,
     membership::MemberStatus,
     servers::ServerFlag,
@@ -39,7 +43,14 @@ pub(super) enum Phase {
 
 impl StatusProblem {
     fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
-        Self { code: code.to_owned(), degrades: true, node: node.map(str::to_owned), message, fix }
+        Self {
+            code: code.to_owned(),
+            degrades: true,
+            node: node.map(str::to_owned),
+            message,
+            fix,
+            next_action: None,
+        }
     }
 }
 
@@ -63,6 +74,11 @@ pub(super) fn find(
             problems.extend((phase == Phase::NoQuorum).then(|| quorum_problem(snapshot, voters)));
             problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
+    }
+    if let Some(repair) = &observations.server_health.next_repair
+        && let Some(problem) = problems.iter_mut().find(|it| it.node.as_ref() == Some(&repair.voter.name))
+    {
+        problem.next_action = Some(next_action(snapshot, repair));
     }
     problems.extend(local_problems(observations, phase));
     problems.extend(snapshot.discovery.providers.iter().filter_map(provider_problem));
@@ -108,6 +124,19 @@ fn recovery(snapshot: &Snapshot, voters: &[VoterStatus]) -> String {
              writes that {name} has not received"
         ),
         None => "follow the server's own disaster recovery procedure".to_owned(),
+    }
+}
+
+fn next_action(snapshot: &Snapshot, repair: &Repair) -> NextAction {
+    let voter = &repair.voter.name;
+    let action = match &repair.replacement {
+        Some(replacement) if replacement == voter => format!("add {voter} again as a new member"),
+        Some(replacement) => format!("replace {voter} with {replacement}"),
+        None => format!("remove {voter}"),
+    };
+    NextAction {
+        action,
+        due: Time(snapshot.about.started.wall_at(repair.due).try_into().unwrap_or_default()),
     }
 }
 

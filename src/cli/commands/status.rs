@@ -9,7 +9,12 @@ use crate::{
     cli::{
         client::{Client, ClientError, RawApiResponse},
         error::CliError,
-        output::{Completion, Format, Outcome, Output, relative_time::age, table, watch::WatchFlags},
+        output::{
+            Completion, Format, Outcome, Output,
+            relative_time::{age, until},
+            table,
+            watch::WatchFlags,
+        },
     },
     escape::shown,
 };
@@ -75,6 +80,9 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     for problem in &status.problems {
         let label = if problem.degrades { "Problem:" } else { "Note:" };
         writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
+        if let Some(next) = &problem.next_action {
+            writeln!(output.out, "Next:    the agents will {} {}", shown(&next.action), until(next.due))?;
+        }
         if let Some(fix) = &problem.fix {
             writeln!(output.out, "Fix:     {}", shown(fix))?;
         }

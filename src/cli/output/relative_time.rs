@@ -19,6 +19,11 @@ pub(crate) fn ago(time: Time) -> String {
     if time > now() { format!("in {}", age(time)) } else { format!("{} ago", age(time)) }
 }
 
+/// Formats `time` as `in 12s`, or as `now` if it has passed.
+pub(crate) fn until(time: Time) -> String {
+    if time > now() { ago(time) } else { "now".to_owned() }
+}
+
 /// Formats a duration in its two largest units.
 fn format_short_duration(duration: Duration) -> String {
     let text = humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string();

@@ -20,6 +20,7 @@ mod cases;
 mod ordinals;
 mod parameters;
 mod policy_adapter;
+mod repair;
 mod safeguards;
 mod state;
 mod transitions;
@@ -40,6 +41,8 @@ struct ExplorationSummary {
     stuck: usize,
     /// Minimum number of running voters over all acceptable final states, excluding those that need an operator.
     min_running_voters: usize,
+    /// Minimum number of voters, running or not, over all states.
+    min_voters: usize,
     /// Shortest trace to a loss of quorum or, if there is none, to a state that cannot reach an acceptable final state.
     trace: String,
 }
@@ -119,6 +122,7 @@ fn explore(instance: &Instance) -> ExplorationSummary {
         quorum_lost: lost.len(),
         stuck: stuck.len(),
         min_running_voters: min_running,
+        min_voters: states.indices.keys().map(State::voters).min().unwrap_or(0),
         trace: trace.unwrap_or_default(),
     }
 }
@@ -160,7 +164,10 @@ fn is_acceptable_final_state(instance: &Instance, state: &State) -> bool {
     });
     let leaves =
         voters > 1 && has(|is| is == ModelServerCondition::Leaving) && !has(ModelServerCondition::is_down);
-    if has(ModelServerCondition::is_pending)
+    let can_repair = has(|is| is == ModelServerCondition::DataLost)
+        || has(|is| is == ModelServerCondition::ServerDown) && has(|is| is == ModelServerCondition::Learner);
+    if instance.repairs && can_repair
+        || has(ModelServerCondition::is_pending)
         || has(|is| matches!(is, ModelServerCondition::Stopping | ModelServerCondition::DeadLearner))
         || leaves
     {

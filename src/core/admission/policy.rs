@@ -146,7 +146,7 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns true if this member can be removed safely. The remaining voters must have a quorum. If members have
     /// ordinals (integer ids), a majority of those voters must also have stored the highest one, so that it is never
     /// reused.
-    fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
+    pub(super) fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         let rest = if member.is_voter { self.tally.without_voter(member.is_up()) } else { self.tally };
         self.has_quorum(rest) && self.check_ordinal_persisted(id).is_ok()
     }

@@ -1,6 +1,6 @@
 //! Handles `GET /metrics`, in Prometheus text format 0.0.4 or, if the client accepts it, OpenMetrics.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
@@ -21,6 +21,7 @@ use prometheus_client::{
 
 use super::bootstrap;
 use crate::{
+    admission::RepairCause,
     api::bootstrap::DecisionName,
     counters::{Counter, Counters},
     http::{response::to_timestamp, state::Api},
@@ -48,6 +49,7 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         snapshot,
         unread_quota: api.shared.unread_quota.usage(),
         config_loads: api.shared.configuration.now().readings,
+        repairs: api.handle.repairs.borrow().clone(),
     };
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
@@ -144,6 +146,8 @@ struct AgentMetricsCollector {
     unread_quota: QuotaUsage,
     /// Number of times that the configuration was read.
     config_loads: u64,
+    /// Number of automatic repairs, by cause.
+    repairs: BTreeMap<RepairCause, u64>,
 }
 
 impl Collector for AgentMetricsCollector {
@@ -159,6 +163,13 @@ impl Collector for AgentMetricsCollector {
         write_event_and_io_metrics(page, snapshot)?;
         let help = "Number of times the configuration was loaded, including at startup.";
         page.counter("config_readings", help, [(NO_LABELS, self.config_loads)])?;
+        let count =
+            |cause: &RepairCause| ([("cause", cause.code())], self.repairs.get(cause).copied().unwrap_or(0));
+        page.counter(
+            "repairs",
+            "Voters that this agent removed in an automatic repair, by cause.",
+            RepairCause::ALL.iter().map(count),
+        )?;
         write_counter_metrics(page, snapshot)
     }
 }
@@ -372,6 +383,7 @@ mod tests {
             has_heartbeat: false,
             unread_quota: QuotaUsage { name: "api_bytes", used: 0, limit: 9, refused: 2 },
             config_loads: 1,
+            repairs: [(RepairCause::DataLost, 2)].into(),
         };
         let mut registry = Registry::with_prefix("chronik_agent");
         registry.register_collector(Box::new(view));

@@ -235,7 +235,7 @@ fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersRespons
         members: members.collect(),
         waits: waits.collect(),
     };
-    let ServerHealth { state, unknown, replication_pending } = api.handle.server_health.borrow().clone();
+    let ServerHealth { state, unknown, replication_pending, .. } = api.handle.server_health.borrow().clone();
     let data_lost = status(api, snapshot).problems.into_iter().filter(|problem| problem.code == "data_lost");
     Ok(VotersResponse {
         data_lost: data_lost.filter_map(|problem| problem.node.zip(problem.fix)).collect(),

@@ -1,6 +1,9 @@
 //! Parameters of a bounded model: the number of servers, the possible faults, and the rule to disable.
 
-use crate::admission::mutants::{Rule, Rules};
+use crate::admission::{
+    mutants::{Rule, Rules},
+    repair::RepairRule,
+};
 
 /// A way in which a voter can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +32,7 @@ pub(super) enum CallerGuarantee {
 pub(super) enum DisabledSafetyRule {
     Nothing,
     Rule(Rule),
+    Repair(RepairRule),
     CallerGuarantee(CallerGuarantee),
 }
 
@@ -61,6 +65,8 @@ pub(super) struct Instance {
     pub(super) is_fine_grained: bool,
     /// True if the server rejects new learners while a voter is down, as etcd does.
     pub(super) is_strict: bool,
+    /// True if the rules of automatic repair apply too.
+    pub(super) repairs: bool,
     pub(super) disabled: DisabledSafetyRule,
 }
 
@@ -88,6 +94,7 @@ impl Instance {
             steps: ExploredChanges::All { one: false },
             is_fine_grained: false,
             is_strict: false,
+            repairs: false,
             disabled: DisabledSafetyRule::Nothing,
         }
     }
@@ -95,7 +102,9 @@ impl Instance {
     pub(super) fn rules(&self) -> Rules {
         match self.disabled {
             DisabledSafetyRule::Rule(rule) => Rules::without(rule),
-            DisabledSafetyRule::Nothing | DisabledSafetyRule::CallerGuarantee(_) => Rules::ALL,
+            DisabledSafetyRule::Nothing
+            | DisabledSafetyRule::Repair(_)
+            | DisabledSafetyRule::CallerGuarantee(_) => Rules::ALL,
         }
     }
 

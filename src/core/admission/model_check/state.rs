@@ -132,6 +132,11 @@ impl State {
         self.servers.iter().map(|server| server.condition).collect()
     }
 
+    /// Returns the number of voters, running or not.
+    pub(super) fn voters(&self) -> usize {
+        self.servers.iter().filter(|server| server.condition.is_voter()).count()
+    }
+
     /// Applies new server conditions, then updates the baseline, the marker of the latest change and the sort order.
     pub(super) fn with_changes(
         mut self,

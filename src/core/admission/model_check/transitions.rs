@@ -4,15 +4,16 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use super::{
-    parameters::{CallerGuarantee, ExploredChanges, Instance, VoterFault},
+    parameters::{CallerGuarantee, DisabledSafetyRule, ExploredChanges, Instance, VoterFault},
     policy_adapter,
     state::{ModelServerCondition, Server, State},
 };
 use crate::admission::{
-    Change, ReconfigCapabilities, Step,
+    Change, ReconfigCapabilities, RepairInputs, Step,
     fixture::{self, id, member},
     majority::majority,
     policy::PolicyEvaluator,
+    repair::RepairRules,
 };
 
 /// Configuration version in every model state. The previous member list has this version minus one.
@@ -83,9 +84,8 @@ impl<'a> AdmissionModel<'a> {
         let is_down = |server: &&Server| {
             let is = server.condition;
             server.in_baseline
-                && (is.is_down()
-                    || matches!(is, ModelServerCondition::Removed | ModelServerCondition::RemovedLost)
-                    || is == ModelServerCondition::RemovedBack && !counts_recovered)
+                && !is.is_up()
+                && !(is == ModelServerCondition::RemovedBack && counts_recovered)
         };
         let baseline = state.servers.iter().filter(|server| server.in_baseline).count();
         let down = state.servers.iter().filter(is_down).count();
@@ -243,9 +243,26 @@ impl<'a> AdmissionModel<'a> {
                 ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),
                 ExploredChanges::First { .. } => steps.extend(policy.outcome().step),
             }
+            if self.instance.repairs && policy.allowed_steps().is_empty() {
+                let disabled = match self.instance.disabled {
+                    DisabledSafetyRule::Repair(rule) => Some(rule),
+                    _ => None,
+                };
+                steps.extend(
+                    RepairRules { policy, inputs: &RepairInputs::default(), disabled }.allowed_steps(),
+                );
+            }
         }
         self.step_cache.insert(key, steps.clone());
         steps
+    }
+
+    /// Returns a member's condition after its removal, or `None` if it is not a member.
+    fn after_member_removal(&self, is: ModelServerCondition) -> Option<ModelServerCondition> {
+        if self.instance.repairs && is == ModelServerCondition::DataLost {
+            return Some(ModelServerCondition::Joiner);
+        }
+        (is.is_voter() || is.is_learner()).then(|| is.after_removal())
     }
 
     /// Returns the transition in which the server applies `change`, or `None` if the affected members are not in a
@@ -284,12 +301,12 @@ impl<'a> AdmissionModel<'a> {
                 {
                     (vec![(at, ModelServerCondition::Stopping)], None)
                 } else {
-                    (vec![(at, after_member_removal(is[at])?)], Some(at))
+                    (vec![(at, self.after_member_removal(is[at])?)], Some(at))
                 }
             }
             Change::RemoveAndPromote { voter, learner } => {
                 let (at, with) = (server(voter.id.clone())?, server(learner.id.clone())?);
-                (vec![(at, after_member_removal(is[at])?), (with, after_promotion(is[with])?)], Some(at))
+                (vec![(at, self.after_member_removal(is[at])?), (with, after_promotion(is[with])?)], Some(at))
             }
             Change::UpdateAddress { .. } => return None,
         };
@@ -329,9 +346,4 @@ fn after_promotion(is: ModelServerCondition) -> Option<ModelServerCondition> {
         ModelServerCondition::DeadLearner => Some(ModelServerCondition::PendingDead),
         _ => None,
     }
-}
-
-/// Returns a member's condition after its removal, or `None` if it is not a member.
-fn after_member_removal(is: ModelServerCondition) -> Option<ModelServerCondition> {
-    (is.is_voter() || is.is_learner()).then(|| is.after_removal())
 }

@@ -1,0 +1,190 @@
+//! Tests the timeouts and the rate limit of automatic repair. Its safety is model-checked.
+
+use super::*;
+use crate::admission::{
+    Admission, ClusterObservation, ObservedHealth, Safeguards,
+    fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down, member, member_entry},
+};
+
+/// An agent that polls once a second.
+struct Poller {
+    admission: Admission,
+    inputs: RepairInputs,
+    safeguards: Safeguards,
+    now: Instant,
+}
+
+impl Poller {
+    fn new() -> Self {
+        let (admission, inputs, safeguards) = Default::default();
+        Self { admission, inputs, safeguards, now: fixture::start() }
+    }
+
+    /// Polls for up to `seconds`. Returns the second in which a repair became due, with its cause and change.
+    fn run(&mut self, observation: &ClusterObservation, seconds: u64) -> Option<(u64, RepairCause, String)> {
+        (0..seconds).find_map(|second| {
+            self.now += Duration::from_secs(1);
+            self.admission.reconcile(observation, &self.safeguards, self.now);
+            let repair = self.admission.plan_repair(observation, &self.safeguards, &self.inputs, self.now)?;
+            (repair.due <= self.now).then(|| (second, repair.cause, repair.step.change.to_string()))
+        })
+    }
+
+    fn seconds(&mut self, observation: &ClusterObservation, max: u64) -> Option<u64> {
+        self.run(observation, max).map(|(seconds, ..)| seconds)
+    }
+}
+
+/// Returns three voters and the caught-up learner `d`.
+fn with_spare() -> ClusterObservation {
+    let mut observation = fixture::look(ETCD, 4, 0);
+    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
+    observation.settings.voters = Some(3.try_into().unwrap());
+    observation
+}
+
+/// Returns `observation` with the server of `c` down and its agent in the given state.
+fn with_c_down(
+    mut observation: ClusterObservation,
+    life: AgentLiveness,
+    server: AgentServerState,
+) -> ClusterObservation {
+    mark_down(&mut observation, 2, false);
+    let agent = observation.agents.get_mut(&id(2)).unwrap();
+    (agent.life, agent.server) = (life, server);
+    observation
+}
+
+fn absent(observation: ClusterObservation, reason: AbsenceReason) -> ClusterObservation {
+    with_c_down(observation, AgentLiveness::AwayForAll(reason), AgentServerState::Unknown)
+}
+
+fn crashed(observation: ClusterObservation) -> ClusterObservation {
+    with_c_down(observation, AgentLiveness::Alive, AgentServerState::Begun)
+}
+
+fn emptied(observation: ClusterObservation) -> ClusterObservation {
+    with_c_down(observation, AgentLiveness::Alive, AgentServerState::Lost)
+}
+
+#[test]
+fn each_cause_has_its_default_timeout() {
+    let mut four = fixture::look(ETCD, 4, 0);
+    four.settings.voters = Some(3.try_into().unwrap());
+    for (observation, seconds, cause) in [
+        (absent(with_spare(), AbsenceReason::Failed), 12, RepairCause::HostFailed),
+        (absent(with_spare(), AbsenceReason::Left), 600, RepairCause::HostStopped),
+        (crashed(with_spare()), 60, RepairCause::ServerDown),
+        (crashed(fixture::look(ETCD, 3, 1)), 600, RepairCause::ServerDown),
+        (emptied(fixture::look(ETCD, 3, 0)), 30, RepairCause::DataLost),
+        (emptied(fixture::look(CHRONIK, 3, 0)), 30, RepairCause::DataLost),
+        (absent(four, AbsenceReason::Left), 60, RepairCause::AboveTarget),
+    ] {
+        let expected = (seconds, cause, "remove c, which is gone".to_owned());
+        assert_eq!(Poller::new().run(&observation, 700), Some(expected));
+    }
+}
+
+#[test]
+fn spare_is_swapped_in_atomically_if_the_server_supports_it() {
+    let mut observation = absent(with_spare(), AbsenceReason::Failed);
+    observation.list.kind = ZOOKEEPER;
+    assert_eq!(Poller::new().run(&observation, 20).unwrap().2, "remove c and promote d, in one change");
+}
+
+#[test]
+fn explicit_timeout_applies_to_every_cause() {
+    for mut observation in
+        [absent(with_spare(), AbsenceReason::Failed), crashed(with_spare()), emptied(with_spare())]
+    {
+        observation.settings.replace_failed = Some(Duration::from_secs(90));
+        let mut poller = Poller::new();
+        poller.inputs.is_timeout_explicit = true;
+        assert_eq!(poller.seconds(&observation, 700), Some(90));
+        observation.settings.replace_failed = Some(Duration::MAX);
+        assert_eq!(poller.seconds(&observation, 700), None);
+    }
+}
+
+#[test]
+fn nothing_is_repaired_without_a_key_with_never_or_while_a_member_is_unknown() {
+    let lost = emptied(with_spare());
+    let (mut keyless, mut never) = (lost.clone(), lost.clone());
+    keyless.settings.has_group_key = false;
+    never.settings.replace_failed = None;
+    assert_eq!(Poller::new().seconds(&keyless, 700), None);
+    let mut poller = Poller::new();
+    assert_eq!(poller.seconds(&never, 700), None);
+    poller.safeguards.unknown.insert(member(2), "permission denied".to_owned());
+    assert_eq!(poller.seconds(&lost, 700), None);
+    poller.safeguards.unknown.clear();
+    assert_eq!(poller.seconds(&lost, 700), Some(30), "the timer starts only now");
+}
+
+#[test]
+fn planned_reboot_causes_no_repair() {
+    let mut poller = Poller::new();
+    assert_eq!(poller.seconds(&crashed(with_spare()), 30), None, "the server stops first");
+    assert_eq!(poller.seconds(&absent(with_spare(), AbsenceReason::Left), 500), None);
+    assert_eq!(poller.seconds(&crashed(with_spare()), 50), None, "the agent starts first");
+}
+
+#[test]
+fn volume_that_is_mounted_late_causes_no_repair() {
+    let (mut poller, healthy) = (Poller::new(), fixture::look(ETCD, 3, 0));
+    for _ in 0..3 {
+        assert_eq!(poller.seconds(&emptied(healthy.clone()), 25), None);
+        assert_eq!(poller.seconds(&healthy, 1), None);
+    }
+}
+
+#[test]
+fn missed_status_reports_neither_restart_the_timer_nor_allow_a_repair() {
+    let lost = emptied(fixture::look(ETCD, 3, 0));
+    let mut unanswered = with_c_down(lost.clone(), AgentLiveness::Alive, AgentServerState::Unknown);
+    unanswered.agents.get_mut(&id(2)).unwrap().is_proven = false;
+    let mut poller = Poller::new();
+    assert_eq!(poller.seconds(&lost, 28), None);
+    assert_eq!(poller.seconds(&unanswered, 5), None);
+    assert_eq!(poller.seconds(&lost, 1), Some(0));
+}
+
+#[test]
+fn crash_loop_is_repaired_but_separate_restarts_are_not() {
+    for (seconds_up, is_repaired) in [(5, true), (15, false)] {
+        let mut poller = Poller::new();
+        let repaired = (0..20).any(|_| {
+            assert_eq!(poller.seconds(&with_spare(), seconds_up), None);
+            poller.seconds(&crashed(with_spare()), 5).is_some()
+        });
+        assert_eq!(repaired, is_repaired);
+    }
+}
+
+#[test]
+fn new_agent_at_a_dead_voters_address_counts_as_data_loss_only_if_it_is_empty() {
+    let mut observation = absent(fixture::look(ETCD, 3, 1), AbsenceReason::Failed);
+    let address = Some("10.0.0.3:2380".to_owned());
+    observation.list.members.get_mut(&member(2)).unwrap().address.clone_from(&address);
+    observation.agents.get_mut(&id(3)).unwrap().address = address;
+    let mut poller = Poller::new();
+    assert_eq!(poller.seconds(&observation, 500), None);
+    poller.inputs.empty_servers.insert(id(3));
+    assert_eq!(
+        poller.run(&observation, 500).map(|(seconds, cause, _)| (seconds, cause)),
+        Some((30, RepairCause::DataLost))
+    );
+}
+
+#[test]
+fn repairs_are_rate_limited() {
+    let (mut poller, lost) = (Poller::new(), emptied(with_spare()));
+    let waits: Vec<_> = (0..11)
+        .map(|_| {
+            let seconds = poller.seconds(&lost, 4000).unwrap();
+            poller.admission.record_repair(poller.now);
+            seconds
+        })
+        .collect();
+    assert_eq!(waits, [30, 9, 9, 9, 9, 9, 9, 9, 9, 9, 3509]);
+}
