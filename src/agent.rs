@@ -266,10 +266,9 @@ impl Agent {
         });
         let (configuration, handle, requests) =
             (self.configuration.clone(), self.handle.clone(), self.change_requests);
-        let policy = core_settings::policy(&config);
         let reconciler = self
             .driver
-            .map(|driver| Reconciler::new(driver, config.cluster.clone(), policy, handle.clone(), requests));
+            .map(|driver| Reconciler::new(driver, configuration.clone(), handle.clone(), requests));
         tasks.spawn(async move {
             let mut api_stop_rx = api_stop_rx;
             let stop = async move {

@@ -21,19 +21,17 @@ use std::{
 
 use tokio::sync::mpsc;
 
+pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
 use self::{
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
+    observe::MembershipPolicy,
     verify_server::Verifier,
     voter_agents::VoterMap,
 };
-pub(crate) use self::{
-    observe::MembershipPolicy,
-    operator_requests::{ChangeRequester, QueuedChangeRequest},
-};
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
-    handle::{Handle, HandleError, Stopped},
+    handle::{Handle, HandleError, Stopped, live_config::LiveConfig},
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
@@ -66,6 +64,7 @@ pub(crate) struct Reconciler {
     own_endpoints: Endpoints,
     /// The cluster's name.
     cluster_name: ClusterName,
+    configuration: LiveConfig,
     handle: Handle,
     status: PolledServerStatus,
     error_log: ServerErrorLog,
@@ -91,24 +90,25 @@ struct ReportedVoterList {
 }
 
 impl Reconciler {
-    /// Creates a reconciler that polls through `driver`. `own` is the local server's endpoints, and `name` the cluster
-    /// name.
+    /// Creates a reconciler that polls through `driver`. `own` is the local server's endpoints.
     pub(crate) fn new(
         (driver, own): (Box<dyn Driver>, Endpoints),
-        name: ClusterName,
-        policy: MembershipPolicy,
+        configuration: LiveConfig,
         handle: Handle,
         requests: mpsc::Receiver<QueuedChangeRequest>,
     ) -> Self {
         let server = format!("{}={}", driver.kind().word(), driver.place());
         let driver: Arc<dyn Driver> = driver.into();
+        let config = configuration.now().config.clone();
+        let policy = MembershipPolicy::of(&config);
         Self {
             applier: ChangeApplier::new(driver.clone(), own.clone(), policy, handle.clone()),
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
             driver,
             own_endpoints: own,
-            cluster_name: name,
+            cluster_name: config.cluster.clone(),
+            configuration,
             handle,
             failures: 0,
             mismatches: 0,
@@ -128,12 +128,18 @@ impl Reconciler {
                 () = tokio::time::sleep(pause) => {}
                 Some(request) = self.change_requests.recv() => {
                     let ready = self.confirm_leader().await;
+                    self.refresh_policy();
                     if self.applier.handle_change_request(request, ready).await.is_err() {
                         return;
                     }
                 }
             }
         }
+    }
+
+    /// Reads the membership policy from the live configuration.
+    fn refresh_policy(&mut self) {
+        self.applier.set_policy(MembershipPolicy::of(&self.configuration.now().config));
     }
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
@@ -148,6 +154,7 @@ impl Reconciler {
 
     async fn poll_server(&mut self) -> Result<(), Stopped> {
         let polled = self.query_server().await;
+        self.refresh_policy();
         let snapshot = self.handle.snapshot();
         let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
         match polled {

@@ -9,7 +9,6 @@ use crate::{
     machine::zone_of,
     membership::{BootstrapSummary, Metadata},
     node::Endpoints,
-    reconciler::MembershipPolicy,
     servers::Driver,
 };
 
@@ -65,16 +64,6 @@ pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Dr
         .server
         .as_ref()
         .map(|server| (server.driver(own, &config.server_tls, Some(&settings.key)), own.clone()))
-}
-
-/// Returns the policy for adding and removing members of the server's cluster.
-pub(super) fn policy(config: &Config) -> MembershipPolicy {
-    MembershipPolicy {
-        voters: config.voters,
-        replace_failed: config.replace_failed.0,
-        is_timeout_explicit: config.draft.replace_failed.is_some(),
-        has_gossip_key: config.encrypt_key_file.is_some(),
-    }
 }
 
 pub(super) fn timing(config: &Config) -> Timing {

@@ -4,6 +4,7 @@ use super::{
     Config, admission, builder::ConfigBuilder, changed_flag::Change, error::ConfigError, flags::FLAGS,
     replace_failed, retry_join, validate,
 };
+use crate::servers::ServerFlag;
 
 impl Config {
     /// Returns this configuration with the reloadable settings taken from `next`, and a list of all differences between
@@ -19,6 +20,11 @@ impl Config {
         draft.http_allow_hosts.clone_from(&next.draft.http_allow_hosts);
         draft.http_token_file.clone_from(&next.draft.http_token_file);
         draft.log_level.clone_from(&next.draft.log_level);
+        // A policy that was written for another kind of server waits for the restart that switches to it.
+        if draft.server.as_ref().map(ServerFlag::kind) == next.draft.server.as_ref().map(ServerFlag::kind) {
+            draft.voters = next.draft.voters;
+            draft.replace_failed = next.draft.replace_failed;
+        }
         // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
         if draft.server.is_none() && next.draft.server.is_none() {
             draft.endpoints.clone_from(&next.draft.endpoints);
@@ -90,6 +96,15 @@ mod tests {
         assert_eq!((followed.bind, &followed.tags), (before.bind, &next.tags));
         assert!(followed.retry_join.is_empty());
         assert_eq!(followed.follow(&followed).unwrap().1, []);
+    }
+
+    #[test]
+    fn membership_policy_is_reloaded_unless_the_kind_of_server_changes() {
+        let before = config(&[("server", "etcd"), ("voters", "3"), ("replace-failed", "never")]);
+        for (server, expected) in [("etcd", (5, "10m")), ("nats", (3, "never"))] {
+            let (followed, _) = before.follow(&config(&[("server", server), ("voters", "5")])).unwrap();
+            assert_eq!((followed.voters.unwrap().get(), &*followed.replace_failed.to_string()), expected);
+        }
     }
 
     #[test]

@@ -80,6 +80,11 @@ impl ChangeApplier {
         }
     }
 
+    /// Replaces the policy for all later observations.
+    pub(super) fn set_policy(&mut self, policy: MembershipPolicy) {
+        self.decider.policy = policy;
+    }
+
     /// Describes a change that the server keeps refusing, or a failure to restore replicas.
     pub(super) fn problem(&self) -> Option<String> {
         self.refusals.problem(now()).or_else(|| self.replication.problem())

@@ -14,6 +14,7 @@ use crate::{
         VoterCount,
     },
     bootstrap::{Cluster, InitialConfig, ServerId},
+    config::Config,
     membership::{Member, MemberStatus},
     membership_rpc::AgentStatusReport,
     node::{EndpointName, Endpoints, NodeId, Role},
@@ -28,7 +29,7 @@ const CAUGHT_UP_DENOMINATOR: u64 = 10;
 
 /// The operator's policy for adding and removing cluster members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MembershipPolicy {
+pub(super) struct MembershipPolicy {
     /// `--voters`: the maximum number of voters.
     pub(crate) voters: Option<VoterCount>,
     /// `--replace-failed`; `None` for `never`.
@@ -37,6 +38,18 @@ pub(crate) struct MembershipPolicy {
     pub(crate) is_timeout_explicit: bool,
     /// True if a gossip encryption key is configured.
     pub(crate) has_gossip_key: bool,
+}
+
+impl MembershipPolicy {
+    /// Returns the policy that the configuration sets.
+    pub(super) fn of(config: &Config) -> Self {
+        Self {
+            voters: config.voters,
+            replace_failed: config.replace_failed.0,
+            is_timeout_explicit: config.draft.replace_failed.is_some(),
+            has_gossip_key: config.encrypt_key_file.is_some(),
+        }
+    }
 }
 
 /// Builds the description of the cluster's members and their agents from which membership changes are decided. It
