@@ -7,6 +7,7 @@ mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
 mod key_reload;
+mod maintenance_relay;
 mod membership_rpc;
 mod peer_cache;
 mod pending_replies;
@@ -360,6 +361,7 @@ fn connect_handle(
     handle.server_health = event_loop.server_health();
     handle.versions = event_loop.versions();
     handle.data_loss = event_loop.data_loss();
+    handle.maintenance = event_loop.maintenance();
     handle
 }
 

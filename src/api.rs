@@ -7,6 +7,7 @@ pub mod directives;
 mod discovery;
 pub(crate) mod former_id;
 pub mod keys;
+pub(crate) mod maintenance;
 pub mod notices;
 pub mod reachability;
 pub mod rtt;

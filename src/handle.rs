@@ -21,6 +21,7 @@ use crate::{
         ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
         ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
     },
+    maintenance::Maintenance,
     node::{NodeId, PersonName},
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{LostVoters, MemberVersions, Snapshot},
@@ -202,6 +203,8 @@ pub struct Handle {
     pub(crate) data_loss: watch::Sender<LostVoters>,
     /// The number of automatic repairs that this agent has made, by cause.
     pub(crate) repairs: watch::Sender<BTreeMap<RepairCause, u64>>,
+    /// The maintenance window. The event loop gossips a change with its next snapshot.
+    pub(crate) maintenance: watch::Sender<Maintenance>,
 }
 
 impl Handle {
@@ -214,6 +217,7 @@ impl Handle {
             versions: Default::default(),
             data_loss: Default::default(),
             repairs: Default::default(),
+            maintenance: Default::default(),
         }
     }
 

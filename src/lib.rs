@@ -15,6 +15,7 @@ pub mod config;
 pub mod fuzzing;
 pub mod handle;
 pub mod http;
+mod maintenance;
 pub mod net;
 pub mod notice;
 pub mod os;

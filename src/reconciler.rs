@@ -137,9 +137,13 @@ impl Reconciler {
         }
     }
 
-    /// Reads the membership policy from the live configuration.
+    /// Reads the membership policy from the live configuration. Maintenance mode overrides `--replace-failed`.
     fn refresh_policy(&mut self) {
-        self.applier.set_policy(MembershipPolicy::of(&self.configuration.now().config));
+        let mut policy = MembershipPolicy::of(&self.configuration.now().config);
+        if self.handle.maintenance.borrow().until(now()).is_some() {
+            policy.replace_failed = None;
+        }
+        self.applier.set_policy(policy);
     }
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {

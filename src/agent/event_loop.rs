@@ -425,6 +425,9 @@ impl EventLoop {
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
         let ends = leaving && !self.persister.is_reset() && !self.leaving.is_moving;
         self.liveness.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
+        if !leaving {
+            self.publisher.maintenance.sync(&mut self.machine, now);
+        }
         self.machine.refresh_contact();
         let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();
         self.publisher.publish(&self.machine, (quotas, self.persister.writes), self.leaving.deadline, now);

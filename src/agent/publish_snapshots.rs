@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
+use super::{maintenance_relay::MaintenanceRelay, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
 use crate::{
     api::diagnosis::voter_states::Observations,
     gossip::DialStats,
@@ -42,6 +42,7 @@ pub(super) struct Publisher {
     pub(super) server_health: watch::Sender<ServerHealth>,
     pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
+    pub(super) maintenance: MaintenanceRelay,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
     reason_log: ReasonLog,
@@ -71,6 +72,7 @@ impl Publisher {
                 server_health,
                 versions,
                 data_loss: watch::Sender::default(),
+                maintenance: MaintenanceRelay::default(),
                 snapshots,
                 differ,
                 reason_log,

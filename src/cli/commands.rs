@@ -12,6 +12,7 @@ pub mod forget;
 pub mod join_leave;
 pub(crate) mod keygen;
 pub mod keys;
+pub(crate) mod maintenance;
 pub mod members;
 pub mod monitor;
 pub mod reachability;
@@ -25,7 +26,7 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::status::StatusArgs;
+use self::{maintenance::MaintenanceArgs, status::StatusArgs};
 use super::{
     error::CliError,
     flag_compat, help,
@@ -160,12 +161,15 @@ pub struct AnyCommand(CommandKind);
 #[derive(Debug)]
 enum CommandKind {
     Status(StatusArgs),
+    Maintenance(MaintenanceArgs),
     Other(Box<Command>),
 }
 
 /// Returns the definition of the whole command line.
 pub(super) fn program() -> clap::Command {
-    Cli::command().subcommand(StatusArgs::augment_args(clap::Command::new("status")))
+    Cli::command()
+        .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
+        .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
@@ -202,6 +206,9 @@ impl Invocation {
         let command = match matches.subcommand() {
             None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
             Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
+            Some(("maintenance", matches)) => {
+                CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
+            }
             Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
         };
         Ok(Self::Command(AnyCommand(command)))
@@ -220,6 +227,9 @@ impl AnyCommand {
     ) -> Result<Completion, CliError> {
         match self.0 {
             CommandKind::Status(args) => status::run(&args, output).await,
+            CommandKind::Maintenance(args) => {
+                Ok(Completion { outcome: maintenance::run(&args, output).await?, degraded: false })
+            }
             CommandKind::Other(command) => {
                 Ok(Completion { outcome: command.run(output, interrupt).await?, degraded: false })
             }

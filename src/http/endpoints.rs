@@ -8,6 +8,7 @@ pub(crate) mod info;
 pub(crate) mod join_leave;
 pub(crate) mod keys;
 pub(crate) mod local_server;
+pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod notices;

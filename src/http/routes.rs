@@ -15,8 +15,8 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, config, discovery, events, info, join_leave, keys, local_server, members, metrics,
-        notices, quorum, reachability, rtt, status, ui, voters,
+        bootstrap, config, discovery, events, info, join_leave, keys, local_server, maintenance, members,
+        metrics, notices, quorum, reachability, rtt, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -158,6 +158,23 @@ fn voter_routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the routes of maintenance mode.
+fn maintenance_routes() -> Vec<Route> {
+    vec![
+        get("/v1/maintenance", "whether maintenance mode is on, and until when", maintenance::get)
+            .response_body::<api::maintenance::MaintenanceStatus>(),
+        put(
+            "/v1/maintenance",
+            "pause the automatic replacement of voters in the whole cluster for a limited time",
+            maintenance::start,
+        )
+        .request_body::<api::maintenance::MaintenanceRequest>()
+        .response_body::<api::maintenance::MaintenanceStatus>(),
+        delete("/v1/maintenance", "end maintenance mode", maintenance::end)
+            .response_body::<api::maintenance::MaintenanceStatus>(),
+    ]
+}
+
 /// Returns the routes that list and change the gossip keys.
 fn keyring_routes() -> Vec<Route> {
     vec![
@@ -192,6 +209,7 @@ fn routes() -> Vec<Route> {
     ];
     routes.extend(cluster_routes());
     routes.extend(voter_routes());
+    routes.extend(maintenance_routes());
     routes.extend(vec![
         put(
             "/v1/server",

@@ -9,6 +9,7 @@ use crate::{
     bootstrap::{Author, AuthorName, DataLoss, GoneTarget, NodeRecord, ResetRefused},
     handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
     machine::zone_of,
+    maintenance::Maintenance,
     membership::former_id,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
@@ -35,6 +36,11 @@ impl EventLoop {
     /// Returns the channel that publishes which voters are confirmed to have lost their server's data.
     pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
         self.publisher.data_loss.clone()
+    }
+
+    /// Returns the channel that holds the maintenance window.
+    pub(crate) fn maintenance(&self) -> watch::Sender<Maintenance> {
+        self.publisher.maintenance.state.clone()
     }
 
     /// Handles one command.
@@ -154,6 +160,7 @@ impl EventLoop {
                 if let (None, Some(zone), Ok(key)) = (zone_of(&tags), zone, "zone".parse()) {
                     tags.insert(key, zone);
                 }
+                self.publisher.maintenance.state.borrow().write_tag(&mut tags);
                 let announced = self.machine.announce(endpoints, tags, now);
                 self.replies.reply_after_iteration(reply, announced);
             }

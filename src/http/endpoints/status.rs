@@ -6,10 +6,11 @@ use axum::{
     response::Response,
 };
 
+use super::maintenance;
 use crate::{
     api::{
         diagnosis::{summarize, voter_states::Observations},
-        status::ClusterStatus,
+        status::{ClusterStatus, StatusProblem},
     },
     http::{
         request::query::Query,
@@ -29,7 +30,18 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     let server_health = &api.handle.server_health.borrow().clone();
     let data_lost = &api.handle.data_loss.borrow().voters(snapshot);
-    summarize(Observations { snapshot, server_health, data_lost }, index(snapshot))
+    let mut status = summarize(Observations { snapshot, server_health, data_lost }, index(snapshot));
+    status.problems.extend(maintenance::status(api, snapshot).until.map(|until| StatusProblem {
+        code: "maintenance".to_owned(),
+        degrades: false,
+        node: None,
+        message: format!(
+            "maintenance mode is on until {:.0}, so no voter is replaced automatically",
+            until.0
+        ),
+        fix: Some("to end it sooner, run `chronik-agent maintenance off`".to_owned()),
+    }));
+    status
 }
 
 /// Returns the change index for long polling `GET /v1/status`. It is the sum of the change indexes of all the state

@@ -57,6 +57,12 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     let file = || Test("key_file_is_accepted_after_suggested_fixes");
     let strangers = || Test("agent_joins_once_given_gossip_key");
     vec![
+        // Maintenance mode.
+        (
+            "is not a duration between 1s and 24h",
+            Command("maintenance on --for 25h", &["maintenance on --for 30m"]),
+        ),
+        ("maintenance mode needs a tag", Test("maintenance_mode_needs_room_for_its_tag")),
         // Individual flags.
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),

@@ -1,0 +1,325 @@
+//! Replicates the maintenance window, during which no voter is replaced automatically. Performs no I/O.
+//!
+//! The window is a last-writer-wins register in a reserved gossip tag, `VERSION:SECONDS`. Every server's agent repeats
+//! it in its own tag, so it outlives the agent that opened it. The highest version wins, and within one version the
+//! earliest end. The tag holds the remaining time instead of a time of day, so clocks need not agree. A tag is always
+//! at least as long as the true remainder, so repeating it never shortens the window, and an agent that knows a window
+//! never extends it.
+
+use std::{
+    cmp::Reverse,
+    fmt,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    membership::{Member, Membership},
+    node::{MAX_TAGS, NodeId, Role, TagKey, Tags},
+};
+
+/// The key of the reserved tag.
+const TAG: &str = "chronik.maintenance";
+/// The longest window. A forgotten one leaves the cluster without repair for at most a day.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
+/// Interval at which the remaining time in the tag is updated. A restarted agent overestimates it by at most this much.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which a window is remembered after its scheduled end, so that no outdated tag reopens it. It covers several
+/// refresh intervals.
+const RETENTION: Duration = Duration::from_secs(120);
+
+/// Parses the duration of a window.
+///
+/// # Errors
+/// Fails if the text is not a duration from one second to [`MAX_DURATION`].
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let is_allowed = |duration: &Duration| (Duration::from_secs(1)..=MAX_DURATION).contains(duration);
+    let duration = humantime::parse_duration(text).ok().filter(is_allowed);
+    duration.ok_or_else(|| format!("{text:?} is not a duration between 1s and 24h: write 30m, for example"))
+}
+
+/// Returns true if the reserved tag is among `tags` or can be added to them.
+pub(crate) fn has_room(tags: &Tags) -> bool {
+    tags.len() < MAX_TAGS || tags.contains_key(&tag_key())
+}
+
+/// One agent's copy of the maintenance window.
+///
+/// Call [`Self::merge`] at least once a second, then publish the tags that [`Self::write_tag`] produces.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Maintenance {
+    window: Option<Window>,
+    /// The tag that this agent publishes, and the time at which it was computed.
+    published: Option<(WindowTag, Instant)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Window {
+    version: u64,
+    end: Instant,
+    forget_at: Instant,
+    /// True if the operator's command was sent to this agent, which then publishes the window even as an observer.
+    is_local: bool,
+}
+
+/// The value of the reserved tag. Zero seconds mean that the window has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct WindowTag {
+    version: u64,
+    seconds: u64,
+}
+
+impl Maintenance {
+    /// Returns the end of the window if it is open at `now`.
+    pub(crate) fn until(&self, now: Instant) -> Option<Instant> {
+        self.window.map(|window| window.end).filter(|end| *end > now)
+    }
+
+    /// Replaces the window with one that ends after `duration`, which is zero to close it.
+    ///
+    /// The new version supersedes all that this agent has seen. `unix_ms` only orders concurrent commands.
+    pub(crate) fn set(&mut self, duration: Duration, membership: &Membership, unix_ms: u64, now: Instant) {
+        let seen = membership.members.values().filter_map(WindowTag::of).map(|tag| tag.version);
+        let latest = seen.chain(self.window.map(|window| window.version)).max();
+        let version = latest.map_or(0, |latest| latest.saturating_add(1)).max(unix_ms);
+        self.replace(version, now + duration, true);
+    }
+
+    /// Adopts the latest window among the other members' tags, and updates the tag of this agent, `me`.
+    pub(crate) fn merge(&mut self, membership: &Membership, me: NodeId, now: Instant) {
+        // The tag of a member that is down can be of any age.
+        let tags = || membership.active().filter(|member| member.id != me).filter_map(WindowTag::of);
+        if let Some(tag) = tags().max_by_key(|tag| (tag.version, Reverse(tag.seconds))) {
+            let end = now + Duration::from_secs(tag.seconds);
+            match &mut self.window {
+                Some(window) if window.version == tag.version => window.end = window.end.min(end),
+                Some(window) if window.version > tag.version => {}
+                // Adopting an ended window would pass it back and forth, and it would never be forgotten.
+                None if !tag.is_open() => {}
+                Some(_) | None => self.replace(tag.version, end, false),
+            }
+        }
+        self.window.take_if(|window| now >= window.forget_at && !tags().any(WindowTag::is_open));
+        let is_server = membership.members.get(&me).is_some_and(|member| member.role == Role::Server);
+        let current = self.window.filter(|window| is_server || window.is_local).map(|window| window.tag(now));
+        let is_recent = self
+            .published
+            .zip(current)
+            .is_some_and(|((last, at), current)| last.agrees_with(current) && now < at + REFRESH_INTERVAL);
+        if !is_recent {
+            self.published = current.map(|tag| (tag, now));
+        }
+    }
+
+    /// Sets or removes the reserved tag in this agent's `tags`.
+    pub(crate) fn write_tag(&self, tags: &mut Tags) {
+        match self.published {
+            Some((tag, _)) if has_room(tags) => tags.insert(tag_key(), tag.to_string()),
+            Some(_) | None => tags.remove(&tag_key()),
+        };
+    }
+
+    /// Returns the names of the live servers' agents whose tags do not match this agent's window yet.
+    pub(crate) fn unconfirmed(&self, membership: &Membership, now: Instant) -> Vec<String> {
+        let open = |tag: Option<WindowTag>| tag.filter(|tag| tag.is_open()).map(|tag| tag.version);
+        let expected = open(self.window.map(|window| window.tag(now)));
+        let differing = membership.active_servers().filter(|member| open(WindowTag::of(member)) != expected);
+        let mut names: Vec<_> = differing.map(|member| member.name.to_string()).collect();
+        names.sort();
+        names
+    }
+
+    fn replace(&mut self, version: u64, end: Instant, is_local: bool) {
+        // A member that is cut off keeps the previous window open until its scheduled end.
+        let forget_at = self.window.map_or(end, |previous| previous.forget_at).max(end + RETENTION);
+        self.window = Some(Window { version, end, forget_at, is_local });
+    }
+}
+
+impl Window {
+    fn tag(self, now: Instant) -> WindowTag {
+        let remaining = self.end.saturating_duration_since(now);
+        WindowTag {
+            version: self.version,
+            seconds: remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0),
+        }
+    }
+}
+
+impl WindowTag {
+    /// Returns a member's tag, unless it is missing or invalid.
+    fn of(member: &Member) -> Option<Self> {
+        let (_, value) = member.tags.iter().find(|(key, _)| key.as_str() == TAG)?;
+        let (version, seconds) = value.split_once(':')?;
+        let seconds = seconds.parse::<u64>().ok()?.min(MAX_DURATION.as_secs());
+        Some(Self { version: version.parse().ok()?, seconds })
+    }
+
+    fn is_open(self) -> bool {
+        self.seconds > 0
+    }
+
+    fn agrees_with(self, other: Self) -> bool {
+        self.version == other.version && self.is_open() == other.is_open()
+    }
+}
+
+impl fmt::Display for WindowTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.version, self.seconds)
+    }
+}
+
+fn tag_key() -> TagKey {
+    TAG.parse().expect("the reserved key is a valid tag key")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        membership::{BootstrapSummary, MemberStatus, Metadata},
+        node::Epoch,
+        signing::NodeKey,
+    };
+
+    #[test]
+    fn window_survives_a_restart_of_each_agent_and_ends_on_time() {
+        let mut cluster = Cluster::new();
+        cluster.set(0, 600, 1);
+        for agent in 0..3 {
+            cluster.member(agent).status = MemberStatus::Failed;
+            cluster.run(100);
+            cluster.restart(agent);
+            cluster.run(40);
+        }
+        cluster.run(179);
+        assert_eq!(cluster.open(), [true; 3]);
+        cluster.run(2);
+        assert_eq!(cluster.open(), [false; 3]);
+        cluster.run(300);
+        assert!(cluster.membership.members.values().all(|member| member.tags.is_empty()));
+    }
+
+    #[test]
+    fn later_command_wins_even_if_its_clock_is_behind() {
+        let mut cluster = Cluster::new();
+        cluster.set(0, 600, 9_000_000);
+        cluster.set(1, 0, 5_000);
+        assert_eq!(cluster.open(), [false; 3]);
+        cluster.restart(2);
+        cluster.run(1);
+        cluster.set(2, 60, 1);
+        assert_eq!(cluster.open(), [true; 3]);
+        cluster.run(61);
+        assert_eq!(cluster.open(), [false; 3]);
+    }
+
+    #[test]
+    fn member_that_missed_the_end_does_not_reopen_the_window() {
+        let mut cluster = Cluster::new();
+        cluster.set(0, 3600, 1);
+        cluster.member(0).status = MemberStatus::Failed;
+        cluster.set(1, 0, 2);
+        cluster.run(1000);
+        cluster.restart(2);
+        cluster.run(1);
+        assert_eq!(cluster.open(), [true, false, false]);
+        cluster.member(0).status = MemberStatus::Alive;
+        cluster.run(1);
+        assert_eq!(cluster.open(), [false; 3]);
+    }
+
+    #[test]
+    fn tag_that_never_changes_opens_one_window_of_limited_length() {
+        for (value, is_valid) in [("7:18446744073709551615", true), ("7:-1", false), ("soon", false)] {
+            let mut cluster = Cluster::new();
+            Arc::make_mut(&mut cluster.member(1).metadata).tags.insert(tag_key(), value.to_owned());
+            for (hours, is_open) in [(0, is_valid), (23, is_valid), (25, false), (26, false)] {
+                let now = cluster.now + Duration::from_secs(hours * 3600);
+                cluster.agents[0].merge(&cluster.membership, id(0), now);
+                assert_eq!(cluster.agents[0].until(now).is_some(), is_open, "{value} after {hours} h");
+            }
+        }
+    }
+
+    /// Three agents with a shared member list. A failed member neither sends nor receives.
+    struct Cluster {
+        agents: [Maintenance; 3],
+        membership: Membership,
+        now: Instant,
+    }
+
+    fn id(agent: usize) -> NodeId {
+        NodeKey::new(&[u8::try_from(agent).unwrap(); 32].into()).id()
+    }
+
+    impl Cluster {
+        #[expect(clippy::disallowed_methods, reason = "the origin of simulated time")]
+        fn new() -> Self {
+            let mut cluster =
+                Self { agents: Default::default(), membership: Membership::default(), now: Instant::now() };
+            (0..3).for_each(|agent| cluster.restart(agent));
+            cluster
+        }
+
+        fn restart(&mut self, agent: usize) {
+            let metadata = Metadata {
+                name: format!("n{agent}").parse().unwrap(),
+                role: Role::Server,
+                expect: None,
+                endpoints: [].into(),
+                tags: Tags::new(),
+                founding: BootstrapSummary::default(),
+            };
+            let member = Member {
+                id: id(agent),
+                addr: "127.0.0.1:1".parse().unwrap(),
+                status: MemberStatus::Alive,
+                metadata: Arc::new(metadata),
+                epoch: Epoch(1),
+                since: self.now,
+                last_heard: None,
+                degraded: false,
+                rtt: None,
+                reach: None,
+                coordinate: None,
+            };
+            self.membership.members.insert(member.id, member);
+            self.agents[agent] = Maintenance::default();
+        }
+
+        fn member(&mut self, agent: usize) -> &mut Member {
+            self.membership.members.get_mut(&id(agent)).unwrap()
+        }
+
+        fn set(&mut self, agent: usize, seconds: u64, unix_ms: u64) {
+            self.agents[agent].set(Duration::from_secs(seconds), &self.membership, unix_ms, self.now);
+            self.gossip();
+            self.gossip();
+        }
+
+        fn run(&mut self, seconds: u64) {
+            for _ in 0..seconds {
+                self.now += Duration::from_secs(1);
+                self.gossip();
+            }
+        }
+
+        fn gossip(&mut self) {
+            for (agent, maintenance) in self.agents.iter_mut().enumerate() {
+                let id = id(agent);
+                if self.membership.members[&id].status.is_active() {
+                    maintenance.merge(&self.membership, id, self.now);
+                    let member = self.membership.members.get_mut(&id).unwrap();
+                    maintenance.write_tag(&mut Arc::make_mut(&mut member.metadata).tags);
+                }
+            }
+        }
+
+        fn open(&self) -> [bool; 3] {
+            self.agents.each_ref().map(|agent| agent.until(self.now).is_some())
+        }
+    }
+}
