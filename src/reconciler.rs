@@ -5,6 +5,7 @@ mod apply;
 pub(crate) mod data_loss;
 mod decide;
 mod error_log;
+mod learner_progress;
 mod observe;
 mod operator_requests;
 mod pending_joins;
@@ -25,6 +26,7 @@ pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
 use self::{
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
+    learner_progress::LearnerProgress,
     observe::MembershipPolicy,
     verify_server::Verifier,
     voter_agents::VoterMap,
@@ -75,6 +77,7 @@ pub(crate) struct Reconciler {
     mismatches: u32,
     last_reported: Option<ReportedVoterList>,
     applier: ChangeApplier,
+    learner_progress: LearnerProgress,
     /// Operators' membership change requests.
     change_requests: mpsc::Receiver<QueuedChangeRequest>,
 }
@@ -113,6 +116,7 @@ impl Reconciler {
             failures: 0,
             mismatches: 0,
             last_reported: None,
+            learner_progress: LearnerProgress::default(),
             change_requests: requests,
         }
     }
@@ -269,6 +273,8 @@ impl Reconciler {
                 }
                 differing = self.persistent_mismatch(&list, cluster.id, &response);
                 members = self.applier.reconcile(&response, cluster).await?;
+                let lag = self.learner_progress.check(&self.handle, (&response, cluster), now()).await?;
+                members.replication_pending = members.replication_pending.or(lag);
                 problems.extend(self.applier.problem());
             }
             _ => problems.extend(self.verifier(&response, snapshot).cluster_mismatch()),

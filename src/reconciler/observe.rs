@@ -155,6 +155,11 @@ impl ObservationBuilder {
     }
 }
 
+/// Returns true if a learner that has applied the index `applied` is close enough to the leader to be promoted.
+pub(super) fn is_caught_up(applied: u64, leader_index: u64) -> bool {
+    applied >= leader_index / CAUGHT_UP_DENOMINATOR * CAUGHT_UP_NUMERATOR
+}
+
 impl ObservationInputs<'_> {
     fn founders(&self) -> usize {
         let initial_config = self.cluster.founding.as_ref();
@@ -206,8 +211,7 @@ impl ObservationInputs<'_> {
         }
         let applied = node.and_then(|node| self.reports.get(&node)).and_then(|report| report.applied);
         let leader_index = self.response.index.unwrap_or(u64::MAX);
-        let has_caught_up = applied
-            .is_some_and(|applied| applied >= leader_index / CAUGHT_UP_DENOMINATOR * CAUGHT_UP_NUMERATOR);
+        let has_caught_up = applied.is_some_and(|applied| is_caught_up(applied, leader_index));
         if is_me || member.votes || has_caught_up { ObservedHealth::CaughtUp } else { ObservedHealth::Up }
     }
 

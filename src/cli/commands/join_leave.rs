@@ -14,6 +14,7 @@ use crate::{
         error::CliError,
         output::{Outcome, Output},
     },
+    escape::shown,
     servers::{LocalServerState, ServerFlag},
 };
 
@@ -97,12 +98,17 @@ enum ServerHealthCheck {
     Vote,
     /// In addition, all replicas have caught up, so the next host may be stopped.
     Replicated,
+    /// The local server is a voter or a learner and has caught up, the cluster has a leader, and all voters are up, so
+    /// an instance refresh may terminate an old host.
+    CaughtUp,
 }
 
 pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    if let Some(what) = args.what {
-        return check_voter_health(&client, what, output).await;
+    match args.what {
+        Some(ServerHealthCheck::CaughtUp) => return check_caught_up(&client, output).await,
+        Some(what) => return check_voter_health(&client, what, output).await,
+        None => {}
     }
     let response = client.get("/livez", Duration::ZERO).await?;
     output.out.write_all(&response.body)?;
@@ -126,7 +132,7 @@ async fn check_voter_health(
         );
     }
     if info.config.server.is_some() {
-        problems.extend(server_problem(client.get_json("/v1/voters").await?, what));
+        problems.extend(server_problem(client.get_json("/v1/voters").await?, what, false));
     }
     if problems.is_empty() {
         writeln!(output.out, "the local server is a voter")?;
@@ -136,8 +142,40 @@ async fn check_voter_health(
     Ok(Outcome::Failed)
 }
 
+/// Checks that the local server could take the place of a voter, and that the cluster can spare one.
+async fn check_caught_up(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let known = client.peek_bootstrap().await?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    let mut problems = Vec::new();
+    let mut is_learner = false;
+    if myself.driver.is_some() {
+        let response: api::voters::VotersResponse = client.get_json("/v1/voters").await?;
+        is_learner =
+            response.voters.members.iter().any(|member| member.id == Some(myself.id) && !member.votes);
+        problems.extend(server_problem(response, ServerHealthCheck::CaughtUp, is_learner));
+    }
+    let is_voter = known.established && known.me.is_some_and(|me| me.voter);
+    if !is_voter && !is_learner {
+        problems
+            .push("the local server is neither a voter nor a learner: see `chronik-agent status`".to_owned());
+    }
+    let status: api::status::ClusterStatus = client.get_json("/v1/status").await?;
+    let down = status.voters.iter().filter(|voter| !voter.available);
+    problems.extend(down.map(|voter| format!("voter {} is not up", shown(&voter.name))));
+    if problems.is_empty() {
+        writeln!(output.out, "the local server has caught up, and all voters are up")?;
+        return Ok(Outcome::Done);
+    }
+    writeln!(output.err, "{}", problems.join("\n"))?;
+    Ok(Outcome::Failed)
+}
+
 /// Returns the reason why the local server is not a healthy member, if there is one.
-fn server_problem(response: api::voters::VotersResponse, what: ServerHealthCheck) -> Option<String> {
+fn server_problem(
+    response: api::voters::VotersResponse,
+    what: ServerHealthCheck,
+    is_learner: bool,
+) -> Option<String> {
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
@@ -148,11 +186,13 @@ fn server_problem(response: api::voters::VotersResponse, what: ServerHealthCheck
         });
     }
     let is_leader_optional = |server: ServerFlag| server.kind().properties().is_status_optional;
-    if voters.leader.is_none() && !voters.server.parse().is_ok_and(is_leader_optional) {
+    // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
+    let has_leader = voters.leader.is_some() || is_learner && response.troubles.is_empty();
+    if !has_leader && !voters.server.parse().is_ok_and(is_leader_optional) {
         return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
     }
     response
         .replication_pending
-        .filter(|_| what == ServerHealthCheck::Replicated)
+        .filter(|_| what != ServerHealthCheck::Vote)
         .map(|detail| format!("replication is not complete: {detail}"))
 }

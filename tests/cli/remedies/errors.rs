@@ -108,6 +108,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
         ("the local server is not a voter: see", Informational),
+        ("is neither a voter nor a learner: see", Informational),
         ("the local server is not a voter yet: see", Informational),
         ("the local server has not reported any members yet", Informational),
         ("is in this agent's cluster: see", Informational),
