@@ -7,6 +7,7 @@ use chronik_agent::bootstrap::{Decision, Group};
 use crate::sim::{HostIndex, Simulation};
 
 pub(crate) mod bootstrap;
+pub(crate) mod many_servers;
 pub(crate) mod partitions;
 pub(crate) mod server_loss;
 

@@ -213,7 +213,8 @@ pub enum Refusal {
     /// or is not in `--founders`.
     #[n(2)]
     NotTakingPart,
-    /// The number of known servers exceeds the limit of 2N - 1 for `--bootstrap-expect` N.
+    /// The number of known servers exceeds the sender's server limit. In older versions, that limit is 2N - 1 for
+    /// `--bootstrap-expect` N.
     #[n(3)]
     TooManyServers,
     /// The sender's server holds data.

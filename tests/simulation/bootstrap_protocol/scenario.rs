@@ -109,12 +109,37 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
 }
 
 #[test]
-fn twice_the_expected_servers_blocks_bootstrap() {
+fn twice_the_expected_servers_bootstrap_one_cluster() {
     run_seeds(SEEDS / 4, |world| {
         world.add_all(&[3; 6]);
         world.run(seconds(30));
-        assert!(world.decided_clusters.is_empty());
-        assert_eq!(world.reasons(0), ["too_many_servers"]);
+        assert_bootstrapped(world);
+    });
+}
+
+#[test]
+fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
+    run_seeds(SEEDS / 40, |world| {
+        let count = world.rng.random_range(6..=9);
+        world.add_all(&vec![3; count]);
+        // Long enough to discover every server, but shorter than the settle time.
+        world.run(Duration::from_millis(900));
+        world.loss = 30;
+        for _ in 0..world.rng.random_range(5..40) {
+            let server = world.rng.random_range(0..count);
+            match world.rng.random_range(0..3) {
+                0 => world.servers[server].mute ^= true,
+                _ => world.servers[server].side ^= 1,
+            }
+            let pause = world.rng.random_range(10..1_000);
+            world.run(Duration::from_millis(pause));
+        }
+        world.loss = 10;
+        for server in &mut world.servers {
+            (server.side, server.mute) = (0, false);
+        }
+        world.run(seconds(60));
+        assert_bootstrapped(world);
     });
 }
 

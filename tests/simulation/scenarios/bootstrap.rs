@@ -1,4 +1,4 @@
-//! Tests bootstrap: servers that start in any order, too many or too few servers, and seeds that never respond.
+//! Tests bootstrap: servers that start in any order, more or fewer servers than expected, and seeds that never respond.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -94,26 +94,6 @@ fn more_than_expected(seed: u64) {
 fn more_servers_than_expected_start_at_once() {
     for seed in 0..10 {
         more_than_expected(seed);
-    }
-}
-
-fn too_many(seed: u64) {
-    let mut world = Simulation::new(seed);
-    let nodes = world.add_servers(6, 3);
-    world.start_all(&nodes);
-    world.run_for(30 * SECOND);
-    for node in &nodes {
-        let too_many = |reason: &Reason| matches!(reason, Reason::TooManyServers { known: 6, most: 5, .. });
-        assert!(world.reasons(*node).iter().any(too_many), "seed {seed}\n{}", world.describe());
-    }
-    assert_invariants(&world);
-    assert!(world.invariants.clusters.is_empty());
-}
-
-#[test]
-fn twice_the_expected_servers_blocks_bootstrap() {
-    for seed in 0..5 {
-        too_many(seed);
     }
 }
 

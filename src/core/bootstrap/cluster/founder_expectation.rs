@@ -12,6 +12,10 @@ use crate::{bootstrap::cbor, node::NodeId};
 /// Maximum number of founders, far above the number of voters in any real cluster.
 pub const MOST_FOUNDERS: usize = 64;
 
+/// Maximum number of servers in a ballot. Every request lists all of them and is sent to all of them, so traffic grows
+/// quadratically: about 0.6 MB per phase at this limit.
+const MAX_COUNTED_SERVERS: usize = 128;
+
 /// The value of `--bootstrap-expect` or `--founders`. Servers take part in the same ballot only if their values are
 /// equal, because quorums under different values need not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -82,6 +86,18 @@ impl FounderExpectation {
             Self::Count(_) => Some(2 * self.expect() - 1),
             Self::Named(_) => None,
         }
+    }
+
+    /// Returns the quorum of a ballot that counts more than 2N - 1 `servers`, or `None` for any other ballot. It leaves
+    /// out N - 1 servers, so it overlaps every set of N among them.
+    pub(crate) fn large_quorum(&self, servers: usize) -> Option<usize> {
+        (servers > self.most_servers()?).then(|| servers - self.expect() + 1)
+    }
+
+    /// Returns the number of counted servers above which an agent does not take part in ballots, or `None` if the
+    /// founders are named.
+    pub(crate) fn server_limit(&self) -> Option<usize> {
+        Some(self.most_servers()?.max(MAX_COUNTED_SERVERS))
     }
 
     /// Returns a digest of the named founders, for comparing lists between nodes, or `None` if only their number is

@@ -395,10 +395,9 @@ impl DecisionInputs {
         }
     }
 
-    /// Returns the largest number of servers that may take part in the bootstrap vote while any two quorums still
-    /// overlap: 2N - 1 for `--bootstrap-expect N`. Returns `None` if there is no limit.
+    /// Returns the maximum number of servers in a ballot, or `None` if there is no limit.
     fn server_limit(&self) -> Option<usize> {
-        self.config.terms.as_ref()?.most_servers()
+        self.config.terms.as_ref()?.server_limit()
     }
 
     /// Returns the limit on servers in the bootstrap vote if it is exceeded, and `None` otherwise. Above that limit,

@@ -100,18 +100,18 @@ reasons! {
         "set --bootstrap-expect or --founders here to match its other founders; if that cluster is not in use, run \
          `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
-    /// The number of known servers is so high that two disjoint quorums could each bootstrap a cluster.
+    /// So many of the known servers cannot vote here that they could bootstrap a second cluster.
     TooManyServers {
         /// Number of known servers.
         known: usize,
-        /// Maximum number of servers for which any two quorums overlap.
+        /// Maximum number of known servers for which those that can vote are a quorum.
         most: usize,
         /// The servers and unresponsive seed addresses that were counted as possible participants in the bootstrap
         /// vote.
         who: ElectorateSummary,
     } = "too_many_servers",
-        "{known} servers are known, and with more than {most} two separate clusters could be bootstrapped (split \
-         brain): {who}",
+        "{known} servers are known, but those that can vote rule out a second cluster (split brain) only among \
+         {most}: {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 

@@ -27,7 +27,7 @@ pub(crate) struct Participation<'a> {
     pub(crate) zone: Option<&'a str>,
     /// The servers that this node counts as possible Paxos participants, including itself.
     pub(crate) electorate: &'a Electorate,
-    /// Maximum number of participants for which quorums still overlap; `None` if there is no limit.
+    /// Maximum number of participants; `None` if their number does not matter, as with named founders.
     pub(crate) server_limit: Option<usize>,
 }
 
@@ -152,8 +152,8 @@ impl BootstrapRecord {
         if both.len() > max {
             return Err(Refusal::TooManyServers);
         }
-        // The proposer must count this server and every server counted here. Otherwise it has not checked them against
-        // the server limit together with those that other acceptors count.
+        // The proposer must count this server and every server counted here. Otherwise its quorum may be too small
+        // for them together with those that other acceptors count.
         if !electorate.ids.contains_key(&self.node_id()) || both.len() > electorate.len() {
             return Err(Refusal::NotCounted);
         }

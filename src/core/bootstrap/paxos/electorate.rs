@@ -1,5 +1,5 @@
 //! Tracks the servers that may cast a Paxos vote. Every ballot carries the proposer's set, so nodes that know different
-//! servers can detect that together they exceed the server limit.
+//! servers use a quorum that is large enough for all of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -165,6 +165,11 @@ impl PaxosInstance {
         if part.server_limit.is_some_and(|max| all.len() > max) {
             self.oversized_electorate = Some(all.clone());
             self.round = None;
+        } else if let Ok(expectation) = part.terms {
+            let quorum = part.server_limit.and(expectation.large_quorum(all.len()));
+            if !round.set_large_quorum(quorum) {
+                self.round = None;
+            }
         }
     }
 
@@ -331,6 +336,7 @@ impl PaxosInstance {
         };
         paxos_round.add_promise(self.me(), *promise, expectation);
         self.round = Some(paxos_round);
+        self.extend_electorate_from_local(part);
         Some(ballot)
     }
 

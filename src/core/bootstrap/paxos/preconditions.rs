@@ -71,7 +71,7 @@ impl BallotPreconditions {
             check_servers(inputs, paxos, expectation, eligible.len(), &mut reasons);
             // These reasons would describe an incompatible peer as silent.
             if !is_blocked {
-                check_server_limit(inputs, paxos, expectation, now, &mut reasons);
+                check_server_limit(inputs, paxos, expectation, &eligible, now, &mut reasons);
                 wake = check_seeds(inputs, now, &mut reasons);
             }
         } else {
@@ -90,8 +90,10 @@ fn eligible_servers(
     expectation: &FounderExpectation,
     me: NodeId,
 ) -> BTreeSet<NodeId> {
+    // Among many servers, probes take long to reach each one, and every new contact would restart the settle timer.
+    let is_large = expectation.large_quorum(inputs.electorate().len()).is_some();
     let fits = |node: &&PeerViewEntry| {
-        node.contact == Contact::Direct
+        (node.contact == Contact::Direct || is_large)
             && node.cluster_id.is_none()
             && node.attestation != Attestation::HoldsData
             && node.expect.map(usize::from) == Some(expectation.expect())
@@ -139,17 +141,27 @@ fn check_servers(
     }
 }
 
+/// Checks that the counted servers are within the server limit, and that enough of them can vote in a large ballot.
 fn check_server_limit(
     inputs: &DecisionInputs,
     paxos: &PaxosInstance,
     expectation: &FounderExpectation,
+    eligible: &BTreeSet<NodeId>,
     now: Instant,
     reasons: &mut Vec<Reason>,
 ) {
-    if let Some(max) = inputs.exceeded_server_limit() {
-        reasons.push(too_many_servers_reason(inputs, inputs.electorate(), max, now));
-    } else if let (Some(electorate), Some(max)) = (paxos.oversized_electorate(), expectation.most_servers()) {
-        reasons.push(too_many_servers_reason(inputs, electorate, max, now));
+    let (Some(limit), Some(small_limit)) = (expectation.server_limit(), expectation.most_servers()) else {
+        return;
+    };
+    let counted = inputs.electorate();
+    let voting = eligible.iter().filter(|id| counted.ids.contains_key(id)).count();
+    // See `PaxosRound::can_propose`.
+    let may_be_absent = if paxos.record().binding_accept().is_some() { 0 } else { expectation.expect() - 1 };
+    let max = (voting + may_be_absent).clamp(small_limit, limit);
+    if counted.len() > max {
+        reasons.push(too_many_servers_reason(inputs, counted, max, now));
+    } else if let Some(electorate) = paxos.oversized_electorate() {
+        reasons.push(too_many_servers_reason(inputs, electorate, limit, now));
     }
 }
 
@@ -164,7 +176,7 @@ fn describe_unanswered_seed(inputs: &DecisionInputs, addr: SocketAddr, now: Inst
 }
 
 /// Builds the `too_many_servers` reason, listing every counted server and unanswered address.
-fn too_many_servers_reason(
+pub(super) fn too_many_servers_reason(
     inputs: &DecisionInputs,
     electorate: &Electorate,
     max: usize,
@@ -175,8 +187,11 @@ fn too_many_servers_reason(
         let id = id.to_string();
         (if name == id { id } else { format!("{name} ({id})") }, *addr)
     };
+    // A long list is truncated for display, so the servers that are down come first.
+    let mut servers: Vec<_> = electorate.ids.iter().collect();
+    servers.sort_by_cached_key(|(id, _)| inputs.is_alive(**id));
     let who = ElectorateSummary {
-        servers: electorate.ids.iter().map(name).collect(),
+        servers: servers.into_iter().map(name).collect(),
         silent: electorate.silent.iter().map(|addr| describe_unanswered_seed(inputs, *addr, now)).collect(),
     };
     Reason::TooManyServers { known: electorate.len(), most: max, who }

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     instance::PaxosInstance,
-    preconditions::BallotPreconditions,
+    preconditions::{self, BallotPreconditions},
     round::{PaxosRound, Promises},
 };
 use crate::{
@@ -68,6 +68,9 @@ impl Proposer<'_> {
         }
         self.advance();
         let missing = self.paxos.round().map(|round| self.pending_acceptors(round)).unwrap_or_default();
+        if reasons.is_empty() && missing.is_empty() {
+            reasons.extend(self.too_few_promises_reason());
+        }
         reasons.push(match self.paxos.record().promised {
             None => Reason::AboutToAgree,
             Some(ballot) if missing.is_empty() => Reason::Agreeing { ballot },
@@ -76,6 +79,13 @@ impl Proposer<'_> {
             }
         });
         reasons
+    }
+
+    /// Returns the reason to wait if a large ballot lacks promises. The missing servers may be known only to acceptors.
+    fn too_few_promises_reason(&self) -> Option<Reason> {
+        let (round, expectation) = (self.paxos.round()?, self.inputs.config().terms.as_ref()?);
+        let max = round.insufficient_promises(expectation)?.max(expectation.most_servers()?);
+        Some(preconditions::too_many_servers_reason(self.inputs, round.electorate(), max, self.now))
     }
 
     /// Starts a timeout for each founder that this node has voted for but has not recently heard from directly. When

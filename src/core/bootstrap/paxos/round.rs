@@ -27,11 +27,16 @@ pub(crate) type Promises = BTreeMap<NodeId, Promise>;
 /// A *strict* ballot needs every proposed founder in both phases, so two chosen configurations can never share a
 /// member, however many servers exist. A *relaxed* ballot needs only a quorum, which is safe as long as any two quorums
 /// overlap.
+///
+/// A *large* ballot counts more than 2N - 1 servers, among which two quorums of N need not overlap. In both phases it
+/// also needs all but N - 1 of the counted servers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PaxosRound {
     ballot: Ballot,
     /// The possible participants, as counted by this node and by the acceptors that responded.
     electorate: Electorate,
+    /// The number of promises, and of accepts, that a large ballot needs; `None` if the ballot is not large.
+    large_quorum: Option<usize>,
     is_relaxed: bool,
     phase: BallotPhase,
 }
@@ -50,6 +55,7 @@ impl PaxosRound {
         Self {
             ballot,
             electorate: counted,
+            large_quorum: None,
             is_relaxed: false,
             phase: BallotPhase::Preparing(Promises::new()),
         }
@@ -60,6 +66,26 @@ impl PaxosRound {
     pub(crate) fn extend_electorate(&mut self, electorate: &Electorate) -> &Electorate {
         self.electorate.merge(electorate);
         &self.electorate
+    }
+
+    /// Returns the servers that the ballot counts.
+    pub(crate) fn electorate(&self) -> &Electorate {
+        &self.electorate
+    }
+
+    /// Sets the quorum for the number of servers that the ballot now counts. Returns false if the ballot must end,
+    /// because its configuration was selected from the promises of a smaller quorum.
+    #[must_use]
+    pub(crate) fn set_large_quorum(&mut self, quorum: Option<usize>) -> bool {
+        let has_grown = quorum > self.large_quorum;
+        self.large_quorum = quorum;
+        !has_grown || matches!(self.phase, BallotPhase::Preparing(_))
+    }
+
+    /// Returns the number of promises received, if this is a large ballot that needs more.
+    pub(crate) fn insufficient_promises(&self, expectation: &FounderExpectation) -> Option<usize> {
+        let BallotPhase::Preparing(promises) = &self.phase else { return None };
+        (self.large_quorum.is_some() && !self.can_propose(expectation)).then_some(promises.len())
     }
 
     pub(crate) fn ballot(&self) -> Ballot {
@@ -179,8 +205,18 @@ impl PaxosRound {
     }
 
     /// Returns true if the ballot is in phase 1 and a quorum has promised.
+    ///
+    /// A large ballot adopts an accepted configuration only if every counted server has promised. Groups that did not
+    /// know of each other may have accepted different configurations, so the one with the highest ballot need not be
+    /// the chosen one. A promise from every server proves that no proposer has concluded, or still can.
     pub(crate) fn can_propose(&self, expectation: &FounderExpectation) -> bool {
-        matches!(&self.phase, BallotPhase::Preparing(promises) if promises.len() >= expectation.quorum())
+        let BallotPhase::Preparing(promises) = &self.phase else { return false };
+        let needed = match self.large_quorum {
+            None => expectation.quorum(),
+            Some(_) if highest_accepted(promises).is_some() => self.electorate.len(),
+            Some(quorum) => quorum,
+        };
+        promises.len() >= needed
     }
 
     /// Selects the configuration and enters phase 2 if there are enough promises. Returns true if it did.
@@ -214,13 +250,13 @@ impl PaxosRound {
         true
     }
 
-    /// Returns true if the server `id` should be sent the Paxos phase 2 request. At first only the proposed founders
-    /// are asked. Once the ballot has stopped waiting for an unresponsive founder, every server is.
+    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders, unless it
+    /// is large.
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,
             BallotPhase::Accepting { founding: initial_config, .. } => {
-                self.is_relaxed || initial_config.founder(id).is_some()
+                self.is_relaxed || self.large_quorum.is_some() || initial_config.founder(id).is_some()
             }
         }
     }
@@ -232,10 +268,16 @@ impl PaxosRound {
         };
         let all = initial_config.ids().all(|id| accepted.contains_key(&id));
         let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
-        let is_chosen = all || quorum;
-        let certificate =
-            is_chosen.then(|| Certificate::new(initial_config.clone(), accepted.values().cloned()))?;
-        certificate
+        if !(all || quorum) || self.large_quorum.is_some_and(|needed| accepted.len() < needed) {
+            return None;
+        }
+        let mut acceptances: Vec<_> = accepted.values().cloned().collect();
+        if self.large_quorum.is_some() {
+            // Every agent stores, forwards and verifies the certificate, which is valid with N acceptances.
+            acceptances.sort_by_key(|acceptance| initial_config.founder(acceptance.signer()).is_none());
+            acceptances.truncate(expectation.quorum());
+        }
+        Certificate::new(initial_config.clone(), acceptances)
             .inspect_err(|error| {
                 tracing::error!(%error, "the chosen initial configuration has no valid \
             certificate")
@@ -258,6 +300,7 @@ impl PaxosRound {
         Self {
             ballot,
             electorate: counted,
+            large_quorum: None,
             is_relaxed,
             phase: BallotPhase::Accepting { founding: initial_config, accepted },
         }

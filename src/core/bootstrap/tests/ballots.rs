@@ -215,8 +215,8 @@ fn ballot_ends_when_higher_ballot_is_promised() {
 fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
     let mut host = Host::new(config(2));
     host.set_peer_view(PeerView { counted: electorate_of(3), ..view_with_peers(2) });
-    let ids = [(id(0), founder(0).addr), (id(4), founder(4).addr)].into();
-    let others = Electorate { ids, ..Electorate::default() };
+    let mut others = electorate_of(129);
+    others.ids.remove(&id(2));
     let sent = host.receive(1, Body::Prepare(Prepare { counted: others.clone(), ..prepare(1, 2) }));
     let [(_, Body::Nack(nack))] = &sent[..] else { panic!("{sent:?}") };
     assert_eq!(
@@ -245,9 +245,43 @@ fn proposer_merges_electorates_of_acceptors() {
         .iter()
         .find_map(|(_, body)| if let Body::Prepare(prepare) = body { Some(prepare) } else { None });
     assert_eq!(asked.map(|prepare| (prepare.ballot, prepare.counted.len())), Some((ballot, 5)));
-    host.receive(2, nack(electorate_of(6)));
+    host.receive(2, nack(electorate_of(129)));
     assert!(host.machine.paxos.round().is_none());
     assert!(host.reasons().contains(&"too_many_servers"), "{:?}", host.reasons());
+}
+
+#[test]
+fn large_ballot_needs_all_but_two_servers_in_both_phases() {
+    let mut host = Host::new(config(3));
+    host.set_peer_view(view_with_peers(6));
+    let ballot = first_prepare_ballot(&host.wait(SECOND));
+    (1..=3).for_each(|server| _ = host.receive(server, promise(server, ballot, None)));
+    assert_eq!(accepts(&host.wait(60 * SECOND)), [], "four of seven have promised");
+    host.receive(4, promise(4, ballot, None));
+    let asked = accepts(&host.wait(SECOND));
+    assert_eq!(asked.iter().map(|(to, _)| *to).collect::<BTreeSet<_>>(), (1..=6).map(id).collect());
+    let initial_config = &asked[0].1;
+    (1..=3).for_each(|server| _ = host.receive(server, accepted(server, ballot, initial_config)));
+    host.wait(60 * SECOND);
+    assert_eq!(host.decision(), "wait", "four of seven have accepted");
+    host.receive(6, accepted(6, ballot, initial_config));
+    assert_eq!(host.decision(), "bootstrap");
+    let acceptances = host.disk.knowledge.foundings[&initial_config.id()].acceptances();
+    assert!(acceptances.iter().map(Signed::signer).eq((0..3).map(id)), "only the founders' are kept");
+}
+
+#[test]
+fn large_ballot_adopts_accepted_config_only_after_every_server_promises() {
+    let mut host = Host::new(config(3));
+    host.set_peer_view(PeerView { counted: electorate_of(6), ..view_with_peers(4) });
+    host.receive(1, Body::Prepare(Prepare { counted: electorate_of(6), ..prepare(1, 3) }));
+    let ballot = first_prepare_ballot(&host.wait(60 * SECOND));
+    let earlier = initial_config_of(1..4, 1);
+    host.receive(1, promise(1, ballot, Some((earlier.ballot(), &earlier))));
+    (2..=4).for_each(|server| _ = host.receive(server, promise(server, ballot, None)));
+    assert_eq!(accepts(&host.wait(60 * SECOND)), []);
+    assert_eq!(host.reasons(), ["too_many_servers", "agreeing"]);
+    assert_eq!(accepts(&host.receive(5, promise(5, ballot, None)))[0].1, earlier);
 }
 
 #[test]
@@ -392,16 +426,17 @@ fn founder_lists_are_compared_only_with_bootstrapping_servers() {
     }
 }
 
-/// The reason lists each server by its advertised name and id, or by id alone if it has no name yet.
+/// The reason lists each server by its advertised name and id, or by id alone if it has no name yet. Live servers
+/// come last.
 #[test]
 fn too_many_servers_reason_lists_each_server_by_name_and_id() {
     let mut host = Host::new(config(3));
-    let mut seen = view_with_peers(5);
+    let mut seen = PeerView { counted: electorate_of(6), ..view_with_peers(2) };
     seen.nodes.get_mut(&id(1)).unwrap().founder.name = id(1).to_string().parse().unwrap();
     host.set_peer_view(seen);
     let Decision::Wait { reasons } = host.machine.decision() else { panic!() };
     let [Reason::TooManyServers { who, .. }] = &reasons[..] else { panic!("{reasons:?}") };
-    let names: Vec<_> = who.servers.iter().take(3).map(|(name, _)| name.clone()).collect();
+    let names: Vec<_> = who.servers.iter().skip(3).map(|(name, _)| name.clone()).collect();
     assert_eq!(names, [format!("a ({})", id(0)), id(1).to_string(), format!("c ({})", id(2))]);
 }
 
@@ -433,7 +468,8 @@ fn observer_refuses_ballots_and_attestation_follows_server_report() {
 #[test]
 fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
     let mut host = Host::new(config(3));
-    let surplus = Electorate { silent: (5..8).map(|seed| founder(seed).addr).collect(), ..electorate_of(3) };
+    let surplus =
+        Electorate { silent: (5..131).map(|seed| founder(seed).addr).collect(), ..electorate_of(3) };
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(2 * SECOND));
     let refusal =

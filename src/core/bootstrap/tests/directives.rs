@@ -69,12 +69,12 @@ fn reset_retires_id_and_cluster_retires_once_all_founders_reset() {
 fn servers_of_retired_cluster_still_count_towards_server_limit() {
     let cluster = initial_config_of(0..3, 1);
     let mut host = Host::with_initial_config(config(3), &cluster);
-    host.set_peer_view(PeerView { counted: electorate_of(6), ..view_with_peers(5) });
+    host.set_peer_view(PeerView { counted: electorate_of(6), ..view_with_peers(2) });
     host.machine.give_up(cluster.id(), anonymous_author(), host.now).unwrap();
     host.drain();
     assert!(host.reasons().contains(&"too_many_servers"), "{:?}", host.reasons());
     let retired = retired_ids([1]);
-    host.receive(5, Body::Known(Box::new(ReplicatedState { retired, ..ReplicatedState::default() })));
+    host.receive(2, Body::Known(Box::new(ReplicatedState { retired, ..ReplicatedState::default() })));
     assert!(!host.reasons().contains(&"too_many_servers"), "a retired node no longer counts");
 }
 
@@ -174,7 +174,7 @@ fn forgotten_node_still_counts_towards_server_limit() {
     let mut host = Host::new(config(2));
     let mut all = view_with_peers(3);
     all.nodes.values_mut().for_each(|node| node.expect = Some(2));
-    all.nodes.get_mut(&id(3)).unwrap().contact = Contact::Remembered;
+    (2..=3).for_each(|at| all.nodes.get_mut(&id(at)).unwrap().contact = Contact::Remembered);
     host.set_peer_view(all.clone());
     assert!(host.reasons().contains(&"too_many_servers"));
     assert_eq!(host.machine.forget(id(3), Some(last_generation(3)), anonymous_author(), host.now), Ok(true));

@@ -323,7 +323,7 @@ fn reports_each_reason_to_wait() {
     };
     assert_eq!(reasons(config(0), view_with_peers(2)), ["expect_not_set"]);
     assert_eq!(reasons(config(3), view_with_peers(1)), ["too_few_servers"]);
-    assert_eq!(reasons(config(3), view_with_peers(5)), ["too_many_servers"]);
+    assert_eq!(reasons(config(3), view_with_peers(128)), ["too_many_servers"]);
     assert_eq!(
         reasons(config(3), PeerView { counted: electorate_of(6), ..view_with_peers(2) }),
         ["too_many_servers"]

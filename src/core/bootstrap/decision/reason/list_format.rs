@@ -92,6 +92,10 @@ impl fmt::Display for ElectorateSummary {
             self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
         items.extend(self.silent.iter().map(|silent| format!("{silent}, which never answered")));
         let more = items.len().saturating_sub(MAX_SERVERS_SHOWN);
+        if more > 0 {
+            // The unanswered addresses are the likely cause, so they must not be the entries that are cut off.
+            items.rotate_left(self.servers.len());
+        }
         items.truncate(MAX_SERVERS_SHOWN);
         f.write_str(&items.join("; "))?;
         if more > 0 { write!(f, "; and {more} more") } else { Ok(()) }
@@ -170,7 +174,8 @@ mod tests {
             format!("n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered");
         assert_eq!(summary(1).to_string(), all);
         assert!(summary(16).to_string().ends_with("which never answered"));
-        assert!(summary(17).to_string().ends_with("; and 1 more"));
+        let truncated = summary(17).to_string();
+        assert!(truncated.starts_with(text) && truncated.ends_with("; and 1 more"), "{truncated}");
     }
 
     #[test]

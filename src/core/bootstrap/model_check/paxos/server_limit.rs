@@ -1,16 +1,18 @@
-//! Model check of the limit on participating servers. It runs the production Paxos code with four servers, of which at
-//! most three may take part.
+//! Model check of ballots among more than 2N - 1 servers. It runs the production Paxos code with four servers and
+//! N = 2. Any of them may be an older agent, which refuses ballots that count more than three servers.
 //!
 //! Servers `a`, `b` and `c` have `--bootstrap-expect 2`. At some point `j` appears: either it restarts without
 //! `--join-only`, or it is `a` after a reset. Until then no server counts it. A server may learn of others at any time,
-//! which matters only when it acts, so the model lets it learn then. `a` and `c` each run one ballot. A request may be
+//! which matters only when it acts, so the model lets it learn then. `a` and `c` run the ballots. A request may be
 //! sent at any time and any number of times, and its response may be lost.
 //!
-//! Two disjoint initial configurations are possible if the servers that complete each one do not jointly know of a
+//! Two initial configurations are possible if the servers that complete each one do not jointly know of a
 //! fourth server. This is the documented assumption. The invariant is violated if there are two, although one
 //! configuration's acceptors (when they accepted) and its proposer (when it concluded) jointly counted more than three
 //! servers.
 #![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+
+mod cases;
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -32,6 +34,7 @@ use crate::{
 };
 
 const SERVERS: usize = 4;
+/// The number of servers above which a ballot is large, and an older agent refuses it.
 const SERVER_LIMIT: usize = 3;
 /// Index of the server that is initially join-only.
 const JOINER: usize = 3;
@@ -49,6 +52,30 @@ enum Mutant {
     FreezesElectorate,
     /// A server that was reset counts only under its new id, not also under its old one.
     ResetDropsOldId,
+    /// A large ballot proposes a new configuration after N promises.
+    SmallPromiseQuorum,
+    /// A large ballot concludes after N accepts.
+    SmallAcceptQuorum,
+    /// A large ballot adopts an accepted configuration after promises from a large quorum, not from every server.
+    AdoptsWithoutAllPromises,
+    /// A ballot that becomes large in phase 2 continues.
+    GrowsWhileAccepting,
+}
+
+/// The bounds of one model check.
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    /// The rounds of the ballots that `a` and `c` may run.
+    rounds: [&'static [u64]; 2],
+    /// The servers that run an older agent.
+    older: ServerBitSet,
+    /// True if the joining server is `a` with a new id after a reset, in which case the old `a` stops when it appears.
+    is_reset: bool,
+    /// True if a server counts either its own side of a partition, {`a`, `b`} or {`c`, `j`}, or all servers.
+    is_partitioned: bool,
+    /// True if a proposer may relax its ballot.
+    may_relax: bool,
+    mutant: Option<Mutant>,
 }
 
 /// A bit set of the four servers.
@@ -60,21 +87,18 @@ type VisitedElectorateStates = HashSet<World, BuildHasherDefault<FastHasher>>;
 struct World {
     servers: [u16; SERVERS],
     has_joined: bool,
-    /// For each ballot: `known` is the set of servers that its acceptors and proposer counted, and `founded` its
-    /// founders once it has concluded.
+    /// For each proposer's latest ballot: `known` is the set of servers that its acceptors and proposer counted, and
+    /// `founded` identifies its configuration once it has concluded.
     known: [ServerBitSet; 2],
-    founded: [ServerBitSet; 2],
+    founded: [u8; 2],
 }
 
 struct ElectorateModel {
-    rounds: [u64; 2],
-    mutant: Option<Mutant>,
-    /// True if the joining server is `a` with a new id after a reset, in which case the old `a` stops when it appears.
-    is_reset: bool,
+    bounds: Bounds,
     states: Interner<PaxosInstance>,
     /// Caches of the results of a proposer's local steps and of request-response exchanges.
     steps: HashMap<(u16, usize, ServerBitSet, ProposerAction), Vec<ProposerStepResult>>,
-    exchanges: HashMap<ExchangeCacheKey, PaxosExchangeResult>,
+    exchanges: HashMap<ExchangeCacheKey, Option<PaxosExchangeResult>>,
 }
 
 /// A local step of a proposer.
@@ -82,6 +106,7 @@ struct ElectorateModel {
 enum ProposerAction {
     Begin(u64),
     Propose,
+    Relax,
     Conclude,
 }
 
@@ -89,7 +114,7 @@ enum ProposerAction {
 struct ProposerStepResult {
     state: u16,
     accepts: bool,
-    concludes: Option<ServerBitSet>,
+    concludes: Option<u8>,
 }
 
 /// Cache key for an exchange: the states and indices of the proposer and acceptor, the servers that each counts, and
@@ -127,35 +152,34 @@ fn ballot_of(proposer: usize) -> usize {
 #[derive(Debug)]
 struct ElectorateCheckResult {
     states: usize,
-    /// Number of states with two disjoint initial configurations.
+    /// Number of states with two initial configurations.
     split_brains: usize,
+    /// Number of states in which a large ballot has concluded.
+    large_ballots: usize,
     violation: Option<World>,
 }
 
 impl ElectorateModel {
-    fn search(rounds: [u64; 2], is_reset: bool, mutant: Option<Mutant>) -> ElectorateCheckResult {
-        let mut model = Self {
-            rounds,
-            mutant,
-            is_reset,
-            states: Interner::new(),
-            steps: HashMap::new(),
-            exchanges: HashMap::new(),
-        };
+    fn search(bounds: Bounds) -> ElectorateCheckResult {
+        let mut model =
+            Self { bounds, states: Interner::new(), steps: HashMap::new(), exchanges: HashMap::new() };
         let servers: [u16; SERVERS] = std::array::from_fn(|server| {
             model.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
         });
-        let start = World { servers, has_joined: false, known: [0; 2], founded: [0; 2] };
+        let start = World { servers, has_joined: bounds.is_partitioned, known: [0; 2], founded: [0; 2] };
         let (mut seen, mut queue) = (VisitedElectorateStates::from_iter([start]), VecDeque::from([start]));
-        let mut split_brains = 0;
+        let (mut split_brains, mut large_ballots) = (0, 0);
         while let Some(world) = queue.pop_front() {
+            let is_large = |ballot: usize| world.known[ballot].count_ones() as usize > SERVER_LIMIT;
+            large_ballots += usize::from((0..2).any(|ballot| world.founded[ballot] != 0 && is_large(ballot)));
             if world.founded.iter().all(|founders| *founders != 0) {
-                let is_double = world.founded[0] & world.founded[1] == 0;
+                let is_double = world.founded[0] != world.founded[1];
                 split_brains += usize::from(is_double);
-                if is_double && world.known.iter().any(|known| known.count_ones() as usize > SERVER_LIMIT) {
+                if is_double && (0..2).any(is_large) {
                     return ElectorateCheckResult {
                         states: seen.len(),
                         split_brains,
+                        large_ballots,
                         violation: Some(world),
                     };
                 }
@@ -167,7 +191,7 @@ impl ElectorateModel {
                 }
             }
         }
-        ElectorateCheckResult { states: seen.len(), split_brains, violation: None }
+        ElectorateCheckResult { states: seen.len(), split_brains, large_ballots, violation: None }
     }
 
     fn next(&mut self, world: &World) -> Vec<World> {
@@ -175,18 +199,19 @@ impl ElectorateModel {
         if !world.has_joined {
             next.push(World { has_joined: true, ..*world });
         }
-        let is_there = |server: usize| !(self.is_reset && server == 0 && world.has_joined);
+        let is_there = |server: usize| !(self.bounds.is_reset && server == 0 && world.has_joined);
         let there: Vec<usize> = (0..SERVERS).filter(|server| is_there(*server)).collect();
         for by in PROPOSERS.into_iter().filter(|by| there.contains(by)) {
-            for counts in possible_electorates(world, by) {
-                for action in [
-                    ProposerAction::Begin(self.rounds[ballot_of(by)]),
-                    ProposerAction::Propose,
-                    ProposerAction::Conclude,
-                ] {
+            for counts in possible_electorates(self.bounds, world.has_joined, by) {
+                let begins = self.bounds.rounds[ballot_of(by)].iter().copied().map(ProposerAction::Begin);
+                let relax = self.bounds.may_relax.then_some(ProposerAction::Relax);
+                for action in begins.chain(relax).chain([ProposerAction::Propose, ProposerAction::Conclude]) {
                     for outcome in self.step(world.servers[by], by, counts, action) {
                         let mut after = *world;
                         after.servers[by] = outcome.state;
+                        if matches!(action, ProposerAction::Begin(_)) {
+                            after.known[ballot_of(by)] = 0;
+                        }
                         if outcome.accepts || outcome.concludes.is_some() {
                             after.known[ballot_of(by)] |= counts;
                         }
@@ -208,7 +233,7 @@ impl ElectorateModel {
     /// lost.
     fn ask(&mut self, world: &World, pair: [usize; 2], counts: ServerBitSet, next: &mut Vec<World>) {
         let [by, other] = pair;
-        for theirs in possible_electorates(world, other) {
+        for theirs in possible_electorates(self.bounds, world.has_joined, other) {
             let states = pair.map(|server| world.servers[server]);
             let Some(exchanged) = self.exchange(states, pair, [counts, theirs], world.has_joined) else {
                 return;
@@ -238,13 +263,17 @@ impl ElectorateModel {
     ) -> (PaxosInstance, R) {
         let mut paxos = self.states.values[usize::from(state)].clone();
         let (me, name, expectation) = (founder(server), name(), terms());
-        if self.mutant == Some(Mutant::ResetDropsOldId) && counts.ids.contains_key(&id(JOINER)) {
+        if self.bounds.mutant == Some(Mutant::ResetDropsOldId) && counts.ids.contains_key(&id(JOINER)) {
             counts.ids.remove(&id(0)).filter(|_| server != 0);
             counts.ids.insert(me.id, me.addr);
         }
+        let is_older = self.bounds.older & (1 << server) != 0;
+        if self.bounds.mutant == Some(Mutant::GrowsWhileAccepting) {
+            resize_quorum_unchecked(&mut paxos, &counts);
+        }
         let takes_part = if server == JOINER && !has_joined {
             Err(Refusal::NotTakingPart)
-        } else if counts.len() > SERVER_LIMIT {
+        } else if is_older && counts.len() > SERVER_LIMIT {
             Err(Refusal::TooManyServers)
         } else {
             Ok(&expectation)
@@ -255,7 +284,7 @@ impl ElectorateModel {
             founder: &me,
             zone: None,
             electorate: &counts,
-            server_limit: Some(SERVER_LIMIT),
+            server_limit: if is_older { Some(SERVER_LIMIT) } else { expectation.server_limit() },
         };
         let result = act(&mut paxos, &part);
         (paxos, result)
@@ -270,8 +299,10 @@ impl ElectorateModel {
     ) -> Option<PaxosExchangeResult> {
         let key = (states, pair, counts, has_joined);
         if let Some(exchanged) = self.exchanges.get(&key) {
-            return Some(*exchanged);
+            return *exchanged;
         }
+        // Replaced below if the proposer has a request to send.
+        self.exchanges.insert(key, None);
         let [by, other] = pair;
         let round = self.states.values[usize::from(states[0])].round()?.clone();
         if !round.is_preparing() && !round.should_send_accept(id(other)) {
@@ -279,7 +310,7 @@ impl ElectorateModel {
         }
         let mut request = round.current_request(&terms());
         let mut carried = round.prepare(&terms()).counted;
-        if self.mutant == Some(Mutant::OmitsElectorate) {
+        if self.bounds.mutant == Some(Mutant::OmitsElectorate) {
             // The acceptor then relies only on its own count.
             carried = electorate_from_bits(counts[1]);
         }
@@ -289,8 +320,8 @@ impl ElectorateModel {
             accept.counted = carried.clone();
         }
         let mut theirs = electorate_from_bits(counts[1]);
-        if self.mutant == Some(Mutant::VotesDespiteUnknownServers)
-            && carried.union(&theirs).len() <= SERVER_LIMIT
+        if self.bounds.mutant == Some(Mutant::VotesDespiteUnknownServers)
+            && (carried.union(&theirs).len() <= SERVER_LIMIT || self.bounds.older == 0)
         {
             theirs.ids.retain(|server, _| carried.ids.contains_key(server) || *server == id(other));
         }
@@ -307,13 +338,13 @@ impl ElectorateModel {
         });
         let proposer = [self.states.intern(updated), states[0]];
         let exchanged = PaxosExchangeResult { proposer, other: self.states.intern(answered), accepts };
-        self.exchanges.insert(key, exchanged);
+        self.exchanges.insert(key, Some(exchanged));
         Some(exchanged)
     }
 
     /// Returns the servers that a proposer counts against the limit during its ballot.
     fn proposer_electorate(&self, round: &PaxosRound, counts: ServerBitSet) -> Electorate {
-        if self.mutant == Some(Mutant::FreezesElectorate) {
+        if self.bounds.mutant == Some(Mutant::FreezesElectorate) {
             round.prepare(&terms()).counted
         } else {
             electorate_from_bits(counts)
@@ -339,8 +370,7 @@ impl ElectorateModel {
         match action {
             ProposerAction::Begin(round) => {
                 let promised = before.record().promised;
-                let is_first = before.round().is_none()
-                    && promised.is_none_or(|promised| promised.round < round && promised.node != id(by));
+                let is_first = promised.is_none_or(|promised| promised.round < round);
                 let (after, ballot) =
                     self.run(state, by, mine, true, |paxos, part| paxos.start_round(round - 1, part));
                 if is_first && ballot.is_some_and(|ballot| ballot.round == round) {
@@ -348,34 +378,26 @@ impl ElectorateModel {
                     outcomes.push(ProposerStepResult { state, accepts: false, concludes: None });
                 }
             }
-            ProposerAction::Propose => {
-                let promised: Vec<NodeId> = before
-                    .clone()
-                    .round_mut()
-                    .and_then(|round| round.promises_mut().map(|promises| promises.keys().copied().collect()))
-                    .unwrap_or_default();
-                for choice in subsets_of_size(&promised, 2) {
-                    let entries: Vec<_> =
-                        (0..SERVERS).map(founder).filter(|founder| choice.contains(&founder.id)).collect();
-                    let (after, done) = self.run(state, by, mine.clone(), true, |paxos, part| {
-                        paxos.propose(part, |_| Some(entries))
+            ProposerAction::Propose => outcomes = self.propose(state, by, &mine),
+            ProposerAction::Relax => {
+                let (after, ()) = self.run(state, by, mine, true, PaxosInstance::relax);
+                let accepts = after.record().accepted != before.record().accepted;
+                if after != before {
+                    outcomes.push(ProposerStepResult {
+                        state: self.states.intern(after),
+                        accepts,
+                        concludes: None,
                     });
-                    if done {
-                        let accepts = after.record().accepted != before.record().accepted;
-                        outcomes.push(ProposerStepResult {
-                            state: self.states.intern(after),
-                            accepts,
-                            concludes: None,
-                        });
-                    }
                 }
             }
             ProposerAction::Conclude => {
-                let (after, done) =
-                    self.run(state, by, mine, true, |paxos, part| paxos.conclude(part).is_some());
+                let is_lax = self.bounds.mutant == Some(Mutant::SmallAcceptQuorum);
+                let (after, done) = self.run(state, by, mine, true, |paxos, part| {
+                    paxos.conclude(&without_large_quorum(part, is_lax)).is_some()
+                });
                 if done {
                     let concludes =
-                        after.replicated_state().foundings.values().next().map(|chosen| mask(chosen));
+                        after.replicated_state().foundings.values().next().map(|chosen| config_code(chosen));
                     outcomes.push(ProposerStepResult {
                         state: self.states.intern(after),
                         accepts: false,
@@ -387,77 +409,74 @@ impl ElectorateModel {
         self.steps.insert(key, outcomes.clone());
         outcomes
     }
+
+    /// Returns the results of entering phase 2 with each possible choice of founders.
+    fn propose(&mut self, state: u16, by: usize, mine: &Electorate) -> Vec<ProposerStepResult> {
+        let before = self.states.values[usize::from(state)].clone();
+        let mut outcomes = Vec::new();
+        let promises =
+            before.clone().round_mut().and_then(|round| round.promises_mut().cloned()).unwrap_or_default();
+        let promised: Vec<NodeId> = promises.keys().copied().collect();
+        let is_lax = if promises.values().any(|promise| promise.accepted.is_some()) {
+            self.bounds.mutant == Some(Mutant::AdoptsWithoutAllPromises) && promises.len() == SERVERS - 1
+        } else {
+            self.bounds.mutant == Some(Mutant::SmallPromiseQuorum)
+        };
+        for choice in subsets_of_size(&promised, 2) {
+            let entries: Vec<_> =
+                (0..SERVERS).map(founder).filter(|founder| choice.contains(&founder.id)).collect();
+            let (after, done) = self.run(state, by, mine.clone(), true, |paxos, part| {
+                let done = paxos.propose(&without_large_quorum(part, is_lax), |_| Some(entries));
+                if is_lax {
+                    resize_quorum_unchecked(paxos, part.electorate);
+                }
+                done
+            });
+            if done {
+                let accepts = after.record().accepted != before.record().accepted;
+                outcomes.push(ProposerStepResult {
+                    state: self.states.intern(after),
+                    accepts,
+                    concludes: None,
+                });
+            }
+        }
+        outcomes
+    }
 }
 
 /// Returns every set of servers that `server` may count in this state. A set may be smaller than an earlier one,
 /// because safety does not depend on remembering servers.
-fn possible_electorates(world: &World, server: usize) -> impl Iterator<Item = ServerBitSet> {
-    let all: ServerBitSet = if world.has_joined { 15 } else { 15 & !(1 << JOINER) };
+fn possible_electorates(
+    bounds: Bounds,
+    has_joined: bool,
+    server: usize,
+) -> impl Iterator<Item = ServerBitSet> {
+    let all: ServerBitSet = if has_joined { 15 } else { 15 & !(1 << JOINER) };
     let me = 1 << server;
-    (0..16).filter(move |counts| counts & me != 0 && counts & !(all | me) == 0)
+    (0..16)
+        .filter(move |counts| counts & me != 0 && counts & !(all | me) == 0)
+        .filter(move |counts| !bounds.is_partitioned || [0b0011, 0b1100, 0b1111].contains(counts))
 }
 
-fn mask(initial_config: &InitialConfig) -> ServerBitSet {
-    (0..SERVERS)
-        .filter(|server| initial_config.founder(id(*server)).is_some())
-        .map(|server| 1 << server)
-        .sum()
+/// Returns `part`, changed so that N servers are a quorum in any ballot if `is_lax` is true.
+fn without_large_quorum<'a>(part: &Participation<'a>, is_lax: bool) -> Participation<'a> {
+    Participation { server_limit: part.server_limit.filter(|_| !is_lax), ..part.clone() }
 }
 
-/// Returns the assignments of rounds to the two ballots. Without a reset, `a` and `c` are symmetric and one order
-/// suffices.
-fn round_orders(is_reset: bool) -> Vec<[u64; 2]> {
-    if is_reset { vec![[1, 2], [2, 1]] } else { vec![[1, 2]] }
-}
-
-fn assert_safe(is_reset: bool) {
-    for rounds in round_orders(is_reset) {
-        let ElectorateCheckResult { states, split_brains, violation } =
-            ElectorateModel::search(rounds, is_reset, None);
-        println!(
-            "{rounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect"
-        );
-        assert_eq!(violation, None);
-        assert!(
-            split_brains > 0,
-            "isolated groups must be able to bootstrap twice, or the search is vacuous"
-        );
+/// Adds `counts` to the running ballot and sets its quorum accordingly, without ending it in phase 2.
+fn resize_quorum_unchecked(paxos: &mut PaxosInstance, counts: &Electorate) {
+    if let Some(round) = paxos.round_mut() {
+        let quorum = terms().large_quorum(round.extend_electorate(counts).len());
+        _ = round.set_large_quorum(quorum);
     }
 }
 
-fn assert_mutant_caught(is_reset: bool, mutant: Mutant) {
-    let found = round_orders(is_reset)
-        .into_iter()
-        .find_map(|rounds| ElectorateModel::search(rounds, is_reset, Some(mutant)).violation);
-    println!("{mutant:?}: {:?}", found.expect("the mutant was not caught"));
-}
-
-#[test]
-fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
-    assert_safe(false);
-}
-
-#[test]
-fn server_limit_stays_safe_when_reset_adds_node_id() {
-    assert_safe(true);
-}
-
-#[test]
-fn catches_ballot_without_electorate() {
-    assert_mutant_caught(false, Mutant::OmitsElectorate);
-}
-
-#[test]
-fn catches_vote_for_proposer_with_incomplete_electorate() {
-    assert_mutant_caught(false, Mutant::VotesDespiteUnknownServers);
-}
-
-#[test]
-fn catches_proposer_that_counts_servers_only_at_ballot_start() {
-    assert_mutant_caught(false, Mutant::FreezesElectorate);
-}
-
-#[test]
-fn catches_reset_that_drops_old_id_from_electorate() {
-    assert_mutant_caught(true, Mutant::ResetDropsOldId);
+/// Identifies a configuration by its founders (the low four bits) and the round that first proposed it.
+fn config_code(initial_config: &InitialConfig) -> u8 {
+    let founders: ServerBitSet = (0..SERVERS)
+        .filter(|server| initial_config.founder(id(*server)).is_some())
+        .map(|server| 1 << server)
+        .sum();
+    founders | u8::try_from(initial_config.ballot().round << SERVERS).unwrap()
 }

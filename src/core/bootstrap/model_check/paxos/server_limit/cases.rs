@@ -1,0 +1,133 @@
+//! Lists the bounded models of ballots among more than 2N - 1 servers, and the mutants that they must catch.
+
+use super::{Bounds, ElectorateCheckResult, ElectorateModel, Mutant, ServerBitSet};
+
+const ALL_SERVERS: ServerBitSet = 0b1111;
+
+/// Without a reset, `a` and `c` are symmetric, so one order of their ballots suffices.
+const TWO_BALLOTS: Bounds = Bounds {
+    rounds: [&[1], &[2]],
+    older: 0,
+    is_reset: false,
+    is_partitioned: false,
+    may_relax: false,
+    mutant: None,
+};
+/// Older agents run no large ballots, which keeps the model small.
+const OLDER_AGENTS: Bounds = Bounds { older: ALL_SERVERS, ..TWO_BALLOTS };
+/// Each side of a partition runs a ballot.
+const PARTITION: Bounds = Bounds { is_partitioned: true, ..TWO_BALLOTS };
+/// Each side of a partition runs a ballot, and one side runs another.
+const THREE_BALLOTS: Bounds = Bounds { rounds: [&[1], &[2, 3]], ..PARTITION };
+const RESETS: [Bounds; 2] = [
+    Bounds { is_reset: true, ..OLDER_AGENTS },
+    Bounds { is_reset: true, rounds: [&[2], &[1]], ..OLDER_AGENTS },
+];
+
+#[test]
+fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
+    assert_safe(OLDER_AGENTS);
+}
+
+#[test]
+fn server_limit_stays_safe_when_reset_adds_node_id() {
+    RESETS.into_iter().for_each(assert_safe);
+}
+
+#[test]
+fn large_ballot_after_partition_creates_no_second_cluster() {
+    assert_safe(THREE_BALLOTS);
+}
+
+#[test]
+fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
+    for older in [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b1100] {
+        assert_safe(Bounds { older, ..PARTITION });
+    }
+}
+
+#[test]
+#[ignore = "slow: run with --release"]
+fn large_ballots_are_safe_whichever_servers_each_one_counts() {
+    assert_safe(TWO_BALLOTS);
+    RESETS.into_iter().for_each(|bounds| assert_safe(Bounds { older: 0, ..bounds }));
+}
+
+#[test]
+#[ignore = "slow: run with --release"]
+fn any_mix_of_versions_is_safe_in_three_ballots() {
+    (1..=ALL_SERVERS).for_each(|older| assert_safe(Bounds { older, ..THREE_BALLOTS }));
+}
+
+#[test]
+#[ignore = "slow: run with --release"]
+fn three_relaxed_ballots_are_safe_in_any_order() {
+    let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
+    for rounds in orders {
+        assert_safe(Bounds { rounds, may_relax: true, ..THREE_BALLOTS });
+    }
+}
+
+#[test]
+fn catches_ballot_without_electorate() {
+    assert_mutant_caught(&[OLDER_AGENTS], Mutant::OmitsElectorate);
+    assert_mutant_caught(&[PARTITION], Mutant::OmitsElectorate);
+}
+
+#[test]
+fn catches_vote_for_proposer_with_incomplete_electorate() {
+    assert_mutant_caught(&[OLDER_AGENTS], Mutant::VotesDespiteUnknownServers);
+    assert_mutant_caught(&[PARTITION], Mutant::VotesDespiteUnknownServers);
+}
+
+#[test]
+fn catches_proposer_that_counts_servers_only_at_ballot_start() {
+    assert_mutant_caught(&[OLDER_AGENTS], Mutant::FreezesElectorate);
+    assert_mutant_caught(&[PARTITION], Mutant::FreezesElectorate);
+}
+
+#[test]
+fn catches_reset_that_drops_old_id_from_electorate() {
+    assert_mutant_caught(&RESETS, Mutant::ResetDropsOldId);
+}
+
+#[test]
+fn catches_large_ballot_that_proposes_after_n_promises() {
+    assert_mutant_caught(&[PARTITION], Mutant::SmallPromiseQuorum);
+}
+
+#[test]
+fn catches_large_ballot_that_concludes_after_n_accepts() {
+    assert_mutant_caught(&[PARTITION], Mutant::SmallAcceptQuorum);
+}
+
+/// `a` and `b` bootstrap a cluster, which only `a` knows. `c` accepts another configuration in a later ballot with `j`.
+/// Once `c` counts all four servers, the promises of `b`, `c` and `j` report its configuration as the latest.
+#[test]
+fn catches_large_ballot_that_adopts_config_without_all_promises() {
+    assert_mutant_caught(&[THREE_BALLOTS], Mutant::AdoptsWithoutAllPromises);
+}
+
+#[test]
+fn catches_ballot_that_becomes_large_in_phase_two() {
+    assert_mutant_caught(&[PARTITION], Mutant::GrowsWhileAccepting);
+}
+
+fn assert_safe(bounds: Bounds) {
+    let ElectorateCheckResult { states, split_brains, large_ballots, violation } =
+        ElectorateModel::search(bounds);
+    println!("{bounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect");
+    assert_eq!(violation, None, "{bounds:?}");
+    assert!(split_brains > 0, "isolated groups must be able to bootstrap twice, or the search is vacuous");
+    match bounds.older.count_ones() {
+        0 => assert!(large_ballots > 0, "a large ballot must be able to conclude"),
+        1 => {}
+        _ => assert_eq!(large_ballots, 0, "older agents do not vote in a large ballot"),
+    }
+}
+
+fn assert_mutant_caught(models: &[Bounds], mutant: Mutant) {
+    let search =
+        |bounds: &Bounds| ElectorateModel::search(Bounds { mutant: Some(mutant), ..*bounds }).violation;
+    println!("{mutant:?}: {:?}", models.iter().find_map(search).expect("the mutant was not caught"));
+}
