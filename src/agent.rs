@@ -57,7 +57,7 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{QueuedChangeRequest, Reconciler, data_loss},
+    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch},
     retry_join::ProviderPoller,
     servers::Driver,
     signing::NodeKey,
@@ -283,6 +283,8 @@ impl Agent {
             transport::accept(self.streams, self.requests, quotas).await;
             FinishedTask::Other("stream")
         });
+        let removals = removal_watch::watch(self.handle.clone(), self.configuration.clone());
+        tasks.spawn(async move { match removals.await {} });
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;

@@ -9,6 +9,7 @@ pub(crate) mod former_id;
 pub mod keys;
 pub(crate) mod maintenance;
 pub mod notices;
+pub(crate) mod old_data;
 pub mod reachability;
 pub mod rtt;
 pub(crate) mod status;

@@ -11,6 +11,7 @@ mod operator_requests;
 mod pending_joins;
 mod refused_changes;
 mod repair_log;
+pub(crate) mod removal_watch;
 mod replication;
 mod verify_server;
 mod voter_agents;

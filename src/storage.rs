@@ -2,4 +2,5 @@
 
 pub mod api_token;
 pub mod key_file;
+pub(crate) mod removal_record;
 pub mod state_dir;

@@ -12,6 +12,7 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod notices;
+pub(crate) mod old_data;
 pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;

@@ -16,7 +16,7 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, config, discovery, events, info, join_leave, keys, local_server, maintenance, members,
-        metrics, notices, quorum, reachability, rtt, status, ui, voters,
+        metrics, notices, old_data, quorum, reachability, rtt, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -200,6 +200,26 @@ fn keyring_routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the routes that the local server or its launcher uses.
+fn local_server_routes() -> Vec<Route> {
+    vec![
+        put(
+            "/v1/server",
+            "the server reports its id and whether it has data; sent every 10 s as a heartbeat",
+            local_server::put,
+        )
+        .query_params(&["launcher"])
+        .request_body::<api::bootstrap::ServerRequest>()
+        .response_body::<api::bootstrap::Bootstrap>(),
+        get(
+            "/v1/server/old-data",
+            "whether the data of a removed or rolled-back server may be moved aside now, and why",
+            old_data::get,
+        )
+        .response_body::<api::old_data::OldDataVerdict>(),
+    ]
+}
+
 /// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -210,15 +230,8 @@ fn routes() -> Vec<Route> {
     routes.extend(cluster_routes());
     routes.extend(voter_routes());
     routes.extend(maintenance_routes());
+    routes.extend(local_server_routes());
     routes.extend(vec![
-        put(
-            "/v1/server",
-            "the server reports its id and whether it has data; sent every 10 s as a heartbeat",
-            local_server::put,
-        )
-        .query_params(&["launcher"])
-        .request_body::<api::bootstrap::ServerRequest>()
-        .response_body::<api::bootstrap::Bootstrap>(),
         get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
             .response_body::<api::Discovery>()
             .long_poll(),

@@ -4,7 +4,9 @@
 pub(crate) mod built_in_template;
 pub(crate) mod config_file;
 pub(crate) mod config_merge;
+pub(crate) mod data_archive;
 pub(crate) mod data_dir;
+mod data_layout;
 pub(crate) mod error;
 pub(crate) mod setting_origin;
 pub(crate) mod template;

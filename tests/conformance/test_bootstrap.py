@@ -57,6 +57,7 @@ def let_progress_replicate(*hosts):
 )
 def test_reverted_host_is_held_back(new_cluster, kind):
     cluster = new_cluster(kind)
+    cluster.agent_flags = "--replace-failed never"
     first, second, reverted = cluster.bootstrap()
     snapshot(reverted)
     cluster.start_writer().verify()

@@ -290,6 +290,16 @@ impl DocumentedHost {
         });
     }
 
+    /// Waits until `exec` has moved the server's old data aside.
+    #[track_caller]
+    pub(super) fn wait_for_data_moved_aside(&self) {
+        poll_until(TIMEOUT, || {
+            let server = self.agent.get("/v1/self").json()["server"].clone();
+            let is_moved = self.data().join(".chronik-old-data").is_dir() && server["has_state"] == false;
+            if is_moved { Ok(()) } else { Err(server.to_string()) }
+        });
+    }
+
     /// Retries a command on this agent until it succeeds, since the leader's agent may not have learned of a loss yet.
     #[track_caller]
     pub(super) fn command(&self, words: &[&str]) {

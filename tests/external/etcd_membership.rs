@@ -106,7 +106,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// A server restored from a backup lacks the writes that it has acknowledged since.
 #[test]
-fn etcd_restored_from_backup_waits_for_operator() {
+fn etcd_restored_from_backup_does_not_start_on_it() {
     let site = site(&[]);
     let mut hosts = site.bootstrap();
     let backup = |host: &DocumentedHost| host.data().with_extension("backup");
@@ -133,15 +133,14 @@ fn etcd_restored_from_backup_waits_for_operator() {
     hosts[2].kill_server();
     copy(&backup(&hosts[2]), &hosts[2].data());
     hosts[2].exec();
-    hosts[2].wait_for_reason("server_state_old");
-    fs::remove_dir_all(hosts[2].data()).unwrap();
+    hosts[2].wait_for_data_moved_aside();
     hosts[2].wait_for_reason("server_state_lost");
     hosts[0].command(&["voters", "replace", "c", "--yes"]);
     hosts[0].wait_for_voters(&["a", "b", "c"]);
 
     // All servers were restored: the cluster is recovered from one of them.
+    hosts.iter_mut().for_each(DocumentedHost::kill_server);
     for host in &mut hosts[..2] {
-        host.kill_server();
         copy(&backup(host), &host.data());
         host.exec();
         host.wait_for_reason("server_state_old");
@@ -149,8 +148,8 @@ fn etcd_restored_from_backup_waits_for_operator() {
     hosts[2].kill();
     hosts[0].command(&["voters", "recover", "--keep", "a", "--i-will-lose-data", "--yes"]);
     hosts[0].wait_for_voters(&["a"]);
-    fs::remove_dir_all(hosts[1].data()).unwrap();
     hosts[0].wait_for_voters(&["a", "b"]);
+    assert!(hosts[1].data().join(".chronik-old-data").is_dir());
 }
 
 /// The client and peer ports of each etcd both require a certificate signed by its CA.

@@ -154,11 +154,11 @@ fn failed_voter_is_replaced_automatically() {
     println!("the failed voter was replaced {took:?} after it was reported as gone");
     check_writes(writer, &fourth);
 
-    // The old voter returns with its data, and learns that it was removed.
+    // The old voter returns with its data, which is moved aside so that it joins as a new member.
     pairs[2].agent.restart();
     pairs[2].exec_with(&[]);
-    wait_for_reason(&pairs[2], "removed_voter");
-    assert_eq!(voters(&pairs[0]), Ok(["a", "b", "d"].map(str::to_owned).to_vec()));
+    wait_for_voters(&pairs[0], &["a", "b", "c", "d"], TIMEOUT);
+    assert_eq!(fs::read_dir(pairs[2].data().join(".chronik-old-data")).unwrap().count(), 1);
 }
 
 /// A host shuts down gracefully while a fourth is already running as a learner.
@@ -377,14 +377,11 @@ fn one_command_recovers_lost_quorum_and_cluster_regrows() {
     };
     wait_until(&pairs[0].agent, PEEK_DECISION_PATH, alone);
 
-    // The others return with their old data, and rejoin once it is deleted.
+    // The others return with their old data, and rejoin once it has been moved aside.
     for pair in &mut pairs[1..] {
         pair.agent.restart();
         pair.exec_with(&[]);
     }
-    for pair in &mut pairs[1..] {
-        wait_for_reason(pair, "removed_voter");
-        fs::remove_dir_all(pair.data()).unwrap();
-    }
     wait_for_voters(&pairs[0], &["a", "b", "c"], TIMEOUT * 2);
+    assert!(pairs[1..].iter().all(|pair| pair.data().join(".chronik-old-data").is_dir()));
 }

@@ -163,10 +163,11 @@ fn failed_nats_server_is_replaced() {
     assert!(message.starts_with("voter c is gone and not replaced yet"), "{message}");
     hosts[0].wait_for_voters(&["a", "b", "d"]);
 
-    // The old host returns with its data, and is not readmitted.
+    // The old host returns with its data, which is moved aside. It waits, because there are enough voters.
     hosts[2].agent.restart();
     hosts[2].exec();
-    hosts[2].wait_for_reason("removed_voter");
+    hosts[2].wait_for_data_moved_aside();
+    hosts[2].wait_for_reason("enough_voters");
     check_writes(writer, &hosts[0]);
 }
 

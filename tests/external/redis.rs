@@ -99,10 +99,12 @@ fn redis_recovers_from_master_failure_and_disk_loss() {
     hosts[3].exec();
     hosts[1].wait_for_voters(&living);
 
-    // The old master returns with its data, and is not readmitted.
+    // The old master returns with its data, which is moved aside. It waits, because there are enough voters.
     hosts[0].agent.restart();
     hosts[0].exec();
-    hosts[0].wait_for_reason("removed_voter");
+    hosts[0].wait_for_data_moved_aside();
+    hosts[0].wait_for_reason("enough_voters");
+    hosts[0].kill();
 
     // A server loses its disk after every Sentinel has learned of it; any earlier, it would rejoin without a command.
     hosts[1..].iter().for_each(|host| host.wait_for_voters(&living));
@@ -158,13 +160,12 @@ fn one_command_recovers_lost_redis_quorum_and_cluster_regrows() {
     });
     hosts[1].wait_for_voters(&[&kept]);
 
-    // The others return with their old data, and rejoin once it is deleted.
+    // The others return with their old data, and rejoin once it has been moved aside.
     let others: Vec<&str> = ["a", "b", "c"].into_iter().filter(|name| *name != kept).collect();
     for at in [0, 2] {
         hosts[at].agent.restart();
         hosts[at].exec();
-        hosts[at].wait_for_reason("removed_voter");
-        hosts[at].delete_data();
+        hosts[at].wait_for_data_moved_aside();
     }
     // A single server admits no other automatically, because it would be unavailable until the second one runs.
     hosts[1].command(&["voters", "add", others[0], "--yes"]);

@@ -312,7 +312,7 @@ impl LifecycleCluster<'_> {
             }
             // If the agent's state was also restored, only etcd itself can detect a very recent backup.
             let is_behind = self.run.nodes[host].server_log().contains("] is out of range [lastIndex(");
-            if polled.has_reason("removed_voter") || polled.has_reason("server_state_old") || is_behind {
+            if is_behind {
                 self.run.nodes[host].wipe_server();
                 self.run.note(host, "its data directory is emptied");
                 self.commands += 1;

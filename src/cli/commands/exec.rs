@@ -1,6 +1,7 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
 //! process with that command.
 
+mod old_data;
 pub(crate) mod server_config;
 
 use std::{
@@ -35,6 +36,7 @@ use crate::{
         },
     },
 };
+use old_data::{OldDataMover, ServerArgs};
 use server_config::ServerConfigArgs;
 
 pub use crate::servers::launch::error::ExecError;
@@ -171,7 +173,8 @@ async fn start_with_data_dir(
     args: &mut ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<CommandOrOutcome, CliError> {
-    let server_data = configure_from_agent(client, dir, args, waiting).await?;
+    let mut server_data = configure_from_agent(client, dir, args, waiting).await?;
+    let mut mover = OldDataMover::default();
     let mut found = server_data.inspect()?;
     report_server_state(client, &found, false, waiting).await?;
     loop {
@@ -185,8 +188,16 @@ async fn start_with_data_dir(
         if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
             return Ok(Err(unmet));
         }
+        if old_data::finish_move(dir, waiting)? {
+            server_data = configure_from_agent(client, dir, args, waiting).await?;
+        }
         found = server_data.inspect()?;
         let decision = report_server_state(client, &found, false, waiting).await?;
+        let server_args = ServerArgs { command: &args.command, configuration: &args.configuration };
+        if mover.try_move(client, (dir, &server_data, &found), &decision, server_args, waiting).await? {
+            server_data = configure_from_agent(client, dir, args, waiting).await?;
+            continue;
+        }
         if decision["decision"] == "resume"
             && must_wait_for_sync(client, &server_data, &decision, args, waiting).await?
         {
@@ -330,6 +341,7 @@ async fn configure_from_agent(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<DataDir, CliError> {
     let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
+    old_data::finish_move(dir, waiting)?;
     // Treat a server kind that only a newer agent knows as having no driver.
     let server = info.config.server.and_then(|server| server.parse::<ServerFlag>().ok());
     let tls = TlsFiles {

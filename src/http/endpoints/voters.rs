@@ -32,6 +32,7 @@ use crate::{
     node::{NodeId, NodeName},
     servers::{LocalServerState, PolledServerStatus, ServerHealth},
     snapshot::Snapshot,
+    storage::removal_record,
 };
 
 const RECOVER_BODY_HINT: &str =
@@ -160,6 +161,8 @@ async fn forward_change_request(
 ) -> Result<Response, Problem> {
     let (leader, name) = find_leader_agent(api, &api.handle.snapshot())?;
     let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
+    let me = api.handle.snapshot().about.id;
+    let removes_local_server = operation == ChangeOperation::Remove && node == me.to_string();
     let response = api.handle.wish(leader, (operation, node), request.ticket);
     let timed_out = |_| {
         let detail = format!(
@@ -170,6 +173,10 @@ async fn forward_change_request(
     };
     let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
         timeout(LEADER_RESPONSE_TIMEOUT, response).await.map_err(timed_out)??;
+    // After `leave --for-good`, the agent may stop before it sees the new voter list.
+    if removes_local_server && verdict == ChangeResultKind::Made {
+        removal_record::write(&api.shared.configuration.now().config);
+    }
     let verdict = match verdict {
         ChangeResultKind::Done => VoterChangeStatus::Done,
         ChangeResultKind::Plan => VoterChangeStatus::Plan,

@@ -63,6 +63,12 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             Command("maintenance on --for 25h", &["maintenance on --for 30m"]),
         ),
         ("maintenance mode needs a tag", Test("maintenance_mode_needs_room_for_its_tag")),
+        // Moving old data aside.
+        ("MiB available there", None),
+        (
+            "or delete the copies that you do not need",
+            Test("each_move_waits_twice_as_long_and_keeps_earlier_copies"),
+        ),
         // Individual flags.
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),

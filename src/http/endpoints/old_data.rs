@@ -1,0 +1,134 @@
+//! Handles `GET /v1/server/old-data`, which asks the voters' agents whether the cluster can do without the data of a
+//! removed or rolled-back local server. It changes nothing; `exec` moves the data.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use axum::{extract::State, http::Uri, response::Response};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+
+use crate::{
+    api::old_data::OldDataVerdict,
+    bootstrap::{Cluster, Reason},
+    handle::Stopped,
+    http::{
+        request::query::Query,
+        response::{
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    membership::Member,
+    membership_rpc::{ChangeOperation, ChangeResultKind, ReportedServerState},
+    node::NodeId,
+    servers::{
+        LocalServerState,
+        old_data::{Evidence, LeaderEvidence, OldData},
+    },
+    snapshot::Snapshot,
+    storage::removal_record,
+};
+
+/// The time allowed for the leader's agent to poll its server and check the members.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    Query::parse(&uri, &[])?;
+    let snapshot = api.handle.snapshot();
+    let verdict = match check_local_state(&api, &snapshot) {
+        Ok((data, cluster)) => {
+            let verdict = collect_evidence(&api, &snapshot, data, cluster).await?.check();
+            // The local state may have changed while the other agents were asked.
+            check_local_state(&api, &api.handle.snapshot()).and(verdict)
+        }
+        Err(why) => Err(why),
+    };
+    Ok(ok_response(json(&OldDataVerdict {
+        server_id: snapshot.founding.server.as_ref().map(|server| server.report.server_id.to_string()),
+        may_move: verdict.is_ok(),
+        message: verdict.unwrap_or_else(|why| why),
+    })))
+}
+
+/// Checks the conditions that need no other agent. Data of a foreign or given-up cluster has other reason codes.
+fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, &'a Cluster), String> {
+    let active = api.shared.configuration.now();
+    let config = &*active.config;
+    let status = &snapshot.founding;
+    let Some(driver) = &api.shared.driver else { return Err("the agent has no --server".to_owned()) };
+    let cluster = status.cluster.as_ref().filter(|cluster| cluster.established);
+    let (data, cluster) = match (status.decision.reasons(), cluster) {
+        ([Reason::RemovedVoter { .. }], Some(cluster)) => (OldData::Removed, cluster),
+        ([Reason::ServerBehind { known, .. }], Some(cluster)) => {
+            (OldData::RolledBack { reached: driver.kind().facts().data.map(|_| *known) }, cluster)
+        }
+        _ => return Err("the server is neither removed nor rolled back".to_owned()),
+    };
+    let obstacles = [
+        (config.encrypt_key_file.is_none(), "the agent has no --encrypt-key-file"),
+        (config.replace_failed.0.is_none(), "--replace-failed is never"),
+        (status.fault.is_some(), "the agent cannot use its state directory"),
+        (removal_record::is_in_effect(config), "the server was removed on request while it was running"),
+        (
+            api.handle.server_health.borrow().state != LocalServerState::Down,
+            "a server may still be running on it",
+        ),
+    ];
+    obstacles
+        .iter()
+        .find(|(applies, _)| *applies)
+        .map_or(Ok((data, cluster)), |(_, why)| Err((*why).to_owned()))
+}
+
+async fn collect_evidence(
+    api: &Api,
+    snapshot: &Snapshot,
+    data: OldData,
+    cluster: &Cluster,
+) -> Result<Evidence, Stopped> {
+    let is_peer = |member: &&Member| member.id != snapshot.about.id && cluster.has_voter(member.id);
+    let peers: Vec<&Member> = snapshot.membership.active().filter(is_peer).collect();
+    let ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
+    let leader = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &ids, snapshot.about.id)).await;
+    let reports = api.handle.survey_ways(ids).await?;
+    let holds_data = |id: NodeId| snapshot.founding.holders.values().any(|holder| *holder == id);
+    let is_running = |peer: &&&Member| {
+        let has_index = reports.values().any(|it| it.applied.is_some());
+        reports.get(&peer.id).is_some_and(|report| {
+            // Not every kind of server has a log index, which an agent reports only while its server responds.
+            let is_up =
+                if has_index { report.applied.is_some() } else { peer.founding.server_up == Some(true) };
+            report.server == ReportedServerState::Begun && is_up && holds_data(peer.id)
+        })
+    };
+    let leader = leader.ok().flatten().and_then(|(id, lists_server)| {
+        Some(LeaderEvidence {
+            name: peers.iter().find(|peer| peer.id == id)?.name.to_string(),
+            is_same_cluster: holds_data(id),
+            lists_server,
+            applied: reports.get(&id)?.applied,
+        })
+    });
+    let running = peers.iter().filter(is_running).map(|peer| peer.name.to_string()).collect();
+    Ok(Evidence { data, leader, voters: cluster.voters.len(), running })
+}
+
+/// Asks each agent to plan the local server's removal, which changes nothing. Only the leader's agent does so, and only
+/// if the quorum would survive. Returns that agent, and whether the server is still a member.
+async fn ask_leader(api: &Api, agents: &BTreeSet<NodeId>, me: NodeId) -> Option<(NodeId, bool)> {
+    let ask = |agent: NodeId| async move {
+        let response = api.handle.wish(agent, (ChangeOperation::Remove, me.to_string()), None).await.ok()?;
+        match response.verdict {
+            ChangeResultKind::Done => Some((agent, false)),
+            ChangeResultKind::Plan => Some((agent, true)),
+            ChangeResultKind::Made | ChangeResultKind::Waits | ChangeResultKind::Refused => None,
+        }
+    };
+    let mut responses: FuturesUnordered<_> = agents.iter().copied().map(ask).collect();
+    while let Some(response) = responses.next().await {
+        if response.is_some() {
+            return response;
+        }
+    }
+    None
+}

@@ -1,0 +1,218 @@
+//! Moves a server's old data aside, into a new subdirectory of `.chronik-old-data`. Nothing is deleted or overwritten.
+//!
+//! The archive is inside the directory that holds the data, so every move is a rename, even on a mount point. The
+//! renames are first written to a journal, which `exec` completes before it looks at the directory again.
+
+mod open_files;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use rustix::fs::statvfs;
+use serde::{Deserialize, Serialize};
+
+use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir};
+use crate::os::atomic_file;
+
+/// The file in the data directory's archive that lists the renames of an unfinished move.
+const JOURNAL_FILE: &str = "moving.json";
+const JOURNAL_MODE: u32 = 0o600;
+/// The time from the first move until the second is allowed. It doubles with each copy, so a loop that runs for a year
+/// leaves about twenty.
+const FIRST_BACKOFF: Duration = Duration::from_secs(60);
+/// The free space needed, as a multiple of the old data's size: the new data, and a snapshot in transit.
+const SPACE_FACTOR: u64 = 2;
+
+/// The files and directories that make up a server's data.
+#[derive(Debug)]
+pub(crate) struct DataEntries {
+    /// The data directory.
+    pub(super) dir: PathBuf,
+    /// The entries to move, each with the directory in whose archive it goes.
+    pub(super) moved: Vec<(PathBuf, PathBuf)>,
+    /// Configuration files in `dir` that stay, and are also copied because the next start rewrites them.
+    pub(super) copied: Vec<PathBuf>,
+}
+
+/// One step of a move.
+#[derive(Debug, Serialize, Deserialize)]
+struct Rename {
+    from: PathBuf,
+    to: PathBuf,
+}
+
+impl DataEntries {
+    /// Moves the data aside, and returns the directories that now hold it. `needed` lists paths that must stay usable.
+    ///
+    /// # Errors
+    /// Fails with the reason why the data cannot be moved now. A move that has begun is left to [`finish_move`].
+    pub(crate) fn move_aside(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+        let _lock = lock(&self.dir)?;
+        let copies = self.begin(needed, now)?;
+        replay_journal(&self.dir)?;
+        Ok(copies)
+    }
+
+    /// Checks the preconditions, creates the copies' directories and writes the journal.
+    fn begin(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+        if journal_path(&self.dir).exists() || self.moved.is_empty() {
+            return Err(io::Error::other("another process is moving it"));
+        }
+        check_backoff(&self.dir.join(ARCHIVE_DIR), now)?;
+        self.check_movable(needed)?;
+        let name = humantime::format_rfc3339_seconds(now).to_string();
+        let copy_in = |root: &Path| root.join(ARCHIVE_DIR).join(&name);
+        let target = |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
+        let renames =
+            self.moved.iter().map(|(root, from)| Rename { from: from.clone(), to: target(root, from) });
+        let renames: Vec<Rename> = renames.collect();
+        if let Some(taken) = renames.iter().find(|rename| exists(&rename.to)) {
+            return Err(io::Error::other(format!("{} already exists", taken.to.display())));
+        }
+        let journal = serde_json::to_vec(&renames)?;
+        create_durable_dir(&copy_in(&self.dir))?;
+        for rename in &renames {
+            create_durable_dir(parent_dir(&rename.to))?;
+        }
+        for file in &self.copied {
+            let copy = target(&self.dir, file);
+            create_durable_dir(parent_dir(&copy))?;
+            atomic_file::replace(&copy, &fs::read(file)?, fs::metadata(file)?.mode() & 0o777)?;
+        }
+        atomic_file::replace(&journal_path(&self.dir), &journal, JOURNAL_MODE)?;
+        Ok(self.moved.iter().map(|(root, _)| copy_in(root)).collect())
+    }
+
+    /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
+    fn check_movable(&self, needed: &[PathBuf]) -> io::Result<()> {
+        let needed: Vec<PathBuf> = needed.iter().filter_map(|path| fs::canonicalize(path).ok()).collect();
+        let mut sizes = Vec::new();
+        for (root, entry) in &self.moved {
+            let device = fs::metadata(root)?.dev();
+            if entry.is_symlink() && entry.is_dir() || fs::symlink_metadata(entry)?.dev() != device {
+                let entry = entry.display();
+                return Err(io::Error::other(format!("{entry} is a mount point or a link to a directory")));
+            }
+            if let Some(path) = needed.iter().find(|path| path.starts_with(entry)) {
+                return Err(io::Error::other(format!("{} would move with it", path.display())));
+            }
+            let files = list_files(entry)?;
+            open_files::check_unused(&files)?;
+            sizes.push((root, device, files.iter().map(|(_, file)| file.blocks() * 512).sum::<u64>()));
+        }
+        for (root, device, _) in &sizes {
+            let size: u64 = sizes.iter().filter(|(_, other, _)| other == device).map(|(.., size)| size).sum();
+            let (space, wanted) = (statvfs(*root)?, size.saturating_mul(SPACE_FACTOR));
+            if space.f_bavail.saturating_mul(space.f_frsize) < wanted {
+                let (root, wanted) = (root.display(), wanted.div_ceil(1 << 20));
+                return Err(io::Error::other(format!(
+                    "there is no room for a second copy in {root}: make {wanted} MiB available there"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Completes an interrupted move of the data in `dir`. Returns true if there was one.
+///
+/// # Errors
+/// Fails if the move cannot be completed, in which case no server may start on `dir`.
+pub(crate) fn finish_move(dir: &Path) -> io::Result<bool> {
+    // An archive that this user cannot read may hide a journal, so only a missing one counts as none.
+    match fs::symlink_metadata(journal_path(dir)) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
+        Err(_) if !exists(&dir.join(ARCHIVE_DIR)) => Ok(false),
+        Err(error) => Err(error),
+        Ok(_) => lock(dir).and_then(|_lock| replay_journal(dir)).map(|()| true),
+    }
+}
+
+fn replay_journal(dir: &Path) -> io::Result<()> {
+    let journal = journal_path(dir);
+    let renames: Vec<Rename> = serde_json::from_slice(&fs::read(&journal)?)?;
+    for Rename { from, to } in &renames {
+        let step = || {
+            if !exists(to) {
+                open_files::check_unused(&list_files(from)?)?;
+                fs::rename(from, to)?;
+            }
+            sync_dir(parent_dir(to)).and_then(|()| sync_dir(parent_dir(from)))
+        };
+        step().map_err(|error| io::Error::other(format!("cannot move {} ({error})", from.display())))?;
+    }
+    fs::remove_file(&journal)?;
+    sync_dir(parent_dir(&journal))
+}
+
+/// Fails if the newest copy in `archive` is too recent for another.
+fn check_backoff(archive: &Path, now: SystemTime) -> io::Result<()> {
+    if !exists(archive) {
+        return Ok(());
+    }
+    let names = fs::read_dir(archive)?.flatten().map(|entry| entry.file_name());
+    let times: Vec<_> = names.filter_map(|name| humantime::parse_rfc3339(name.to_str()?).ok()).collect();
+    let Some(newest) = times.iter().max() else { return Ok(()) };
+    let due = *newest + FIRST_BACKOFF * (1 << (times.len() - 1).min(20));
+    if now >= due {
+        return Ok(());
+    }
+    let (archive, due) = (archive.display(), humantime::format_rfc3339_seconds(due));
+    Err(io::Error::other(format!(
+        "data was moved to {archive} recently: wait until {due}, or delete the copies that you do not need"
+    )))
+}
+
+/// Lists everything at or below `path` other than directories, without following links.
+fn list_files(path: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
+    let (mut files, mut pending) = (Vec::new(), vec![path.to_owned()]);
+    while let Some(path) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        } else {
+            files.push((path, metadata));
+        }
+    }
+    Ok(files)
+}
+
+/// Locks `dir` against another `exec` until the returned file is closed.
+fn lock(dir: &Path) -> io::Result<File> {
+    let file = File::open(dir)?;
+    file.try_lock().map_err(|error| io::Error::other(format!("cannot lock {} ({error})", dir.display())))?;
+    Ok(file)
+}
+
+fn create_durable_dir(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    create_durable_dir(parent_dir(dir))?;
+    create_dir_inheriting_owner(dir)?;
+    sync_dir(parent_dir(dir))
+}
+
+fn journal_path(dir: &Path) -> PathBuf {
+    dir.join(ARCHIVE_DIR).join(JOURNAL_FILE)
+}
+
+fn exists(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok()
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}

@@ -1,0 +1,48 @@
+//! Records that the local server was removed from its cluster while it was running. Such a removal is deliberate, so
+//! the server does not rejoin automatically. The record is a file of its own, which earlier versions ignore.
+
+use std::{fs, io, path::PathBuf};
+
+use crate::{admission::VoterCount, config::Config, os::atomic_file};
+
+/// The file in the state directory. It holds the value of `--voters` at the time, or `null`.
+const FILE: &str = "removed.json";
+const MODE: u32 = 0o600;
+
+fn path(config: &Config) -> PathBuf {
+    config.state_dir.join(FILE)
+}
+
+/// Records the removal, and logs the result.
+pub(crate) fn write(config: &Config) {
+    let voters = serde_json::json!(config.voters.map(VoterCount::get)).to_string();
+    match atomic_file::replace(&path(config), voters.as_bytes(), MODE) {
+        Ok(()) => {
+            tracing::info!("the local server was removed while running, and will not rejoin automatically")
+        }
+        Err(error) => tracing::warn!(%error, "cannot record that the local server was removed while running"),
+    }
+}
+
+/// Returns true if a removal is recorded.
+pub(crate) fn exists(config: &Config) -> bool {
+    path(config).exists()
+}
+
+/// Returns true if a recorded removal keeps the server out of the cluster. Raising `--voters` afterwards asks for more
+/// servers, and so ends that.
+pub(crate) fn is_in_effect(config: &Config) -> bool {
+    match fs::read_to_string(path(config)) {
+        Ok(text) => {
+            text.parse().ok().is_none_or(|before: usize| config.voters.map(VoterCount::get) <= Some(before))
+        }
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
+}
+
+/// Deletes the record, once the server is a member again.
+pub(crate) fn clear(config: &Config) {
+    if let Err(error) = fs::remove_file(path(config)) {
+        tracing::debug!(%error, "cannot delete the record of the local server's removal");
+    }
+}
