@@ -11,8 +11,9 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::cbor;
-use crate::node::{Endpoints, NodeId, NodeName};
+use crate::node::{ClusterName, Endpoints, NodeId, NodeName};
 use initial_config::{ClusterId, Founder, InitialConfig};
+use server_id::ServerId;
 
 /// The known state of a cluster, derived from its initial configuration and its servers' reports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
@@ -137,6 +138,21 @@ impl Cluster {
     /// Creates a cluster that the agents did not bootstrap and know only from a server's report.
     pub(super) fn reported(id: ClusterId) -> Self {
         Self { id, founding: None, voters: Vec::new(), config_index: 0, established: true }
+    }
+}
+
+/// The only kind of server whose data names its cluster and its members, and that can start from the data alone.
+const SELF_DESCRIBING_KIND: &str = "etcd";
+
+impl ClusterId {
+    /// Derives the id under which agents adopt the cluster whose data the server `server_id` holds. Returns `None` if
+    /// the server id does not name a cluster.
+    pub fn of_server_data(name: &ClusterName, server_id: &ServerId) -> Option<Self> {
+        let server_id = server_id.to_string();
+        let (kind, identity) = server_id.split_once(':')?;
+        let (group, _member) = identity.split_once('/')?;
+        let names_cluster = kind == SELF_DESCRIBING_KIND && u64::from_str_radix(group, 16).is_ok();
+        names_cluster.then(|| Self::adopted_group(name, kind, group))
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission_status;
 pub(crate) mod cluster_selection;
+pub(crate) mod data_identity;
 pub(crate) mod empty_data_check;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
@@ -178,7 +179,8 @@ impl DecisionContext<'_> {
         let started = saved
             .notes
             .as_ref()
-            .filter(|history| history.may_have_started() && history.cluster_id != cluster.id);
+            .filter(|history| history.may_have_started() && history.cluster_id != cluster.id)
+            .filter(|_| !data_identity::proves(inputs, cluster.id));
         // A cluster is given up by an operator directive, or by an override that this node has accepted.
         let operator = cluster.founding.as_ref().and_then(InitialConfig::operator);
         let given_up = |id: &ClusterId| {
@@ -261,7 +263,8 @@ impl DecisionContext<'_> {
             let is_held_back =
                 if holds_data { was_voter } else { inputs.config().entry != ServerJoinMethod::Free };
             return if holds_data && group.voters.is_empty() {
-                Decision::Resume(group)
+                data_identity::group_from_data(saved, inputs, self.active, cluster, group)
+                    .map_or_else(|reason| Decision::Wait { reasons: vec![reason] }, Decision::Resume)
             } else if holds_data && history.is_some_and(|history| history.newcomer) {
                 Decision::Join(group)
             } else if let Some(reason) = self.admission_wait_reason(cluster.id, is_held_back) {

@@ -7,7 +7,7 @@ use super::{
     cluster::{Cluster, initial_config::ClusterId},
     config::Config,
     decision::{
-        DecisionOutcome, admission_status::AdmissionStatus, cluster_selection,
+        DecisionOutcome, admission_status::AdmissionStatus, cluster_selection, data_identity,
         empty_data_check::EmptyDataRequests, inputs::EmptyDataCheckStatus, reason::Reason,
     },
     incompatible_peers::ProtocolCheckResults,
@@ -255,6 +255,7 @@ impl Bootstrap {
         self.timers.clear_deadline();
         departed_node_checks::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
+        data_identity::identify(self.paxos.record(), &mut self.inputs);
         let active = self.paxos.record().active_clusters();
         let state = self.paxos.replicated_state();
         let mut settled = active.settled_ids();
@@ -274,6 +275,7 @@ impl Bootstrap {
             let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
             let preconditions =
                 id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, self.paxos.record());
+            data_identity::claim(self.paxos.record(), &mut self.inputs, &preconditions.reasons);
             let Self { inputs, paxos, timers, outbox, .. } = self;
             Proposer { inputs, paxos, timers, outbox, now }.drive(preconditions)
         };

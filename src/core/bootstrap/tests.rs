@@ -3,6 +3,7 @@
 
 mod ballots;
 mod clusters;
+mod data_identity;
 mod directives;
 mod forgery;
 mod overrides;

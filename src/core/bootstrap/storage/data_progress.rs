@@ -3,7 +3,7 @@
 use super::start_history::StartHistory;
 use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
-    decision::{inputs::DecisionInputs, instruction::Decision},
+    decision::{data_identity, inputs::DecisionInputs, instruction::Decision},
     paxos::instance::PaxosInstance,
     replicated::signed_server_report::ServerDataClaim,
     server_report::ServerReport,
@@ -44,7 +44,8 @@ pub(crate) fn record_server_data(
     let is_of_other = |history: &StartHistory| {
         history.may_have_started() && selected.is_some_and(|selected| selected != history.cluster_id)
     };
-    if !is_empty && record.notes.as_ref().is_some_and(is_of_other) {
+    let is_proven = selected.is_some_and(|id| data_identity::proves(inputs, id));
+    if !is_empty && !is_proven && record.notes.as_ref().is_some_and(is_of_other) {
         return false;
     }
     let me = record.node_id();

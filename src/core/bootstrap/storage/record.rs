@@ -220,7 +220,33 @@ impl BootstrapRecord {
 
     /// Computes the clusters that are active from this node's perspective.
     pub(crate) fn active_clusters(&self) -> ActiveClusters<'_> {
-        ActiveClusters::compute(self.authority(), self.local_server_cluster())
+        let mut active = ActiveClusters::compute(self.authority(), self.local_server_cluster());
+        if active.clusters.len() > 1 {
+            // Agents that lost their state may have resumed a cluster under a second id.
+            let aliases = self.aliases(&active);
+            active.clusters.retain(|id, _| !aliases.contains_key(id));
+        }
+        active
+    }
+
+    /// Pairs cluster ids derived from server data with the active clusters under which agents have published that data.
+    pub(crate) fn published_ids(&self, active: &ActiveClusters<'_>) -> Vec<(ClusterId, ClusterId)> {
+        let Some(name) = &self.cluster_name else { return Vec::new() };
+        let claims = self.knowledge.reports.values().filter_map(|report| report.holds.as_ref());
+        let claims = claims.map(|claim| (&claim.server_id, claim.cluster_id));
+        let own =
+            self.notes.iter().filter_map(|it| Some((&it.last_start.as_ref()?.server_id, it.cluster_id)));
+        let known = claims.chain(own).filter(|(_, id)| active.clusters.contains_key(id));
+        known.filter_map(|(server, id)| Some((ClusterId::of_server_data(name, server)?, id))).collect()
+    }
+
+    /// Maps the derived id of each cluster that the agents bootstrapped to its original id. Empty without a gossip key,
+    /// because any host could then publish such a link.
+    pub(crate) fn aliases(&self, active: &ActiveClusters<'_>) -> BTreeMap<ClusterId, ClusterId> {
+        let is_alias = |(_, id): &(ClusterId, ClusterId)| {
+            self.words == DirectiveScope::Everywhere && self.knowledge.foundings.contains_key(id)
+        };
+        self.published_ids(active).into_iter().filter(is_alias).collect()
     }
 
     /// Returns true if the initial configuration `id` is not stored yet and there is room for it. The configuration
