@@ -59,12 +59,12 @@ use crate::{
     },
     reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch},
     retry_join::ProviderPoller,
-    servers::Driver,
+    servers::{Driver, Recovery},
     signing::NodeKey,
     snapshot::{AgentStartupInfo, Clock, Snapshot},
     storage::{
         api_token::Token,
-        state_dir::{StateDir, StateError},
+        state_dir::{StateDir, StateError, recovery},
     },
     string_enum::StringEnum as _,
     wire::KeyChange,
@@ -215,6 +215,7 @@ impl Agent {
             log_unusable_state(&error);
             machine.handle_fault(error.reason(), started.instant);
         }
+        restore_recovery(&mut machine, &state, driver.as_ref().map(|(driver, _)| &**driver), started);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
@@ -335,6 +336,15 @@ async fn monitor_servers(reconciler: Option<Reconciler>, handle: Handle) -> Fini
         None => data_loss::watch(handle).await.unwrap_or_default(),
     }
     FinishedTask::Other("server")
+}
+
+/// Continues a `voters recover` request from before the restart, if it takes effect at the server's next start.
+fn restore_recovery(machine: &mut Machine, state: &StateDir, driver: Option<&dyn Driver>, started: Clock) {
+    let needs_start = driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
+    if let Some((request, has_expired)) = recovery::load(state, started.wall).filter(|_| needs_start) {
+        machine.bootstrap().restore_recovery(request, has_expired, started.instant);
+        machine.finish_input(started.instant);
+    }
 }
 
 /// A task that has ended.

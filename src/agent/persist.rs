@@ -2,19 +2,19 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use tokio::task::JoinSet;
 
 use super::pending_replies::PendingReplies;
 use crate::{
-    bootstrap::{NodeRecord, ResetRefused},
+    bootstrap::{NodeRecord, RecoveryRequest, ResetRefused},
     handle::{HandleError, Reply, Unwritten},
     machine::{Machine, Save},
     node::NodeId,
     snapshot::StateWriteStats,
-    storage::state_dir::StateDir,
+    storage::state_dir::{StateDir, recovery},
 };
 
 /// Delay before a failed write of the state file is retried. It is short enough that the agent recovers soon after an
@@ -99,7 +99,7 @@ impl StatePersister {
     pub(super) fn start_next_write(&mut self, machine: &mut Machine, now: Instant) -> bool {
         if self.is_idle() {
             let Some(write) = self.next_write(machine, now) else { return false };
-            self.spawn_write(write);
+            self.spawn_write(write, machine.pending_recovery());
         }
         true
     }
@@ -152,7 +152,7 @@ impl StatePersister {
         again.or_else(|| machine.poll_save().map(Box::new)).map(StateWrite::Save)
     }
 
-    fn spawn_write(&mut self, write: StateWrite) {
+    fn spawn_write(&mut self, write: StateWrite, request: Option<RecoveryRequest>) {
         let state = self.state.clone();
         self.in_flight.spawn(async move {
             let record = match &write {
@@ -160,7 +160,12 @@ impl StatePersister {
                 StateWrite::PendingReset(next) => next.record.clone(),
             };
             let began = now();
-            let written = tokio::task::spawn_blocking(move || state.keep_node(&record)).await;
+            let written = tokio::task::spawn_blocking(move || {
+                // The request goes first, because it has no effect without the record that it belongs to.
+                recovery::store(&state, request, wall_clock())?;
+                state.keep_node(&record)
+            })
+            .await;
             let result = match written {
                 Ok(result) => result.map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
@@ -220,4 +225,9 @@ impl StatePersister {
 #[expect(clippy::disallowed_methods, reason = "write latency is measured outside the core")]
 fn now() -> Instant {
     Instant::now()
+}
+
+#[expect(clippy::disallowed_methods, reason = "a stored request expires by the wall clock")]
+fn wall_clock() -> SystemTime {
+    SystemTime::now()
 }

@@ -64,6 +64,7 @@ pub use decision::reason::list_format::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
 pub use decision::reason::{Reason, ReasonEntry};
+pub use decision::recovery::RecoveryRequest;
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
     ReplicatedStateResponse,

@@ -473,6 +473,11 @@ impl Machine {
         self.bootstrap.is_durable()
     }
 
+    /// Returns the recovery request to store before the next record; see [`Bootstrap::pending_recovery`].
+    pub fn pending_recovery(&self) -> Option<bootstrap::RecoveryRequest> {
+        self.bootstrap.pending_recovery()
+    }
+
     /// Returns the next record to persist. If [`Self::awaits_save`] is true, it must be written before anything else is
     /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
     pub fn poll_save(&mut self) -> Option<Save> {

@@ -12,6 +12,7 @@ pub(crate) mod fuzzing;
 mod legacy;
 mod migration;
 mod permissions;
+pub(crate) mod recovery;
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},

@@ -48,3 +48,56 @@ def test_majority_resumes_and_returns_to_the_original_id(new_cluster):
     eventually(lambda: all(cluster_id(host) == original and not host.reasons() for host in cluster.hosts))
     cluster.wait_for_voters()
     writer.verify()
+
+
+def request_recovery(survivor):
+    recover = f"chronik-agent voters recover --keep {survivor.name} --yes --i-will-lose-data --timeout 1s"
+    eventually(lambda: survivor.run(recover).returncode in (0, 3))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["etcd", "zookeeper"])
+def test_recovery_survives_a_reboot_and_happens_once(new_cluster, kind):
+    cluster = new_cluster(kind)
+    survivor, *others = cluster.bootstrap()
+    writer = cluster.start_writer()
+    writer.verify()
+    for host in others:
+        host.destroy()
+    request_recovery(survivor)
+    survivor.kill()
+    stored = survivor.path("/var/lib/chronik-agent/recovery.json")
+    request = stored.read_bytes()
+    survivor.start()
+    cluster.wait_for_voters()
+    eventually(lambda: not stored.exists())
+
+    if kind == "etcd":
+        cluster.add_host().start()
+        cluster.add_host().start()
+        cluster.wait_for_voters()
+    survivor.kill()
+    stored.write_bytes(request)
+    survivor.start()
+    cluster.wait_for_voters()
+    assert survivor.log("agent").count("continuing the recovery") == 1
+    writer.verify()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["etcd", "zookeeper"])
+def test_recovery_is_cancelled_when_the_majority_returns(new_cluster, kind):
+    cluster = new_cluster(kind)
+    cluster.agent_flags = ""
+    survivor, *others = cluster.bootstrap()
+    for host in others:
+        host.kill()
+    request_recovery(survivor)
+    survivor.kill()
+    for host in others:
+        host.start()
+    writer = cluster.start_writer()
+    survivor.start()
+    cluster.wait_for_voters()
+    writer.verify()
+    assert "the recovery is cancelled" in survivor.log("agent")

@@ -8,6 +8,7 @@ pub(crate) mod empty_data_check;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
 pub(crate) mod reason;
+pub(crate) mod recovery;
 pub(crate) mod rollback_guard;
 
 use std::collections::{BTreeMap, BTreeSet};

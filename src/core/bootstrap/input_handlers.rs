@@ -7,8 +7,14 @@ use super::{
     cluster::{Cluster, initial_config::ClusterId},
     config::Config,
     decision::{
-        DecisionOutcome, admission_status::AdmissionStatus, cluster_selection, data_identity,
-        empty_data_check::EmptyDataRequests, inputs::EmptyDataCheckStatus, reason::Reason,
+        DecisionOutcome,
+        admission_status::AdmissionStatus,
+        cluster_selection, data_identity,
+        empty_data_check::EmptyDataRequests,
+        inputs::EmptyDataCheckStatus,
+        instruction::Decision,
+        reason::Reason,
+        recovery::{self, PendingRecovery, RecoveryRequest},
     },
     incompatible_peers::ProtocolCheckResults,
     legacy::id_replacement,
@@ -207,7 +213,7 @@ impl Bootstrap {
             group.index = kept.map_or_else(next, |before| before.index);
         }
         let group = id_replacement::keep_voters(group, record);
-        self.inputs.set_recovering_cluster(None);
+        self.inputs.set_recovery(None);
         // A server that was told to initialise and now reports its cluster must have been started.
         if record.start_history(reported).is_some_and(StartHistory::may_have_started) {
             self.record_server_started(reported, false);
@@ -245,14 +251,93 @@ impl Bootstrap {
             adopt: true,
         };
         self.apply_established_report(&report)?;
-        self.inputs.set_recovering_cluster(Some(cluster_id));
+        self.begin_recovery(cluster_id);
         self.finish_input(now);
         Ok(())
+    }
+
+    /// Returns the recovery that the local server has yet to carry out. To make it survive a restart, store it before
+    /// each record from [`Self::poll_save`], and pass it to [`Self::restore_recovery`].
+    pub fn pending_recovery(&self) -> Option<RecoveryRequest> {
+        self.inputs.recovery().map(|pending| pending.request)
+    }
+
+    /// Continues a recovery that was requested before the agent restarted, or cancels it if it `has_expired`. Does
+    /// nothing if it was already carried out or superseded.
+    pub fn restore_recovery(&mut self, request: RecoveryRequest, has_expired: bool, now: Instant) {
+        if !request.is_current(self.paxos.record()) {
+            return;
+        }
+        if has_expired {
+            self.cancel_recovery(request, "the request has expired");
+        } else {
+            tracing::info!(cluster = %request.cluster_id, "continuing the recovery that was requested before the restart");
+            let held_until = Some(now + self.inputs.config().timing.patience);
+            self.inputs.set_recovery(Some(PendingRecovery { request, held_until }));
+        }
+        self.finish_input(now);
+    }
+
+    /// Starts the recovery whose voter list this node has just published.
+    fn begin_recovery(&mut self, cluster_id: ClusterId) {
+        let record = self.paxos.record();
+        let request = RecoveryRequest {
+            node_id: record.node_id(),
+            cluster_id,
+            generation: record.authority().newest_generation(cluster_id).number,
+            report_number: record.knowledge.last_report_number(record.node_id()),
+            reported_index: recovery::reported_index(record, cluster_id),
+        };
+        self.inputs.set_recovery(Some(PendingRecovery { request, held_until: None }));
+    }
+
+    /// Ends the pending recovery if it no longer applies, and releases the server when its hold has passed.
+    fn review_recovery(&mut self, now: Instant) {
+        let Some(PendingRecovery { request, held_until }) = self.inputs.recovery() else { return };
+        let record = self.paxos.record();
+        let is_superseded =
+            record.authority().newest_generation(request.cluster_id).number > request.generation;
+        if is_superseded || !request.is_current(record) {
+            self.inputs.set_recovery(None);
+        } else if request.has_majority_returned(record) {
+            self.cancel_recovery(request, "another voter has reported a leader since the request");
+        } else {
+            let held_until = held_until.filter(|until| now < *until);
+            self.timers.wake_at(held_until);
+            self.inputs.set_recovery(Some(PendingRecovery { request, held_until }));
+        }
+    }
+
+    /// Replaces a decision that would start the server with `wait`, while a restored recovery is held back.
+    fn hold_recovery(&mut self) {
+        let is_held = self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some());
+        if is_held && self.outcome.decision.group().is_some() {
+            let reason = Reason::NotAdmitted {
+                why: "a recovery was requested before this agent restarted, and the majority may have returned since"
+                    .into(),
+                remedy: "nothing to do, the other agents are being consulted".into(),
+            };
+            self.outcome.decision = Decision::Wait { reasons: vec![reason] };
+            self.outcome.warnings.clear();
+        }
+    }
+
+    /// Withdraws the request's voter list, so that the other servers no longer count as removed.
+    fn cancel_recovery(&mut self, request: RecoveryRequest, cause: &str) {
+        tracing::warn!(
+            cluster = %request.cluster_id, cause, requested_at_index = request.reported_index,
+            index = recovery::reported_index(self.paxos.record(), request.cluster_id),
+            "the recovery is cancelled, and the previous voters are kept"
+        );
+        self.inputs.set_recovery(None);
+        self.paxos.update_report(|own| own.group = None);
+        self.broadcast_state();
     }
 
     /// Runs after every input: synchronises with peers, advances the ballot and recomputes the decision.
     pub(super) fn finish_input(&mut self, now: Instant) {
         self.timers.clear_deadline();
+        self.review_recovery(now);
         departed_node_checks::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
@@ -431,6 +516,7 @@ impl Bootstrap {
             self.rollback_guard.mark_durable();
         }
         self.rollback_guard.restrict(&mut self.outcome, self.outbox.record(), &self.inputs);
+        self.hold_recovery();
     }
 
     /// Stores an operator's order, such as `forget`, and broadcasts the updated state.

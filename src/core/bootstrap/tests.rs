@@ -8,6 +8,7 @@ mod directives;
 mod forgery;
 mod overrides;
 mod persistence;
+mod recovery;
 mod rollback;
 mod server_reports;
 mod voters;

@@ -10,6 +10,7 @@ use super::{
     admission_status::{AdmissionStatus, AdmissionStatusCache},
     empty_data_check::SERVER_WAITING_TTL,
     reason::Reason,
+    recovery::PendingRecovery,
 };
 use crate::{
     bootstrap::{
@@ -55,9 +56,8 @@ pub(crate) struct DecisionInputs {
     server_list: Option<EstablishedReport>,
     /// The latest admission status for the local server, from the leader's agent.
     admission_status: AdmissionStatusCache,
-    /// The cluster that the local server must recover as its only voter. Cleared when the server next reports the
-    /// cluster.
-    recovering_cluster: Option<ClusterId>,
+    /// The request that the local server recover the cluster as its only voter.
+    recovery: Option<PendingRecovery>,
     /// The reason why the persistent state cannot be read, trusted or written.
     fault: Option<Reason>,
 }
@@ -91,7 +91,7 @@ impl DecisionInputs {
             misreported: None,
             server_list: None,
             admission_status: AdmissionStatusCache::default(),
-            recovering_cluster: None,
+            recovery: None,
             fault: None,
         };
         inputs.set_peer_view(PeerView::default());
@@ -240,12 +240,16 @@ impl DecisionInputs {
 
     /// Returns the cluster that the local server must recover as its only voter, if any.
     pub(crate) fn recovering_cluster(&self) -> Option<ClusterId> {
-        self.recovering_cluster
+        self.recovery.map(|pending| pending.request.cluster_id)
     }
 
-    /// Sets the cluster that the local server must recover as its only voter. `None` ends the recovery.
-    pub(crate) fn set_recovering_cluster(&mut self, cluster_id: Option<ClusterId>) {
-        self.recovering_cluster = cluster_id;
+    pub(crate) fn recovery(&self) -> Option<PendingRecovery> {
+        self.recovery
+    }
+
+    /// Sets the recovery in progress. `None` ends it.
+    pub(crate) fn set_recovery(&mut self, recovery: Option<PendingRecovery>) {
+        self.recovery = recovery;
     }
 
     /// Returns the agent that last reported whether the local server has been added to the cluster, unless that report

@@ -1,0 +1,77 @@
+//! Tracks a request to recover from quorum loss until the local server has carried it out, across restarts of the
+//! agent.
+//!
+//! The request is bound to the voter list that it published. It ends when the server reports its cluster, which
+//! replaces that list, so a stale copy of the request cannot force a new cluster again. It is cancelled, and the list
+//! withdrawn, if another voter reports that the old cluster has had a leader since.
+
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    bootstrap::{
+        cluster::initial_config::ClusterId, replicated::signed_server_report::GroupReport,
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+/// An operator's request to recover the cluster from the local server, which has not been carried out yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RecoveryRequest {
+    pub(crate) node_id: NodeId,
+    pub(crate) cluster_id: ClusterId,
+    /// The generation of the voter list that the request published.
+    pub(crate) generation: u64,
+    /// The sequence number of the report that published that list.
+    pub(crate) report_number: u64,
+    /// The highest log index at which any server was known to have reported its voters.
+    pub(crate) reported_index: u64,
+}
+
+/// The recovery in progress.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PendingRecovery {
+    pub(crate) request: RecoveryRequest,
+    /// After a restart, the time until which the server is held back, so that peers can report a returned majority.
+    pub(crate) held_until: Option<Instant>,
+}
+
+impl RecoveryRequest {
+    /// Returns true if a server has reported its voters, and so had a leader, since the request. Either its index has
+    /// advanced or, for servers whose index changes only with the members, its agent had already heard of the request.
+    pub(crate) fn has_majority_returned(self, record: &BootstrapRecord) -> bool {
+        let groups = cluster_reports(record, self.cluster_id);
+        let mut heard = groups.iter().filter_map(|group| group.heard);
+        reported_index(record, self.cluster_id) > self.reported_index
+            || heard.any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
+    }
+
+    /// Returns true if this node's latest report is still the voter list that the request published.
+    pub(crate) fn is_current(self, record: &BootstrapRecord) -> bool {
+        let own = record.own_report().and_then(|own| own.group.as_ref());
+        record.node_id() == self.node_id
+            && own.is_some_and(|own| {
+                own.cluster_id == self.cluster_id
+                    && own.generation.number == self.generation
+                    && !own.index.is_given
+            })
+    }
+}
+
+/// Returns the highest log index at which a server has reported the cluster's voters. Servers report only while they
+/// have a leader.
+pub(crate) fn reported_index(record: &BootstrapRecord, id: ClusterId) -> u64 {
+    let indexes = cluster_reports(record, id).into_iter().map(|group| group.index);
+    indexes.filter(|index| index.is_given).map(|index| index.value).max().unwrap_or(0)
+}
+
+/// Returns the authoritative reports about the cluster, including those that an operator's list has superseded.
+fn cluster_reports(record: &BootstrapRecord, id: ClusterId) -> Vec<&GroupReport> {
+    let active = record.active_clusters();
+    let initial_config = active.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
+    let reports = active.authority.authoritative_reports(id, initial_config, &|_| true);
+    reports.into_iter().map(|report| report.group).collect()
+}

@@ -1,0 +1,85 @@
+//! Stores a pending `voters recover` request in a file of its own, which earlier versions ignore.
+
+use std::{
+    fs, io,
+    time::{Duration, SystemTime},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{StateDir, StateError, file_format::DecodedRecordFile};
+use crate::bootstrap::RecoveryRequest;
+
+const FILE: &str = "recovery";
+
+/// How long a request survives restarts: enough for a reboot, but a host that returns days later does not act on it.
+const LIFETIME: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredRecovery {
+    request: RecoveryRequest,
+    requested_at: SystemTime,
+}
+
+/// Returns the stored request, and whether it has expired at `now`. A clock that went back counts as time passed.
+pub(crate) fn load(dir: &StateDir, now: SystemTime) -> Option<(RecoveryRequest, bool)> {
+    let StoredRecovery { request, requested_at } = read(dir)?;
+    let age = now.duration_since(requested_at).unwrap_or_else(|earlier| earlier.duration());
+    Some((request, age > LIFETIME))
+}
+
+/// Stores the pending request, or removes the file if there is none. A stored request keeps its original time.
+///
+/// The removal is made durable by the write of the node's record that follows it.
+pub(crate) fn store(
+    dir: &StateDir,
+    request: Option<RecoveryRequest>,
+    now: SystemTime,
+) -> Result<(), StateError> {
+    let path = dir.file(FILE);
+    match request {
+        Some(request) if read(dir).is_some_and(|stored| stored.request == request) => Ok(()),
+        Some(request) => dir.store(FILE, &StoredRecovery { request, requested_at: now }),
+        None if !path.exists() => Ok(()),
+        None => fs::remove_file(&path).map_err(|error: io::Error| StateError::Io {
+            path,
+            action: "write it",
+            error,
+        }),
+    }
+}
+
+fn read(dir: &StateDir) -> Option<StoredRecovery> {
+    let stored =
+        dir.load(FILE).inspect_err(|error| tracing::warn!(%error, "ignoring an unreadable recovery request"));
+    match stored.ok()?? {
+        DecodedRecordFile::Current(stored) => Some(stored),
+        DecodedRecordFile::Legacy(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn request_keeps_its_first_time_and_expires() {
+        let path = std::env::temp_dir().join(format!("chronik-agent-recovery-{}", std::process::id()));
+        let dir = StateDir::open(&path).unwrap();
+        let id = "0191b3a0-0000-7000-8000-000000000001";
+        let request = json!({"node_id": id, "cluster_id": id, "generation": 1, "report_number": 2, "reported_index": 9});
+        let request: RecoveryRequest = serde_json::from_value(request).unwrap();
+        let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(60 * minutes);
+        store(&dir, Some(request), at(100)).unwrap();
+        store(&dir, Some(request), at(150)).unwrap();
+        for (minutes, has_expired) in [(159, false), (161, true), (39, true)] {
+            assert_eq!(load(&dir, at(minutes)), Some((request, has_expired)));
+        }
+        store(&dir, None, at(150)).unwrap();
+        assert_eq!(load(&dir, at(150)), None);
+        fs::remove_dir_all(path).unwrap();
+    }
+}
