@@ -10,7 +10,8 @@ use crate::{
 };
 
 const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and start it with `chronik-agent exec`, \
-                                 or point --server at the right server";
+                                 or point --server at the right server; if all servers were restored from a \
+                                 snapshot, keep their data and run `chronik-agent bootstrap adopt`";
 
 /// One poll result from the server, and the agent's state to check it against.
 pub(super) struct Verifier<'a> {

@@ -101,3 +101,51 @@ def test_recovery_is_cancelled_when_the_majority_returns(new_cluster, kind):
     cluster.wait_for_voters()
     writer.verify()
     assert "the recovery is cancelled" in survivor.log("agent")
+
+
+def restore(cluster, hosts):
+    """Replaces the data of `hosts` with a snapshot of the running cluster, and starts them through `exec`."""
+    snapshot = cluster.dir / "snapshot"
+    cluster.kind.etcdctl(hosts[0], f"snapshot save {snapshot}")
+    peers = ",".join(f"{host.name}=http://{host.ip}:2380" for host in cluster.hosts)
+    for host in hosts:
+        host.kill("server")
+    for host in hosts:
+        shutil.rmtree(host.path(cluster.kind.data_dir))
+        host.check(
+            f"$(command -v etcdutl || command -v etcdctl) snapshot restore {snapshot} --name {host.name} "
+            f"--data-dir {cluster.kind.data_dir} --initial-cluster {peers} "
+            f"--initial-advertise-peer-urls http://{host.ip}:2380"
+        )
+        host.start()
+
+
+@pytest.mark.nightly
+def test_restored_snapshot_runs_after_one_adopt(new_cluster):
+    cluster, writer = etcd_with_writes(new_cluster)
+    # The first restore changes etcd's cluster id. The second repeats that id, with a shorter log.
+    for reason in ("server_disagrees", "not_admitted"):
+        restore(cluster, cluster.hosts)
+        eventually(lambda reason=reason: all(host.reasons() == [reason] for host in cluster.hosts))
+        for host in cluster.hosts:
+            status = host.run("chronik-agent status").text
+            assert "bootstrap adopt" in status and "empty" not in status, status
+        cluster.hosts[0].check("chronik-agent bootstrap adopt --yes")
+        cluster.wait_for_voters()
+        writer.verify()
+        cluster.start_writer().verify()
+    for host in cluster.hosts:
+        assert "empty its data directory" not in host.log("server") + host.log("agent")
+
+
+@pytest.mark.nightly
+def test_one_restored_server_does_not_displace_a_running_cluster(new_cluster):
+    cluster, writer = etcd_with_writes(new_cluster)
+    restored, *others = cluster.hosts
+    original = cluster_id(restored)
+    restore(cluster, [restored])
+    eventually(lambda: restored.reasons() == ["server_disagrees"])
+    result = restored.run("chronik-agent bootstrap adopt --yes")
+    assert not result.ok and "stop it before adopting" in result.text, result.text
+    assert all(cluster_id(host) == original for host in cluster.hosts)
+    eventually(lambda: set(writer.acknowledged) <= cluster.kind.read(others[0]))

@@ -78,7 +78,8 @@ impl EventLoop {
                 self.replies.reply_after_write(reply, Ok(()));
             }
             Command::Establish { report, reply } => {
-                let taken = self.machine.bootstrap().established(&report, now);
+                let by = self.author(None, now);
+                let taken = self.machine.bootstrap().established_by(&report, by, now);
                 self.replies.reply_after_write(reply, taken);
             }
             Command::Ask { server_id, reply } => {

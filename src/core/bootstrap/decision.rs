@@ -10,6 +10,7 @@ pub(crate) mod instruction;
 pub(crate) mod reason;
 pub(crate) mod recovery;
 pub(crate) mod rollback_guard;
+pub(crate) mod snapshot_restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -211,11 +212,12 @@ impl DecisionContext<'_> {
                 saved.highest_progress(&server.server_id, cluster.id).filter(|known| shows < *known)
         {
             let has_driver = inputs.config().entry != ServerJoinMethod::Free;
-            return Some(if has_driver {
+            let outdated = if has_driver {
                 Reason::ServerBehind { shows, known }
             } else {
                 Reason::ServerStateOld { shows, known }
-            });
+            };
+            return snapshot_restore::unconfirmed_reason(cluster, inputs).or(Some(outdated));
         }
         if let Some(server) = held
             && let Some(by) = self.other_holder(cluster, &server.server_id, group)

@@ -114,6 +114,30 @@ impl Bootstrap {
         }
     }
 
+    /// Like [`Self::established`], but if the report adopts the cluster that the local server's data names, that
+    /// cluster replaces the one that this agent knows. `by` is recorded as the author of the replacement.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Self::established`], and then replaces nothing.
+    pub fn established_by(
+        &mut self,
+        report: &EstablishedReport,
+        by: Author,
+        now: Instant,
+    ) -> Result<(), ReportRefused> {
+        let kept = report.cluster_id;
+        let is_restored = report.adopt
+            && self.inputs.pinned_cluster().is_none()
+            && data_identity::derived_id(&self.inputs) == Some(kept)
+            && data_identity::proves(&self.inputs, kept);
+        if let Some(known) = self.cluster().map(|cluster| cluster.id).filter(|id| is_restored && *id != kept)
+        {
+            report.resolve(&Cluster::reported(kept), &self.inputs.known_nodes())?;
+            self.paxos.issue_directive(DirectiveAction::Keep { kept, given_up: [known].into() }, by);
+        }
+        self.established(report, now)
+    }
+
     /// Retracts the local server's report of its cluster and voters.
     pub fn retract(&mut self, now: Instant) {
         self.paxos.update_report(|own| own.group = None);

@@ -55,8 +55,24 @@ pub(crate) async fn established(
         highest_number: None,
         adopt: request.adopt,
     };
+    check_replaceable(&api.handle.snapshot(), &report)?;
     api.handle.establish(report).await?;
     Ok(current_decision_response(&api))
+}
+
+/// Refuses to adopt another cluster in place of the known one while a voter of the known one is running.
+fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<(), Problem> {
+    let replaced =
+        snapshot.founding.cluster.as_ref().filter(|known| report.adopt && known.id != report.cluster_id);
+    let Some(known) = replaced else { return Ok(()) };
+    let mut others = snapshot.membership.active().filter(|member| member.id != snapshot.about.id);
+    match others.find(|member| known.has_voter(member.id) && member.founding.server_up == Some(true)) {
+        Some(running) => Err(Problem::conflict(&format!(
+            "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
+            running.name, known.id, report.cluster_id
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Withdraws the local server's report that the cluster has formed, and returns the resulting decision.

@@ -375,6 +375,10 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("this agent is not ready: retry", None),
         ("this is the agent of {}: run the command on", recovered()),
         ("does not report its server as down", recovered()),
+        (
+            "stop it before adopting cluster",
+            Test("test_one_restored_server_does_not_displace_a_running_cluster"),
+        ),
         ("will be lost: confirm with", recovered()),
         ("start it with --server, or remove the server", Command("leave --for-good", &["leave"])),
         // Commands.

@@ -129,6 +129,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("and fix what `chronik-agent voters` reports there", Informational),
         ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
+        ("if all servers were restored, run", Test("test_restored_snapshot_runs_after_one_adopt")),
         ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
         (
             "the system account must list the agent's user",

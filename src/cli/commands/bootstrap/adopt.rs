@@ -1,5 +1,5 @@
-//! Implements `bootstrap adopt`, which registers a cluster that predates its agents, or replaces the voter list of a
-//! known cluster.
+//! Implements `bootstrap adopt`, which registers a cluster that predates its agents, continues one that was restored
+//! from a snapshot, or replaces the voter list of a known cluster.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,12 @@ use crate::{
     bootstrap::ClusterId,
     cli::{
         api_flags::ApiFlags,
-        client::Client,
         confirm::ask_confirmation,
         error::CliError,
         output::{Outcome, Output},
     },
     membership::MemberStatus,
-    node::{ClusterName, NodeId, Role},
+    node::{NodeId, Role},
 };
 
 /// The flags of `bootstrap adopt`.
@@ -50,8 +49,18 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Failed);
     }
     let names: Vec<String> = selected.iter().map(|member| member.name.to_string()).collect();
-    let known = client.peek_bootstrap().await?.cluster_id;
+    let decision = client.peek_bootstrap().await?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    let known = decision.cluster_id;
+    let disagrees = decision.reasons.iter().any(|reason| reason.code == "server_disagrees");
+    let restored = id_from_data(&myself).filter(|id| disagrees && known != Some(*id));
     match known {
+        Some(id) if restored.is_some() => writeln!(
+            output.err,
+            "This abandons cluster {id} and continues with the different cluster in this server's data, with the \
+             servers on {} as its voters. Writes that this data lacks are lost.",
+            names.join(", ")
+        )?,
         None => writeln!(
             output.err,
             "This registers the servers on {} as the voters of an existing cluster: all other servers will join it, \
@@ -69,10 +78,7 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Failed);
     }
     let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
-    let cluster_id = match known {
-        Some(known) => known,
-        None => derive_cluster_id(&client, &members.cluster, &ids).await?,
-    };
+    let cluster_id = restored.or(known).unwrap_or_else(|| derive_cluster_id(&myself, &ids));
     let voter = |id: &NodeId| VoterRequest { id: Some(id.to_string()), ..VoterRequest::default() };
     let request = EstablishedRequest {
         cluster_id: cluster_id.to_string(),
@@ -92,18 +98,16 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 /// Computes the cluster id to give to an existing cluster that is being adopted. If the agent has read the server's own
 /// cluster identifier, the id is derived from that, so every node computes the same one. Otherwise it is derived from
 /// the node ids in `voters`.
-async fn derive_cluster_id(
-    client: &Client,
-    name: &ClusterName,
-    voters: &BTreeSet<NodeId>,
-) -> Result<ClusterId, CliError> {
-    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    let group = myself.driver.and_then(|driver| Some((driver.server, driver.group?)));
-    Ok(match group {
-        Some((server, group)) => {
-            let kind = server.split_once('=').map_or(server.as_str(), |(kind, _)| kind);
-            ClusterId::adopted_group(name, kind, &group)
-        }
-        None => ClusterId::adopted(name, voters),
-    })
+fn derive_cluster_id(myself: &api::LocalAgentInfo, voters: &BTreeSet<NodeId>) -> ClusterId {
+    let polled = myself.driver.as_ref().and_then(|driver| {
+        let kind = driver.server.split_once('=').map_or(driver.server.as_str(), |(kind, _)| kind);
+        Some(ClusterId::adopted_group(&myself.cluster, kind, driver.group.as_ref()?))
+    });
+    id_from_data(myself).or(polled).unwrap_or_else(|| ClusterId::adopted(&myself.cluster, voters))
+}
+
+/// Returns the id of the cluster that the local server's data names. The server need not be running.
+fn id_from_data(myself: &api::LocalAgentInfo) -> Option<ClusterId> {
+    let server = myself.server.as_ref().filter(|server| server.has_state)?;
+    ClusterId::of_server_data(&myself.cluster, &server.server_id.clone().try_into().ok()?)
 }

@@ -284,7 +284,8 @@ reasons! {
         known: ClusterId,
     } = "server_disagrees",
         "the server belongs to cluster {server}, but this agent belongs to cluster {known}",
-        "give the server an empty data directory, or correct what it reports";
+        "if all servers were restored from a snapshot, run `chronik-agent bootstrap adopt` on one of them; otherwise \
+         move this server's data aside, or correct what it reports";
 
     /// The server's data has a lower start counter than was recorded earlier, so it was restored from a backup.
     ServerStateOld {

@@ -3,7 +3,7 @@
 use super::start_history::StartHistory;
 use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
-    decision::{data_identity, inputs::DecisionInputs, instruction::Decision},
+    decision::{data_identity, inputs::DecisionInputs, instruction::Decision, snapshot_restore},
     paxos::instance::PaxosInstance,
     replicated::signed_server_report::ServerDataClaim,
     server_report::ServerReport,
@@ -77,7 +77,9 @@ pub(crate) fn record_server_data(
     }
     if let (Some(id), Some(starts)) = (held, server.starts) {
         let is_old = paxos.record().highest_progress(&server.server_id, id) > Some(starts);
-        if is_old && inputs.recovering_cluster() != Some(id) {
+        let is_restored =
+            || cluster.is_some_and(|it| snapshot_restore::is_confirmed(it, paxos.record(), inputs));
+        if is_old && inputs.recovering_cluster() != Some(id) && !is_restored() {
             return false; // Restored data is published only if an operator has chosen to continue with it.
         }
         paxos.update_start_history(id, |history| history.record_progress(&server.server_id, starts, is_old));

@@ -1,0 +1,44 @@
+//! Continues a cluster whose servers were restored with etcd's snapshot tool.
+//!
+//! A restore starts a new log, and usually gives the cluster a new identity. It discards the writes since the snapshot,
+//! so the servers wait until an operator confirms it with `bootstrap adopt`.
+
+use super::{data_identity, inputs::DecisionInputs, reason::Reason};
+use crate::bootstrap::{cluster::Cluster, storage::record::BootstrapRecord};
+
+/// Returns true if the local server's log has only the entries that a restore writes, one for each member. A member
+/// that has ever had a leader has more.
+fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
+    let founders = cluster.founding.as_ref().map_or(0, |initial_config| initial_config.founders().len());
+    let members = founders.max(cluster.voters.len()) as u64;
+    let last_index = inputs.server().and_then(|server| server.starts);
+    data_identity::derived_id(inputs).is_some() && last_index.is_some_and(|index| index <= members)
+}
+
+/// Returns the reason to wait for a server whose log is shorter than before because it was restored under its previous
+/// identity. Such data may be the only good copy, so it is not reported as outdated.
+pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> Option<Reason> {
+    is_freshly_restored(cluster, inputs).then(|| Reason::NotAdmitted {
+        why: "the server's data was restored from a snapshot, and lacks the writes acknowledged since".into(),
+        remedy: "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster still \
+                 runs, move this data aside and replace the server"
+            .into(),
+    })
+}
+
+/// Returns true if the local server's data is freshly restored, and an operator has named it as a voter since it last
+/// ran.
+pub(crate) fn is_confirmed(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+    let own =
+        record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == cluster.id);
+    let is_named_anew = || {
+        let current =
+            record.active_clusters().generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id));
+        // A running etcd always supplies an index, so an own list without one is the operator's.
+        current.is_some_and(|current| {
+            current.number > 0
+                && own.is_some_and(|own| own.generation.number < current.number || !own.index.is_given)
+        })
+    };
+    is_freshly_restored(cluster, inputs) && is_named_anew()
+}
