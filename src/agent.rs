@@ -2,7 +2,6 @@
 
 mod address_watch;
 mod core_settings;
-mod cpu_limiter;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
@@ -11,6 +10,7 @@ mod maintenance_relay;
 mod membership_rpc;
 mod peer_cache;
 mod pending_replies;
+mod per_source_cpu_limit;
 mod persist;
 mod publish_snapshots;
 mod reload;

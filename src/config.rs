@@ -3,8 +3,6 @@
 
 mod address;
 mod apply_reload;
-mod builder;
-mod changed_flag;
 mod enums;
 mod error;
 mod event_hook;
@@ -13,9 +11,11 @@ mod flag_definition;
 pub mod flags;
 mod host_defaults;
 pub(crate) mod parse_value;
+mod parsed_settings;
 mod raw_values;
+mod replace_and_reap_timeouts;
+mod runtime_config_change;
 pub mod sources;
-mod timeouts;
 mod unknown_variables;
 mod validate;
 
@@ -25,16 +25,16 @@ use chronik_providers::Spec;
 
 pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
-    builder::ConfigBuilder,
-    changed_flag::Change,
     enums::{LogFormat, Profile},
     error::ConfigError,
     event_hook::EventHook,
     flag_definition::{Flag, variable},
     flags::{FLAGS, words},
     host_defaults::Host,
+    parsed_settings::ConfigBuilder,
     raw_values::Options,
-    timeouts::{ReapAfter, ReplaceFailed},
+    replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
+    runtime_config_change::Change,
 };
 use crate::{
     bootstrap::{BootstrapPolicy, FounderExpectation},

@@ -1,9 +1,9 @@
 //! Serves the local HTTP API. It accesses the agent only through a `Handle`, by reading snapshots and sending commands.
 
+mod clock_panic_workaround;
 mod endpoints;
 #[cfg(test)]
 mod fixture;
-mod invalid_clock;
 mod limits;
 mod listener;
 mod middleware;

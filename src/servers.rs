@@ -11,7 +11,7 @@ pub(crate) mod descriptor;
 mod driver;
 mod error;
 mod etcd;
-mod health;
+mod health_check_results;
 mod hooks;
 mod kind;
 pub(crate) mod launch;
@@ -37,11 +37,13 @@ pub use self::{
         ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
     error::{Fault, ServerRequestError},
-    health::{LocalServerState, MemberHealth, Replication},
+    health_check_results::{LocalServerState, MemberHealth, Replication},
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
     server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };
-pub(crate) use self::{health::ServerHealth, preflight::check_files, subprocess::run as run_program};
+pub(crate) use self::{
+    health_check_results::ServerHealth, preflight::check_files, subprocess::run as run_program,
+};
 
 pub use crate::compat::servers::*;

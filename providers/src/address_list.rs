@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use crate::{
     address::{self, Address},
-    discovery::Seeds,
+    provider_trait::Seeds,
     resolve_hosts::HostNameResolver,
     sanitize::one_line_excerpt,
     text,
-    validate::MAX_ADDRS,
+    validate_poll_results::MAX_ADDRS,
 };
 
 /// Size limit of an address list from a file or command: [`MAX_ADDRS`] names of the maximum length, which is 253.

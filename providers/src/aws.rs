@@ -4,6 +4,7 @@ mod ca_bundle;
 mod credential_process;
 mod credentials;
 mod ecs_tasks;
+mod env_and_profile;
 mod error;
 mod error_chain;
 #[cfg(any(test, fuzzing))]
@@ -11,7 +12,6 @@ pub(crate) mod fuzzing;
 mod instances;
 mod proxy;
 mod region;
-mod settings;
 pub(crate) mod spec;
 
 use std::{
@@ -29,13 +29,13 @@ use tokio::{sync::watch, time::timeout};
 use self::{
     ca_bundle::AwsCaBundle,
     credentials::CredentialSources,
+    env_and_profile::{Settings, env_var},
     error::{AwsEndpointInfo, AwsPollError},
-    settings::{Settings, env_var},
     spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA},
 };
 use crate::{
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     provider_interface::{Registration, Source},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     spec::error::SpecError,
 };
 

@@ -28,8 +28,8 @@ use self::{
     spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA},
 };
 use crate::{
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     provider_interface::{Registration, Source},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     sanitize::one_line,
     spec::error::SpecError,
 };

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 
 use crate::{
     address_list, command,
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     provider_interface::{Registration, Source},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     redact::mask,
     resolve_hosts::HostNameResolver,
     spec::{

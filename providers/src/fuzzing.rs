@@ -10,7 +10,7 @@ use crate::aws;
 #[cfg(feature = "dns")]
 use crate::dns;
 use crate::{
-    discovery::{DiscoverError, Seeds},
+    provider_trait::{DiscoverError, Seeds},
     registry::Spec,
     spec::{REDACTED, error::SpecError},
 };

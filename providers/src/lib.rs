@@ -10,7 +10,6 @@ mod address_list;
 mod aws;
 #[cfg(feature = "exec")]
 mod command;
-mod discovery;
 #[cfg(feature = "dns")]
 mod dns;
 #[cfg(feature = "exec")]
@@ -24,6 +23,7 @@ pub mod fuzzing;
 #[cfg(any(feature = "aws", feature = "exec"))]
 mod process_group;
 mod provider_interface;
+mod provider_trait;
 #[cfg(any(feature = "aws", feature = "exec", test))]
 mod redact;
 mod registry;
@@ -35,14 +35,14 @@ mod spec;
 mod static_list;
 mod suggest;
 pub mod text;
-mod validate;
+mod validate_poll_results;
 
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Instance, Seeds},
     expand_path::expand_path,
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Instance, Seeds},
     registry::Spec,
     spec::{error::SpecError, pairs::GrammarFault},
     suggest::nearest,
-    validate::Reach,
+    validate_poll_results::Reach,
 };

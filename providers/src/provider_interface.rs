@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
-    discovery::Discover,
+    provider_trait::Discover,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

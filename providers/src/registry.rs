@@ -11,8 +11,8 @@ use crate::exec;
 #[cfg(feature = "file")]
 use crate::file;
 use crate::{
-    discovery::Discover,
     provider_interface::{Registration, Source},
+    provider_trait::Discover,
     spec::{
         self,
         error::SpecError,
@@ -21,7 +21,7 @@ use crate::{
     },
     static_list,
     suggest::nearest,
-    validate::{POLL_TIMEOUT, Reach, ValidatingProvider},
+    validate_poll_results::{POLL_TIMEOUT, Reach, ValidatingProvider},
 };
 
 /// The providers compiled into this build.

@@ -7,14 +7,14 @@ use async_trait::async_trait;
 
 use crate::{
     address::{self, Address, AddressFault, Host},
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     provider_interface::{Registration, Source},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
     },
-    validate,
+    validate_poll_results,
 };
 
 const NAME: &str = "static";
@@ -87,7 +87,7 @@ pub(crate) fn from_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecEr
 /// Returns an error message, with the fix, if `addr` cannot identify a reachable host.
 fn invalid_address_message(addr: &Address) -> Option<String> {
     let fault = match &addr.host {
-        Host::Ip(ip) => validate::invalid_seed_reason(ip.to_canonical())?,
+        Host::Ip(ip) => validate_poll_results::invalid_seed_reason(ip.to_canonical())?,
         Host::Name(_) => return None,
     };
     Some(format!("{fault}: give the address of one host"))

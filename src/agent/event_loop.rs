@@ -15,10 +15,10 @@ use tokio::{
 };
 
 use super::{
-    cpu_limiter::{CpuLimiter, CpuStopwatch},
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
     pending_replies::PendingReplies,
+    per_source_cpu_limit::{CpuLimiter, CpuStopwatch},
     persist::{CompletedWrite, StatePersister},
     publish_snapshots::Publisher,
     timerfd::DeadlineTimer,

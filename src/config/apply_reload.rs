@@ -1,8 +1,8 @@
 //! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
-    Config, admission, builder::ConfigBuilder, changed_flag::Change, error::ConfigError, flags::FLAGS,
-    replace_failed, retry_join, validate,
+    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ConfigBuilder, replace_failed,
+    retry_join, runtime_config_change::Change, validate,
 };
 use crate::servers::ServerFlag;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use chronik_providers::text::abridged;
 
-use super::{builder::ConfigBuilder, error::ConfigError};
+use super::{error::ConfigError, parsed_settings::ConfigBuilder};
 use crate::{servers::Kind, string_enum::StringEnum as _};
 
 /// Length limit of a value, and of the problem with it, in an error message.

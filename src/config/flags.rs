@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use chronik_providers::Spec;
 
 use super::{
-    builder::ConfigBuilder,
     enums::{LogFormat, Profile},
     error::ConfigError,
     flag_definition::{
@@ -14,6 +13,7 @@ use super::{
         FlagValueSeparator::{Comma, InVariable},
     },
     parse_value,
+    parsed_settings::ConfigBuilder,
 };
 use crate::{
     bootstrap::{InvalidFounderCount, SeedGate},

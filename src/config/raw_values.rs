@@ -11,10 +11,10 @@ use chronik_providers::text::unquoted;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, parser::ValueSource};
 
 use super::{
-    builder::ConfigBuilder,
     error::ConfigError,
     flag_definition::{Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable},
     flags::{FLAGS, heading},
+    parsed_settings::ConfigBuilder,
 };
 
 /// The raw values given for each flag. The command line overrides the environment, and both override the config file.

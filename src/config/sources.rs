@@ -7,7 +7,7 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, builder::ConfigBuilder, error::ConfigError, file, host_defaults::Host, parse_value,
+    Config, error::ConfigError, file, host_defaults::Host, parse_value, parsed_settings::ConfigBuilder,
     raw_values::Options, unknown_variables,
 };
 use crate::node::TagKey;

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroU16};
 
-use super::{address::HttpAddr, builder::ConfigBuilder, error::ConfigError};
+use super::{address::HttpAddr, error::ConfigError, parsed_settings::ConfigBuilder};
 use crate::{
     node::{MAX_ENDPOINTS, MAX_TAGS, Role},
     servers::{ServerFlag, TlsFiles},

@@ -88,13 +88,13 @@ mod member_list;
 mod membership_change;
 mod mutants;
 mod operator_request;
-mod ordinals;
-mod outcome;
 mod policy;
 mod policy_input;
+mod policy_output;
 mod repair;
 mod request_planner;
 mod safeguards;
+mod server_numbering;
 mod voter_count;
 mod wait_reason;
 
@@ -117,11 +117,11 @@ pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use operator_request::{
     HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
 };
-pub use ordinals::PersistedOrdinals;
-pub use outcome::PolicyOutcome;
 pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
+pub use policy_output::PolicyOutcome;
 pub use repair::{Repair, RepairCause, RepairInputs};
 pub use safeguards::{Hold, Safeguards};
+pub use server_numbering::PersistedOrdinals;
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;
 

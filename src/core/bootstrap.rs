@@ -44,7 +44,8 @@ use crate::{
     signing::NodeKey,
 };
 use decision::{
-    DecisionOutcome, empty_data_check::EmptyDataCheck, inputs::DecisionInputs, rollback_guard::RollbackGuard,
+    DecisionOutcome, all_founders_empty_check::EmptyDataCheck, inputs::DecisionInputs,
+    rollback_guard::RollbackGuard,
 };
 use paxos::instance::PaxosInstance;
 use storage::outbox::Outbox;
@@ -85,10 +86,10 @@ pub use replicated::signed_server_report::{
 pub use replicated::state::{DirectiveScope, ReplicatedState, Retirement};
 pub use server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport};
 pub use status::{Server, Status};
+pub use storage::distrust_reasons::UntrustedRecord;
 pub use storage::outbox::UnsavedRecord;
 pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
-pub use storage::untrusted_record::UntrustedRecord;
 
 /// The bootstrap state machine of one agent.
 ///

@@ -1,10 +1,8 @@
 //! The gossip state machine: cluster membership on top of the SWIM engine. Sans-IO: the clock and the RNG are injected.
 
-mod action;
-mod context;
+mod component_dispatch;
 mod coordinates;
 mod detector;
-mod dispatch;
 pub(crate) mod encoding;
 #[cfg(test)]
 mod fixture;
@@ -12,12 +10,14 @@ mod fixture;
 pub(crate) mod fuzzing;
 mod identity;
 mod input_handlers;
+mod inter_component_action;
 mod join;
 mod keyring_rpc;
 mod leave;
 mod members;
 mod net;
 mod output;
+mod read_only_context;
 mod settings;
 mod swim;
 mod sync;
@@ -27,10 +27,10 @@ mod timing_profiles;
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use self::{
-    action::{Action, DialPurpose, OutboundRequest},
-    context::gossip_context,
-    dispatch::{GossipComponents, GossipPhase},
+    component_dispatch::{GossipComponents, GossipPhase},
     encoding::tcp_messages::Request,
+    inter_component_action::{Action, DialPurpose, OutboundRequest},
+    read_only_context::gossip_context,
 };
 pub use self::{
     encoding::metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
@@ -394,10 +394,10 @@ mod tests {
     use zeroize::Zeroizing;
 
     use super::{
-        action::SwimMessage,
         encoding::tcp_messages::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         fixture::cluster,
         identity::{duplicate_challenge::Challenge, future_epoch_check::EpochLimit, local_key::LocalKey},
+        inter_component_action::SwimMessage,
         swim::{
             codec::{self, get_header, put_header, put_member},
             member::{MemberState, SwimStatus},

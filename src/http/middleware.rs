@@ -15,7 +15,7 @@ use axum::{
 use hyper::{Request, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 
-use super::{listener::ApiConnectionInfo, response::slow_reader_limit, routes, state::Api};
+use super::{listener::ApiConnectionInfo, response::unread_memory_budget, routes, state::Api};
 
 /// The entry point for all requests, which wraps the router in the access checks and accounting.
 pub(super) struct ApiMiddleware {
@@ -36,7 +36,7 @@ impl ApiMiddleware {
             refusal
         } else {
             let Ok(response) = self.routes.call(request).await;
-            slow_reader_limit::charge_quota(response, &self.api.shared.unread_quota)
+            unread_memory_budget::charge_quota(response, &self.api.shared.unread_quota)
         };
         self.api.shared.requests.record(response.status(), began.map(|began| began.elapsed()));
         response

@@ -3,7 +3,7 @@
 pub(crate) mod cache;
 pub(crate) mod json;
 pub(crate) mod problem;
-pub(crate) mod slow_reader_limit;
+pub(crate) mod unread_memory_budget;
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

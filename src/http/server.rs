@@ -21,7 +21,7 @@ use tokio::{
 use tokio_io_timeout::TimeoutStream;
 
 use super::{
-    invalid_clock,
+    clock_panic_workaround,
     limits::{
         DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS,
         WRITE_TIMEOUT,
@@ -111,7 +111,7 @@ async fn serve_client(
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(WRITE_TIMEOUT));
-    if invalid_clock::is_needed() {
+    if clock_panic_workaround::is_needed() {
         let evicted = async {
             eviction.await.ok();
             tokio::time::sleep(EVICTION_GRACE).await;
@@ -119,7 +119,7 @@ async fn serve_client(
         // Boxed, so that ordinary connections do not pay for its memory.
         Box::pin(async {
             tokio::select! {
-                _ = invalid_clock::serve(stream, info, middleware) => {}
+                _ = clock_panic_workaround::serve(stream, info, middleware) => {}
                 () = evicted => {}
             }
         })

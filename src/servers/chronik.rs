@@ -1,8 +1,8 @@
 //! Driver for Chronik 2.10 or later, using its admin API.
 
-mod config;
 mod default_data_dir;
 pub(super) mod descriptor;
+mod merge_user_config;
 mod raft_config_comparison;
 
 use std::{collections::BTreeMap, io, time::Duration};
@@ -21,7 +21,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, UpMembersFuture,
     },
-    health::MemberHealth,
+    health_check_results::MemberHealth,
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 
 pub(super) use super::error::{Fault, ServerRequestError};
 use super::{
-    health::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication},
     kind::Kind,
 };
 use crate::{

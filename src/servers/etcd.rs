@@ -2,10 +2,10 @@
 
 mod authenticated_client;
 mod cluster_id;
-mod config;
 pub(super) mod descriptor;
 mod grpc;
 mod local_member;
+mod merge_user_config;
 mod messages;
 mod peer_client;
 mod status_from_metrics;
@@ -34,7 +34,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, UpMembersFuture,
     },
-    health::MemberHealth,
+    health_check_results::MemberHealth,
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{

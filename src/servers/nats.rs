@@ -2,14 +2,14 @@
 //!
 //! A server joins the meta group by starting, so removal is the only membership change that the driver makes.
 
-mod config;
 mod config_parser;
 mod connection;
 pub(super) mod descriptor;
 mod handshake;
 mod members;
+mod merge_user_config;
 mod nkey_auth;
-mod replication;
+mod replication_check;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,7 +22,7 @@ use self::{
     handshake::{Dialer, ServerInfo},
     members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
     nkey_auth::User,
-    replication::Inventory,
+    replication_check::Inventory,
 };
 use super::{
     client::{
@@ -34,7 +34,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError,
     },
-    health::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication},
     kind::Kind,
 };
 use crate::{

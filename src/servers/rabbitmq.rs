@@ -2,10 +2,10 @@
 //! cluster automatically, so the driver only removes members and restores replicas.
 
 mod cluster_membership;
-mod config;
 pub(super) mod descriptor;
 mod erlang_eval;
-mod handshake;
+mod erlang_handshake;
+mod merge_user_config;
 mod replica_placement;
 mod replica_planner;
 
@@ -28,7 +28,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, StartBlockerFuture,
     },
-    health::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication},
     kind::Kind,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};

@@ -2,11 +2,11 @@
 //! replicas, and the local Sentinel also remembers those that are down.
 
 mod client;
-mod config;
 pub(super) mod descriptor;
-mod failover;
+mod merge_user_config;
+mod planned_failover;
 mod removal;
-mod replication;
+mod replication_check;
 mod replies;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use self::{
     client::{Login, RedisClient},
-    failover::PlannedRedisFailover,
+    planned_failover::PlannedRedisFailover,
     replies::{Info, Role, SentinelView, split},
 };
 use super::{
@@ -25,7 +25,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, UpMembersFuture,
     },
-    health::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication},
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
@@ -168,7 +168,7 @@ impl Redis {
         let name = self.sentinel_view().await?.master.name;
         if !self.server.info().await?.is_master() {
             // The reconciler calls again after the promotion.
-            return failover::request_failover(sentinel, &name).await;
+            return planned_failover::request_failover(sentinel, &name).await;
         }
         self.server.run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
         self.server.run_command(&["CONFIG", "REWRITE"]).await?;
@@ -289,7 +289,7 @@ impl Driver for Redis {
         &'a self,
         _: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
-        let check = async { replication::check(&self.server, &self.sentinel_view().await?).await };
+        let check = async { replication_check::check(&self.server, &self.sentinel_view().await?).await };
         self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(check))
     }
 

@@ -1,10 +1,10 @@
 //! The driver for ZooKeeper 3.5 or later. It reads state with four-letter words and changes members with `reconfig`.
 
 mod client;
-mod config;
 mod data_dir;
 pub(super) mod descriptor;
 mod members;
+mod merge_user_config;
 mod reconfig;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -33,7 +33,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError,
     },
-    health::MemberHealth,
+    health_check_results::MemberHealth,
     kind::Kind,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};

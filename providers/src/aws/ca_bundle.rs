@@ -10,10 +10,10 @@ use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
+    env_and_profile::{Settings, env_var},
     error::AwsPollError,
-    settings::{Settings, env_var},
 };
-use crate::discovery::FailureKind;
+use crate::provider_trait::FailureKind;
 
 /// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
 pub(crate) struct AwsCaBundle {

@@ -15,13 +15,13 @@ use tokio::time::timeout;
 use super::{
     ca_bundle::AwsCaBundle,
     credential_process,
+    env_and_profile::{ProfileCredentialSource, ProfileName, Role, Settings, env_var},
     error::AwsPollError,
     error_chain::format_error_chain,
     proxy,
-    settings::{ProfileCredentialSource, ProfileName, Role, Settings, env_var},
     spec::{self, AccessKeys, Service},
 };
-use crate::{discovery::FailureKind, spec::error::SpecError};
+use crate::{provider_trait::FailureKind, spec::error::SpecError};
 
 /// Timeout for one credential source. It leaves enough of a 15 s poll for the EC2 calls.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);

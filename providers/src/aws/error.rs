@@ -13,7 +13,7 @@ use aws_sdk_ec2::{
 };
 
 use super::{error_chain::format_error_chain, proxy, spec::Service};
-use crate::{discovery::FailureKind, redact::mask, sanitize::one_line};
+use crate::{provider_trait::FailureKind, redact::mask, sanitize::one_line};
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that
 /// only AWS can decode.

@@ -21,7 +21,7 @@ use super::{
     spec::{Ec2InstanceFilter, SCHEMA},
 };
 use crate::{
-    discovery::{DiscoverError, Seeds},
+    provider_trait::{DiscoverError, Seeds},
     spec::{keys::Keys, pairs},
 };
 

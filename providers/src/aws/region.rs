@@ -12,12 +12,12 @@ use tokio::{
 
 use super::{
     credentials::add_hop_limit_hint,
+    env_and_profile::{Settings, env_var},
     error::AwsPollError,
     error_chain::format_error_chain,
-    settings::{Settings, env_var},
     spec::is_region,
 };
-use crate::discovery::FailureKind;
+use crate::provider_trait::FailureKind;
 
 /// The environment variable in which ECS gives a task the URL of its metadata endpoint.
 const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";

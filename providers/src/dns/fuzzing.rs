@@ -28,7 +28,7 @@ use super::{
     socket::normalize,
     spec::Query,
 };
-use crate::discovery::{DiscoverError, Seeds};
+use crate::provider_trait::{DiscoverError, Seeds};
 
 /// A fake network whose name server replies to each query with the next prepared response.
 struct FuzzDnsNetwork {

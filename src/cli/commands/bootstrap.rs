@@ -2,9 +2,9 @@
 //! it.
 
 pub(crate) mod adopt;
-pub(crate) mod directive_scope;
+pub(crate) mod affected_nodes_text;
 pub(crate) mod override_founders;
-pub(crate) mod verify;
+pub(crate) mod verify_certificate;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -25,9 +25,9 @@ use crate::{
     node::NodeId,
 };
 use adopt::AdoptArgs;
-use directive_scope::describe_directive_scope;
+use affected_nodes_text::describe_directive_scope;
 use override_founders::OverrideArgs;
-use verify::VerifyArgs;
+use verify_certificate::VerifyArgs;
 
 /// The flags of `bootstrap`.
 #[derive(Debug, Args)]
@@ -186,7 +186,7 @@ pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<
         Some(BootstrapSubcommand::Resolve(args)) => resolve(args, output).await,
         Some(BootstrapSubcommand::Reset(args)) => reset(args, output).await,
         Some(BootstrapSubcommand::Vouch(args)) => vouch(args, output).await,
-        Some(BootstrapSubcommand::Verify(args)) => verify::run(&args, output),
+        Some(BootstrapSubcommand::Verify(args)) => verify_certificate::run(&args, output),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::bootstrap::directive_scope::describe_directive_scope;
+use super::bootstrap::affected_nodes_text::describe_directive_scope;
 use crate::{
     api,
     cli::{

@@ -17,11 +17,11 @@
 )]
 
 mod cases;
-mod ordinals;
 mod parameters;
 mod policy_adapter;
 mod repair;
 mod safeguards;
+mod server_numbering;
 mod state;
 mod transitions;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{
     majority::VoterTally,
     member_list::{ClusterMemberEntry, ClusterMemberList},
-    ordinals::PersistedOrdinals,
+    server_numbering::PersistedOrdinals,
     voter_count::VoterCount,
 };
 use crate::{

@@ -2,9 +2,9 @@
 //! server's own report.
 
 pub(crate) mod admission_status;
+pub(crate) mod all_founders_empty_check;
 pub(crate) mod cluster_selection;
 pub(crate) mod data_identity;
-pub(crate) mod empty_data_check;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
 pub(crate) mod reason;
@@ -23,7 +23,7 @@ use super::{
     config::ServerJoinMethod,
     operator::{override_proposal, override_reply::OverrideReply},
     replicated::{active_clusters::ActiveClusters, signed_server_report::Report},
-    storage::{record::BootstrapRecord, start_history::EmptyServerClass, untrusted_record::UntrustedRecord},
+    storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::EmptyServerClass},
 };
 use crate::{
     node::{EndpointName, NodeId},

@@ -9,8 +9,8 @@ use super::{
     decision::{
         DecisionOutcome,
         admission_status::AdmissionStatus,
+        all_founders_empty_check::EmptyDataRequests,
         cluster_selection, data_identity,
-        empty_data_check::EmptyDataRequests,
         inputs::EmptyDataCheckStatus,
         instruction::Decision,
         reason::Reason,

@@ -7,4 +7,4 @@ pub(crate) mod electorate;
 pub(crate) mod instance;
 pub(crate) mod preconditions;
 pub(crate) mod proposer;
-pub(crate) mod round;
+pub(crate) mod proposer_ballot_state;

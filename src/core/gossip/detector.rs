@@ -3,11 +3,11 @@
 //! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of at their next scheduled probe,
 //! and the suspect is notified directly.
 
-mod confirm_probe;
 mod confirmations;
 mod flapping;
 mod local_health;
 mod one_way_link;
+mod peer_requested_probe;
 mod probe;
 pub(super) mod probe_schedule;
 mod suspicion;
@@ -23,11 +23,11 @@ use std::{
 use rand::rngs::StdRng;
 
 use self::{
-    confirm_probe::{ConfirmProbe, ConfirmProbes},
     confirmations::Confirmations,
     flapping::FlapDetector,
     local_health::LocalHealthScore,
     one_way_link::OneWayDetector,
+    peer_requested_probe::{ConfirmProbe, ConfirmProbes},
     probe::{Probes, SwimProbeOutcome},
     suspicion::{Suspicion, SuspicionTimeouts},
     suspicion_messages::{accusing_ping, notify_members, notify_suspect, request_confirmations},
@@ -37,14 +37,14 @@ pub(super) use self::{
     suspicion::suspect_declared,
 };
 use super::{
-    action::{
+    identity::peer::Peer,
+    inter_component_action::{
         Action, DialPurpose, Dissemination, LocalConnectivity, OutboundRequest, SuspicionReport,
         SuspicionSource, SwimMessage,
     },
-    context::GossipContext,
-    identity::peer::Peer,
     members::{MemberLiveness, MemberTable, MemberTransition},
     output::DialError,
+    read_only_context::GossipContext,
     swim::{
         foca_adapter::OutgoingMessage,
         member::{MemberState, SwimStatus},

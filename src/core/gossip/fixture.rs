@@ -8,13 +8,13 @@ use std::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
-    context::GossipContext,
     identity::{
         future_epoch_check::EpochLimit,
         peer::Peer,
         signed_record::{LeaveMessage, Record, RecordVerifier, Stamp},
     },
     members::MemberTable,
+    read_only_context::GossipContext,
     swim::{
         foca_adapter::FocaAdapter,
         member::{MemberState, SwimStatus},
@@ -84,7 +84,7 @@ impl ClusterFixture {
 
     /// Applies a member state to the SWIM engine and updates the member table.
     pub(super) fn apply(&mut self, member: MemberState) {
-        self.swim.apply(member, super::action::Dissemination::LocalOnly);
+        self.swim.apply(member, super::inter_component_action::Dissemination::LocalOnly);
         while self.swim.poll_output().is_some() {}
         let touched = self.swim.take_touched();
         self.members.refresh(touched, &self.swim, MemberStatus::Alive, self.now);

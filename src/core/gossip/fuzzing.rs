@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::{
     DialError, ExchangeId, Gossip, Peer, Settings, Timing,
-    dispatch::GossipPhase,
+    component_dispatch::GossipPhase,
     encoding::{
         cbor::{self, FrameError},
         metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},

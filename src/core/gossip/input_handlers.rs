@@ -8,16 +8,15 @@ use rand::seq::IteratorRandom as _;
 
 use super::{
     Gossip,
-    action::{Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage},
-    context::gossip_context,
+    component_dispatch::GossipPhase,
     detector::{Transport, probe_schedule::probe_target},
-    dispatch::GossipPhase,
     encoding::{
         cbor,
         packet::{self, SwimPacket},
         tcp_messages::{self, DECLINED_ERROR, EmbeddedDatagrams, EntryHash, Reply, Request, SharedState},
     },
     identity::{generation::StateSender, peer::Peer},
+    inter_component_action::{Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage},
     join::JoinDialResult,
     keyring_rpc, leave,
     members::MemberLiveness,
@@ -26,6 +25,7 @@ use super::{
         tcp_results::{DIAL_DROPPED_ERROR, InboundRequest},
     },
     output::{DialError, Event, ExchangeId},
+    read_only_context::gossip_context,
     swim::{
         codec::restore,
         foca_adapter::ProbeStage,

@@ -19,9 +19,9 @@ use rand::{
 
 use self::peer_compatibility::ProtocolChecks;
 use super::{
-    action::{Action, DialPurpose, OutboundRequest},
-    context::GossipContext,
+    inter_component_action::{Action, DialPurpose, OutboundRequest},
     output::{Event, JoinId},
+    read_only_context::GossipContext,
     timer_queue::{TimerDelay, TimerEvent},
     timing_profiles::Timing,
 };

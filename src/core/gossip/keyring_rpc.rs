@@ -6,15 +6,15 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::{
-    action::{Action, DialPurpose, OutboundRequest},
-    context::GossipContext,
     encoding::{
         cbor,
         keyring_messages::{KeyReply, KeyRequest, KeyringOperation},
         tcp_messages::{Reply, Request},
     },
     identity::peer::Peer,
+    inter_component_action::{Action, DialPurpose, OutboundRequest},
     output::{Event, KeysId},
+    read_only_context::GossipContext,
 };
 use crate::{
     node::NodeId,

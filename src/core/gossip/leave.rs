@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use super::{
-    action::Action,
-    context::GossipContext,
     identity::{
         peer::{Peer, get_generation, put_generation},
         signed_record::LeaveMessage,
     },
+    inter_component_action::Action,
     output::Event,
+    read_only_context::GossipContext,
     timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::signing::SignatureWithKey;

@@ -616,7 +616,10 @@ mod tests {
             view.members.stale_entries()
         };
         assert_eq!(audit(&mut view), 0);
-        view.swim.apply(MemberState::alive(peer(3)), crate::gossip::action::Dissemination::LocalOnly);
+        view.swim.apply(
+            MemberState::alive(peer(3)),
+            crate::gossip::inter_component_action::Dissemination::LocalOnly,
+        );
         let _unread = view.swim.take_touched();
         assert_eq!((audit(&mut view), audit(&mut view)), (1, 1));
     }

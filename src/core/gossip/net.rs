@@ -3,5 +3,5 @@
 pub(crate) mod anti_amplification;
 pub(crate) mod dial_queue;
 pub(crate) mod packet_io;
-pub(crate) mod request_fallbacks;
+pub(crate) mod request_retries;
 pub(crate) mod tcp_results;

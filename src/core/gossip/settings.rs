@@ -5,16 +5,16 @@ use std::{collections::VecDeque, net::SocketAddr, time::Instant};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    action::ActionQueue,
+    component_dispatch::{GossipComponents, GossipPhase},
     coordinates::Coordinates,
     detector::Detector,
-    dispatch::{GossipComponents, GossipPhase},
     identity::{
         future_epoch_check::EpochLimit,
         local_key::LocalKey,
         peer::Peer,
         signed_record::{ReadRecord, RecordVerifier},
     },
+    inter_component_action::ActionQueue,
     join::JoinState,
     keyring_rpc::KeyringRpc,
     members::MemberTable,

@@ -1,7 +1,7 @@
 //! Handles the routes under `/v1/bootstrap`, and converts the bootstrap decision to its API form.
 
-pub(crate) mod cluster;
-pub(crate) mod directives;
+pub(crate) mod cluster_to_json;
+pub(crate) mod directives_to_json;
 
 use std::{collections::BTreeSet, fmt::Display, str::FromStr, sync::Arc, time::Duration};
 
@@ -127,8 +127,9 @@ pub(crate) async fn override_founders(
     };
     let answered = tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, api.handle.wait_for(is_answered)).await;
     let snapshot = answered.unwrap_or_else(|_| Ok(api.handle.snapshot()))?;
-    let missing =
-        find_proposal(&snapshot).map(|it| directives::to_api_override(&it).missing).unwrap_or_default();
+    let missing = find_proposal(&snapshot)
+        .map(|it| directives_to_json::to_api_override(&it).missing)
+        .unwrap_or_default();
     Ok(ok_response(json(&schema::OverrideResponse { cluster_id, complete: missing.is_empty(), missing })))
 }
 
@@ -231,22 +232,23 @@ pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::Bootstrap {
         certificate: bootstrap.certificate.as_deref().cloned(),
         clusters: None,
         words: OperatorDirectives {
-            overrides: bootstrap.offers.iter().map(directives::to_api_override).collect(),
-            vouched: directives::gone_agent_directives(&bootstrap.words),
-            resolved: directives::resolve_directives(&bootstrap.words),
+            overrides: bootstrap.offers.iter().map(directives_to_json::to_api_override).collect(),
+            vouched: directives_to_json::gone_agent_directives(&bootstrap.words),
+            resolved: directives_to_json::resolve_directives(&bootstrap.words),
         },
         reasons: reasons(bootstrap),
     };
     match &bootstrap.decision {
         Decision::Wait { .. } => {}
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => {
-            response.me = Some(cluster::local_role(group));
-            response.founders = Some(cluster::founders(group));
-            response.voters = Some(group.voters.iter().map(cluster::voter).collect());
+            response.me = Some(cluster_to_json::local_role(group));
+            response.founders = Some(cluster_to_json::founders(group));
+            response.voters = Some(group.voters.iter().map(cluster_to_json::voter).collect());
             response.recover = group.recovers;
             let is_admitted = matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
             response.voting = is_admitted.then_some(group.me.voter);
-            response.members = is_admitted.then(|| group.members.iter().map(cluster::voter).collect());
+            response.members =
+                is_admitted.then(|| group.members.iter().map(cluster_to_json::voter).collect());
         }
         Decision::Conflict(Conflict { clusters, .. }) => response.clusters = Some(clusters.clone()),
     }

@@ -1,6 +1,6 @@
 //! Handles `GET /v1/self`, `GET /v1/info`, and the health probes `/livez` and `/readyz`.
 
-pub(crate) mod settings;
+pub(crate) mod settings_to_json;
 
 use axum::{
     extract::State,
@@ -20,7 +20,7 @@ use crate::{
     membership::former_id,
     snapshot::Snapshot,
 };
-use settings::settings;
+use settings_to_json::settings;
 
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.membership.index

@@ -4,9 +4,9 @@ use tracing_subscriber::filter::Targets;
 
 /// The former and the current path of each module that logs and has moved.
 const MOVED: &[(&str, &str)] = &[
-    ("chronik_providers::checked", "chronik_providers::validate"),
+    ("chronik_providers::checked", "chronik_providers::validate_poll_results"),
     ("chronik_providers::group", "chronik_providers::process_group"),
-    ("chronik_core::bootstrap::campaign", "chronik_core::bootstrap::paxos::round"),
+    ("chronik_core::bootstrap::campaign", "chronik_core::bootstrap::paxos::proposer_ballot_state"),
     ("chronik_core::bootstrap::knowledge", "chronik_core::bootstrap::replicated::state"),
     ("chronik_core::bootstrap::word", "chronik_core::bootstrap::operator::directive"),
     ("chronik_core::gossip::course", "chronik_core::gossip::input_handlers"),
@@ -16,7 +16,7 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_core::gossip::link", "chronik_core::gossip::net::packet_io"),
     ("chronik_core::gossip::lives", "chronik_core::gossip::identity::generation"),
     ("chronik_core::gossip::partition", "chronik_core::gossip::sync::partition_recovery"),
-    ("chronik_core::gossip::parts", "chronik_core::gossip::dispatch"),
+    ("chronik_core::gossip::parts", "chronik_core::gossip::component_dispatch"),
     ("chronik_core::gossip::roster", "chronik_core::gossip::members"),
     ("chronik_core::machine::readers", "chronik_core::machine::view_refresh"),
     ("chronik_agent::host::accepting", "chronik_agent::os::accept_loop"),
@@ -30,7 +30,7 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::agent::publish", "chronik_agent::agent::publish_snapshots"),
     ("chronik_agent::host::agent::rereading", "chronik_agent::agent::reload"),
     ("chronik_agent::host::agent::saving", "chronik_agent::agent::persist"),
-    ("chronik_agent::host::agent::tolls", "chronik_agent::agent::cpu_limiter"),
+    ("chronik_agent::host::agent::tolls", "chronik_agent::agent::per_source_cpu_limit"),
     ("chronik_agent::host::budget", "chronik_agent::os::quota"),
     ("chronik_agent::host::descriptors", "chronik_agent::os::fd_limit"),
     ("chronik_agent::host::hindrance", "chronik_agent::net::send_errors"),

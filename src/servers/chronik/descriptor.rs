@@ -1,6 +1,6 @@
 //! Registers Chronik: its `--server` address, default ports, driver and template.
 
-use super::{Chronik, RAFT, config, default_data_dir};
+use super::{Chronik, RAFT, default_data_dir, merge_user_config};
 use crate::servers::{
     client::{http::Client, url::Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
@@ -37,7 +37,7 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("cluster.toml"),
     programs: &["chronik-server"],
-    configure: config::configure,
+    configure: merge_user_config::configure,
     is_always_rewritten: true,
     variables: &[
         ("CHRONIK_UNIFIED_API_PORT", "{{ api_port | default }}"),

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::Path};
 
-use super::{Etcd, PEER, config};
+use super::{Etcd, PEER, merge_user_config};
 use crate::servers::{
     admin_credential,
     client::{http::Client, url::Url},
@@ -38,11 +38,11 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     programs: &["etcd"],
-    configure: config::configure,
-    merged_files: &[config::MERGED_FILE_NAME],
+    configure: merge_user_config::configure,
+    merged_files: &[merge_user_config::MERGED_FILE_NAME],
     join_instructions: Some(include_str!("templates/etcd.join")),
-    set_defaults: config::set_default_scheme,
-    read_directories: Some(config::read_directories),
+    set_defaults: merge_user_config::set_default_scheme,
+    read_directories: Some(merge_user_config::read_directories),
     ..BuiltInTemplate::new("etcd", include_str!("templates/etcd.args"))
 };
 

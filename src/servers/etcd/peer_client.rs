@@ -9,7 +9,7 @@ use super::messages::{Member, hex};
 use crate::servers::{
     client::{http::Client, url::Url},
     driver::{Fault, PROBE_TIMEOUT, ServerMember, ServerRequestError},
-    health::MemberHealth,
+    health_check_results::MemberHealth,
 };
 
 const MEMBERS: &str = "/members";

@@ -1,6 +1,6 @@
 //! Registers NATS: its `--server` address, default ports, driver and template.
 
-use super::{Nats, config};
+use super::{Nats, merge_user_config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
@@ -36,7 +36,7 @@ const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("nats.conf"),
     programs: &["nats-server"],
-    configure: config::configure,
+    configure: merge_user_config::configure,
     is_always_rewritten: true,
     ..BuiltInTemplate::new("nats", include_str!("templates/nats.conf"))
 };

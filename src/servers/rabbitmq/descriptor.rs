@@ -1,6 +1,6 @@
 //! Registers RabbitMQ: its `--server` address, default ports, driver and template.
 
-use super::{RabbitMq, config};
+use super::{RabbitMq, merge_user_config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
@@ -37,7 +37,7 @@ const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 25672 };
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("rabbitmq.conf"),
     programs: &["rabbitmq-server"],
-    configure: config::configure,
+    configure: merge_user_config::configure,
     is_always_rewritten: true,
     variables: &[
         ("RABBITMQ_NODENAME", "rabbit@{{ host(endpoint(node, 'rabbitmq')) }}"),

@@ -12,7 +12,7 @@ use erl_dist::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::handshake::{self, Stream};
+use super::erlang_handshake::{self, Stream};
 use crate::servers::{
     client::{tls::TlsFiles, url::Url},
     driver::Fault,
@@ -36,7 +36,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) async fn connect(url: &Url, files: &TlsFiles, cookie: &str) -> Result<Self, Fault> {
-        let (stream, name, agent) = handshake::connect(url, files, cookie).await?;
+        let (stream, name, agent) = erlang_handshake::connect(url, files, cookie).await?;
         Ok(Self { name, stream, agent, calls: 0 })
     }
 

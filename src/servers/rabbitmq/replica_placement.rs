@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::erlang_eval::Node;
-use crate::servers::{driver::Fault, health::Replication};
+use crate::servers::{driver::Fault, health_check_results::Replication};
 
 /// The replicas of RabbitMQ's queues and streams, as returned by inventory.erl.
 #[derive(Debug, Deserialize)]

@@ -167,7 +167,7 @@ mod tests {
         GroupKind::{ClassicQueue, Coordinator, QuorumQueue, Stream},
         *,
     };
-    use crate::servers::health::Replication;
+    use crate::servers::health_check_results::Replication;
 
     #[test]
     fn replicas_are_restored_to_the_configured_count() {

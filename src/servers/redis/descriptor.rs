@@ -1,6 +1,6 @@
 //! Registers Redis: its `--server` address, default ports, driver and templates.
 
-use super::{Redis, SENTINEL, SERVER, client::Login, config};
+use super::{Redis, SENTINEL, SERVER, client::Login, merge_user_config};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},
@@ -34,7 +34,7 @@ const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 
 const SERVER_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("redis.conf"),
     programs: &["redis-server", "valkey-server"],
-    configure: config::configure,
+    configure: merge_user_config::configure,
     is_rewritten_on_recovery: false,
     holds_secret: true,
     ..BuiltInTemplate::new("redis", include_str!("templates/redis.conf"))

@@ -3,8 +3,8 @@
 use super::{
     ZooKeeper,
     client::SCHEMES,
-    config,
     members::{CLIENT, ELECTION, PEER},
+    merge_user_config,
 };
 use crate::servers::{
     client::url::Url,
@@ -37,7 +37,7 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("zoo.cfg"),
     programs: &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"],
-    configure: config::configure,
+    configure: merge_user_config::configure,
     holds_secret: true,
     initial_files: &[("myid", "{{ me.ordinal }}\n")],
     ..BuiltInTemplate::new("zookeeper", include_str!("templates/zookeeper.cfg"))

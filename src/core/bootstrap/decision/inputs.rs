@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     admission_status::{AdmissionStatus, AdmissionStatusCache},
-    empty_data_check::SERVER_WAITING_TTL,
+    all_founders_empty_check::SERVER_WAITING_TTL,
     reason::Reason,
     recovery::PendingRecovery,
 };

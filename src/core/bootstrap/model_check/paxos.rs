@@ -38,9 +38,9 @@ use crate::{
         cluster::founder_expectation::FounderExpectation,
         fixture::{acceptance, electorate_of, founder, id, key, name},
         message::{Body, Promise},
-        paxos::{acceptor::Participation, instance::PaxosInstance, round::PaxosRound},
+        paxos::{acceptor::Participation, instance::PaxosInstance, proposer_ballot_state::PaxosRound},
         replicated::state::DirectiveScope,
-        storage::{record::BootstrapRecord, untrusted_record::UntrustedRecord},
+        storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord},
     },
     node::NodeId,
 };

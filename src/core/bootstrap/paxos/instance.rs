@@ -11,7 +11,7 @@ use super::{
     ballot::Ballot,
     certificate::Certificate,
     electorate::Electorate,
-    round::{PaxosRound, Promises},
+    proposer_ballot_state::{PaxosRound, Promises},
 };
 use crate::{
     bootstrap::{
@@ -33,7 +33,7 @@ use crate::{
             signed_server_report::Report,
             state::{DirectiveScope, ReplicatedState},
         },
-        storage::{record::BootstrapRecord, start_history::StartHistory, untrusted_record::UntrustedRecord},
+        storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::StartHistory},
     },
     node::{ClusterName, NodeId},
     signing::Signed,

@@ -15,7 +15,7 @@ use crate::{
             },
         },
         peer_view::{Attestation, Contact, PeerViewEntry, SeedListing},
-        storage::untrusted_record::UntrustedRecord,
+        storage::distrust_reasons::UntrustedRecord,
     },
     node::{NodeId, Role},
 };

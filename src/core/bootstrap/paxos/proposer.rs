@@ -9,7 +9,7 @@ use std::{
 use super::{
     instance::PaxosInstance,
     preconditions::{self, BallotPreconditions},
-    round::{PaxosRound, Promises},
+    proposer_ballot_state::{PaxosRound, Promises},
 };
 use crate::{
     bootstrap::{

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Deref};
 
 use serde::{Deserialize, Serialize};
 
-use super::{start_history::StartHistory, untrusted_record::UntrustedRecord};
+use super::{distrust_reasons::UntrustedRecord, start_history::StartHistory};
 use crate::{
     bootstrap::{
         cluster::{

@@ -9,7 +9,7 @@ use std::{
 
 use super::probe::Probes;
 use crate::{
-    gossip::{context::GossipContext, identity::peer::Peer, timing_profiles::Timing},
+    gossip::{identity::peer::Peer, read_only_context::GossipContext, timing_profiles::Timing},
     node::NodeId,
 };
 

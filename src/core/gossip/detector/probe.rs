@@ -12,10 +12,10 @@ use rand::{rngs::StdRng, seq::IteratorRandom as _};
 use super::local_health::LocalHealthScore;
 use crate::{
     gossip::{
-        action::{Action, DialPurpose, OutboundRequest, SwimMessage},
-        context::GossipContext,
         identity::peer::Peer,
+        inter_component_action::{Action, DialPurpose, OutboundRequest, SwimMessage},
         members::MemberTable,
+        read_only_context::GossipContext,
         swim::{
             foca_adapter::OutgoingMessage,
             message::{MessageType, SwimHeader},

@@ -10,8 +10,8 @@
 use std::time::{Duration, Instant};
 
 use crate::gossip::{
-    context::GossipContext,
     identity::peer::Peer,
+    read_only_context::GossipContext,
     timer_queue::{GossipTimers, TimerEvent},
 };
 

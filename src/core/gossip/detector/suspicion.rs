@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::gossip::{
-    action::{Action, SuspicionReport, SuspicionSource},
-    context::GossipContext,
     identity::peer::Peer,
+    inter_component_action::{Action, SuspicionReport, SuspicionSource},
     members::MemberLiveness,
+    read_only_context::GossipContext,
     sync::rumours::Evidence,
 };
 

@@ -4,9 +4,9 @@
 use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use crate::gossip::{
-    action::{Action, SwimMessage},
-    context::GossipContext,
     identity::peer::Peer,
+    inter_component_action::{Action, SwimMessage},
+    read_only_context::GossipContext,
     swim::{
         member::{MemberState, SwimStatus},
         message::MessageType,

@@ -19,17 +19,17 @@ use super::{
 };
 use crate::{
     gossip::{
-        action::{Action, DialPurpose, Dissemination, SwimMessage},
-        context::gossip_context,
-        dispatch::{GossipComponents, GossipPhase},
+        component_dispatch::{GossipComponents, GossipPhase},
         encoding::{
             cbor,
             packet::SwimPacket,
             tcp_messages::{Reply, Request, SharedState},
         },
+        inter_component_action::{Action, DialPurpose, Dissemination, SwimMessage},
         members::MemberLiveness,
         net::packet_io::DialContent,
         output::Event,
+        read_only_context::gossip_context,
         swim::{
             member::{MemberState, SwimStatus},
             message::{MessageType, SwimHeader},

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::gossip::{action::DialPurpose, output::ExchangeId};
+use crate::gossip::{inter_component_action::DialPurpose, output::ExchangeId};
 
 /// Connect timeout, enough for three intercontinental round trips and one lost packet.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

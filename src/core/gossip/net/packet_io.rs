@@ -12,15 +12,15 @@ use bytes::Bytes;
 use super::{
     anti_amplification::AddressValidator,
     dial_queue::{CONNECT_TIMEOUT, DialQueue, DialStats, QueuedDial},
-    request_fallbacks::{AttemptOutcome, RequestRetries},
+    request_retries::{AttemptOutcome, RequestRetries},
     tcp_results::{FinishedDial, InboundRequest},
 };
 use crate::{
     bootstrap::incompatible_peers::PeerProtocolMismatch,
     counters::Counters,
     gossip::{
-        action::DialPurpose,
         encoding::{cbor, protocol_version, tcp_messages::Reply},
+        inter_component_action::DialPurpose,
         output::{Dial, DialError, ExchangeId, Transmit},
         swim::codec::shorten,
     },

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     bootstrap::incompatible_peers::PeerProtocolMismatch,
-    gossip::{action::DialPurpose, encoding::tcp_messages::Request, output::DialError},
+    gossip::{encoding::tcp_messages::Request, inter_component_action::DialPurpose, output::DialError},
     wire::{OpenedPacket, PacketOrigin},
 };
 

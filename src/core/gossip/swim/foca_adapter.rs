@@ -21,9 +21,9 @@ use super::{
 };
 use crate::{
     gossip::{
-        action::{Dissemination, SwimMessage},
         encoding::packet::FilteredMessage,
         identity::{peer::Peer, signed_record::RecordVerifier},
+        inter_component_action::{Dissemination, SwimMessage},
         sync::rumours::{Rumour, RumourHandler},
         timer_queue::TimerEvent,
         timing_profiles::{Timing, transmissions},

@@ -7,11 +7,11 @@ use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
 use crate::{
     gossip::{
-        action::Action,
-        context::GossipContext,
         encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
         identity::peer::Peer,
+        inter_component_action::Action,
         members::MemberTable,
+        read_only_context::GossipContext,
         swim::foca_adapter::Backlog,
         timer_queue::{SyncScheduleId, TimerDelay, TimerEvent},
         timing_profiles::Timing,

@@ -2,8 +2,8 @@
 
 use super::anti_entropy::spare_rumour_capacity;
 use crate::gossip::{
-    action::{Action, Dissemination},
-    context::GossipContext,
+    inter_component_action::{Action, Dissemination},
+    read_only_context::GossipContext,
     swim::member::{MemberState, SwimStatus},
     timer_queue::{TimerDelay, TimerEvent},
 };

@@ -13,11 +13,11 @@ use rand::{RngExt as _, rngs::StdRng};
 use super::rumours::Rumour;
 use crate::{
     gossip::{
-        action::{Action, LocalConnectivity},
-        context::GossipContext,
         encoding::tcp_messages::{QuorumConfidence, SharedState, SideStrength},
         identity::peer::Peer,
+        inter_component_action::{Action, LocalConnectivity},
         members::{LastContact, MemberLiveness, MemberTable},
+        read_only_context::GossipContext,
         swim::member::{MemberState, SwimStatus},
         timer_queue::{TimerDelay, TimerEvent},
     },
@@ -265,14 +265,16 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use rand::SeedableRng as _;
-
-    use crate::gossip::{
-        Gossip, Timing,
-        fixture::{ClusterFixture, peer},
-        tests::{exchange_all, joined_pair, start},
+    use crate::{
+        gossip::{
+            Gossip, Timing,
+            fixture::{ClusterFixture, peer},
+            inter_component_action::Dissemination,
+            tests::{exchange_all, joined_pair, start},
+        },
+        node::Epoch,
     };
-    use crate::{gossip::action::Dissemination, node::Epoch};
+    use rand::SeedableRng as _;
 
     /// Returns two nodes that both know a third member, which has the smallest id. All three are voters.
     fn pair_with_third_voter(now: Instant) -> (Gossip, Gossip) {

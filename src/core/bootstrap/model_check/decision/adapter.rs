@@ -14,7 +14,7 @@ use crate::{
         Ballot, Body, Bootstrap, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
         EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState, Report,
         ServerId, ServerReport, StartHistory,
-        decision::empty_data_check::EmptyDataCheck,
+        decision::all_founders_empty_check::EmptyDataCheck,
         fixture::{certify, config, founder, id, key, name, signed},
         paxos::certificate::Certificate,
     },

@@ -13,7 +13,7 @@ use crate::{
             ballot::Ballot,
             certificate::{Certificate, InvalidConfigCertificate},
             instance::PaxosInstance,
-            round::PaxosRound,
+            proposer_ballot_state::PaxosRound,
         },
         replicated::state::DirectiveScope,
         storage::record::{AcceptedProposal, BootstrapRecord},

@@ -13,7 +13,7 @@ use crate::bootstrap::{
     cluster::initial_config::{ClusterId, InitialConfig},
     fixture::{acceptance, id},
     message::Body,
-    paxos::{ballot::Ballot, round::PaxosRound},
+    paxos::{ballot::Ballot, proposer_ballot_state::PaxosRound},
 };
 
 /// An index of the Paxos phase 2 messages (`Accept` and `Accepted`), used to determine which configurations are chosen.

@@ -26,7 +26,8 @@ use crate::{
         fixture::{founder, id, key, name},
         message::{Body, Refusal},
         paxos::{
-            acceptor::Participation, electorate::Electorate, instance::PaxosInstance, round::PaxosRound,
+            acceptor::Participation, electorate::Electorate, instance::PaxosInstance,
+            proposer_ballot_state::PaxosRound,
         },
         storage::record::BootstrapRecord,
     },

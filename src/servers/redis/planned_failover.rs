@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{
     client::RedisClient,
-    replication::{POLL_INTERVAL, lagging_replica},
+    replication_check::{POLL_INTERVAL, lagging_replica},
     replies::{SentinelView, split},
 };
 use crate::servers::driver::{Fault, ServerRequestError};

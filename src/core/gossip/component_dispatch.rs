@@ -9,10 +9,6 @@ use std::{
 };
 
 use super::{
-    action::{
-        Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport, SuspicionSource,
-    },
-    context::gossip_context,
     coordinates::Coordinates,
     detector::{self, Detector, probe_schedule},
     encoding::{
@@ -27,12 +23,16 @@ use super::{
         peer::Peer,
         signed_record::{LeaveMessage, Record, Stamp, UnverifiedProof},
     },
+    inter_component_action::{
+        Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport, SuspicionSource,
+    },
     join::{JoinDialResult, JoinState},
     keyring_rpc::KeyringRpc,
     leave,
     members::{MemberTable, RefreshResult},
     net::packet_io::{DialContent, Link},
     output::{Dial, Event},
+    read_only_context::gossip_context,
     swim::{
         foca_adapter::{FocaAdapter, FocaOutput},
         member::{MemberState, SwimStatus},

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    discovery::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     sanitize::one_line,
 };
 

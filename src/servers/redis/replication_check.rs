@@ -9,7 +9,7 @@ use super::{
     client::RedisClient,
     replies::{Info, SentinelView},
 };
-use crate::servers::{driver::ServerRequestError, health::Replication};
+use crate::servers::{driver::ServerRequestError, health_check_results::Replication};
 
 /// Timeout for a replica to reach the master's replication offset. It is longer than a request to a dead host takes to
 /// fail.

@@ -49,7 +49,7 @@ impl GossipContext<'_> {
 /// fields that it reads; a method would borrow all components and prevent mutating any of them.
 macro_rules! gossip_context {
     ($parts:expr, $now:expr) => {
-        $crate::gossip::context::GossipContext {
+        $crate::gossip::read_only_context::GossipContext {
             now: $now,
             epoch_limit: $parts.epoch_limit,
             timing: &$parts.timing,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use crate::{
-    gossip::{action::DialPurpose, encoding::protocol_version::PROBE},
+    gossip::{encoding::protocol_version::PROBE, inter_component_action::DialPurpose},
     wire::{KeyId, PacketId, Wire},
 };
 

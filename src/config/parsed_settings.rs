@@ -10,7 +10,7 @@ use super::{
     enums::{LogFormat, Profile},
     event_hook::EventHook,
     parse_value,
-    timeouts::{ReapAfter, ReplaceFailed},
+    replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
 };
 use crate::{
     admission::VoterCount,
