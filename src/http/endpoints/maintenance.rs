@@ -83,6 +83,6 @@ async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
-fn now() -> Instant {
+pub(super) fn now() -> Instant {
     Instant::now()
 }

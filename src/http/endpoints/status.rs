@@ -32,6 +32,7 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     let data_lost = &api.handle.data_loss.borrow().voters(snapshot);
     let mut status = summarize(Observations { snapshot, server_health, data_lost }, index(snapshot));
     status.problems.extend(maintenance::status(api, snapshot).until.map(|until| StatusProblem {
+        next_action: None,
         code: "maintenance".to_owned(),
         degrades: false,
         node: None,

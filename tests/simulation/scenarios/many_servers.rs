@@ -92,7 +92,7 @@ fn await_one_cluster(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
         (count(world, "bootstrap"), count(world, "join")) == (3, nodes.len() - 3)
     });
     assert!(took.is_some(), "{} servers, seed {seed}\n{}", nodes.len(), world.describe());
-    println!("{} servers, seed {seed}: {took:?}", nodes.len());
+    eprintln!("{} servers, seed {seed}: {took:?}", nodes.len());
     assert_invariants(world);
     assert_eq!(world.invariants.clusters.len(), 1);
 }

@@ -424,12 +424,10 @@ fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     host.machine.server_attests(empty_server("a"), host.now);
     assert!(!host.machine.server_comes(host.now), "a heartbeat does not mean that it is waiting");
     host.machine.server_attests(ServerReport { once: true, ..empty_server("a") }, host.now);
-    assert!(
-        host.machine.server_comes(
-            host.now + decision::empty_data_check::SERVER_WAITING_TTL - Duration::from_millis(1)
-        )
-    );
-    assert!(!host.machine.server_comes(host.now + decision::empty_data_check::SERVER_WAITING_TTL));
+    assert!(host.machine.server_comes(
+        host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL - Duration::from_millis(1)
+    ));
+    assert!(!host.machine.server_comes(host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL));
     host.machine.server_attests(ServerReport { once: true, ..server_with_data("a") }, host.now);
     assert!(!host.machine.server_comes(host.now));
 }
