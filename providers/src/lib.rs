@@ -1,7 +1,7 @@
 //! Discovers seed addresses through providers, and parses the specs that select and configure a provider. A provider
 //! returns only addresses and how long they stay valid; it knows nothing about nodes, clusters or quorums.
 //!
-//! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path`].
+//! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path()`].
 
 mod address;
 #[cfg(any(feature = "exec", feature = "file"))]
