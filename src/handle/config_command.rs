@@ -8,7 +8,7 @@ use crate::{
     snapshot::ProviderReport,
 };
 
-/// A command that applies part of a configuration change.
+/// A command with which a configuration reload passes new endpoints, tags or seed providers to the event loop.
 #[derive(Debug)]
 pub enum ConfigureCommand {
     /// Announce new endpoints and tags to the other nodes.

@@ -12,8 +12,8 @@ pub(super) struct PendingJoins(Vec<ServerMember>);
 
 impl PendingJoins {
     /// Updates the list of servers that are about to join: adds one that is being admitted, or drops one that is being
-    /// removed before it has joined. Returns true in both cases, which means that the change is complete and needs no
-    /// request to the server.
+    /// removed before it has joined. Returns true if it did either, because the change is then complete. Returns false
+    /// for any other change, which must be sent to the server.
     pub(super) fn record_change(&mut self, change: &Change, made: &MemberChange) -> bool {
         match (change, made) {
             (

@@ -118,7 +118,8 @@ impl LocalKey {
         )
     }
 
-    /// Completes the pending challenge for `to`, verifying the proof if there is one.
+    /// Finishes asking the process at `to` to prove that it holds this node's key, and checks the signature that it sent,
+    /// if any.
     pub(crate) fn end_challenge(
         &mut self,
         to: SocketAddr,

@@ -25,7 +25,7 @@ const COOKIE: u8 = 9;
 const ECHO: u8 = 10;
 /// Cookie length in bytes. A 64-bit cookie cannot be guessed.
 const COOKIE_LEN: usize = 8;
-/// Encoded length of a cookie or echo item, including its length prefix.
+/// Number of bytes that a cookie takes in a message, whether it is being issued or sent back as proof of the address.
 const ITEM_LEN: usize = 2 + 1 + COOKIE_LEN;
 /// Maximum number of validated addresses to remember. An evicted address is validated again.
 const MAX_VALIDATED: usize = 32_768;
