@@ -383,8 +383,8 @@ fn ordinals_are_assigned_on_join_and_persisted_before_removal() {
     observation.numbers = answers(&[(0, u16::MAX), (1, 3)]);
     assert_eq!(
         ask(&observation, &OperatorRequest::Remove(member(0))),
-        "refused: 0 of 2 remaining voters have saved server number 65535 as assigned: nothing to do, the voters' \
-         agents are being notified; start those that are not alive"
+        "refused: 0 of 2 remaining voters have saved server number 65535 as assigned, which keeps it from being \
+         reused: nothing to do, the voters' agents are being notified; start those that are not alive"
     );
 }
 

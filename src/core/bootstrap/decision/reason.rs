@@ -110,8 +110,7 @@ reasons! {
         /// vote.
         who: ElectorateSummary,
     } = "too_many_servers",
-        "{known} servers are known, but those that can vote rule out a second cluster (split brain) only among \
-         {most}: {who}",
+        "{known} servers are known, but too few can vote to prevent split brain among more than {most}: {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 

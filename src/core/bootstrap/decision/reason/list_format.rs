@@ -82,7 +82,7 @@ impl fmt::Display for SilentAddr {
 }
 
 /// Maximum number of servers listed in the `too_many_servers` reason.
-const MAX_SERVERS_SHOWN: usize = 18;
+const MAX_SERVERS_SHOWN: usize = 16;
 
 impl fmt::Display for ElectorateSummary {
     /// Writes up to `MAX_SERVERS_SHOWN` of the counted servers and seed addresses. More are shown than in other lists,
@@ -173,8 +173,8 @@ mod tests {
         let all =
             format!("n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered");
         assert_eq!(summary(1).to_string(), all);
-        assert!(summary(16).to_string().ends_with("which never answered"));
-        let truncated = summary(17).to_string();
+        assert!(summary(14).to_string().ends_with("which never answered"));
+        let truncated = summary(15).to_string();
         assert!(truncated.starts_with(text) && truncated.ends_with("; and 1 more"), "{truncated}");
     }
 

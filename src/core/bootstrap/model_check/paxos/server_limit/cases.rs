@@ -47,20 +47,20 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 }
 
 #[test]
-#[ignore = "slow: run with --release"]
+#[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
     assert_safe(TWO_BALLOTS);
     RESETS.into_iter().for_each(|bounds| assert_safe(Bounds { older: 0, ..bounds }));
 }
 
 #[test]
-#[ignore = "slow: run with --release"]
+#[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
     (1..=ALL_SERVERS).for_each(|older| assert_safe(Bounds { older, ..THREE_BALLOTS }));
 }
 
 #[test]
-#[ignore = "slow: run with --release"]
+#[ignore = "too slow without --release"]
 fn three_relaxed_ballots_are_safe_in_any_order() {
     let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
     for rounds in orders {
