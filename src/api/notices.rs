@@ -69,8 +69,7 @@ pub struct Subject {
 impl Notice {
     /// Converts an internal event to its API form, using the agent's start time in `about` to compute timestamps.
     pub fn of(notice: &notice::Notice, about: &AgentStartupInfo) -> Self {
-        // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
-        let time = |at: Instant| Time(about.started.wall_at(at).try_into().unwrap_or_default());
+        let time = |at: Instant| Time::at(about, at);
         let members = notice.subjects.iter().map(|subject| Subject {
             id: subject.id,
             name: subject.name.clone(),

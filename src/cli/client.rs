@@ -89,6 +89,19 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Explains a 404 from a route that older agents do not have, and suggests `fix`. Other errors are unchanged.
+    pub(crate) fn explain_missing_route(self, fix: &str) -> Self {
+        let Self::Refused { status: 404, at, path, .. } = self else { return self };
+        Self::Refused {
+            status: 404,
+            at,
+            path,
+            detail: format!("the agent is too old for this command: {fix}"),
+        }
+    }
+}
+
+impl ClientError {
     /// Returns true if a retry may succeed, because the agent may be starting, stopping or restarting, or its disk may
     /// be full.
     pub(crate) fn is_transient(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Provides what `GET` responses have in common: the change index, the ETag, and timestamps computed from the snapshot.
+//! Provides what `GET` responses have in common: the change index, the ETag, and ages computed from the snapshot.
 
 pub(crate) mod cache;
 pub(crate) mod json;
@@ -20,16 +20,7 @@ use axum::{
 };
 use bytes::Bytes;
 
-use crate::{
-    api::{INDEX_HEADER, Time},
-    snapshot::{AgentStartupInfo, Snapshot},
-};
-
-/// Converts an instant on the core's monotonic clock to a wall-clock timestamp.
-pub(super) fn to_timestamp(about: &AgentStartupInfo, at: Instant) -> Time {
-    // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
-    Time(about.started.wall_at(at).try_into().unwrap_or_default())
-}
+use crate::{api::INDEX_HEADER, snapshot::Snapshot};
 
 /// Returns the time between `at` and the moment the agent captured the state in `snapshot`.
 pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {

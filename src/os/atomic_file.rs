@@ -23,6 +23,11 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     replace_in(&RealFileOps { mode, owners }, path, bytes)
 }
 
+/// Syncs a directory, so that its entries survive a power failure.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
 /// Returns the temporary file name used to replace `path`. The name is deliberately unusual, so that it never
 /// overwrites an operator's own file such as `keys.new` or `keys~`.
 pub(crate) fn temporary_path(path: &Path) -> PathBuf {
@@ -83,7 +88,7 @@ impl AtomicFileOps for RealFileOps {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        sync_dir(dir)
     }
 }
 

@@ -134,10 +134,7 @@ fn next_action(snapshot: &Snapshot, repair: &Repair) -> NextAction {
         Some(replacement) => format!("replace {voter} with {replacement}"),
         None => format!("remove {voter}"),
     };
-    NextAction {
-        action,
-        due: Time(snapshot.about.started.wall_at(repair.due).try_into().unwrap_or_default()),
-    }
+    NextAction { action, due: Time::at(&snapshot.about, repair.due) }
 }
 
 fn has_agent(voter: &VoterStatus) -> bool {

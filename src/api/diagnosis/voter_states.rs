@@ -76,7 +76,7 @@ impl Observations<'_> {
                     id.is_some() && leader.id == id || listed.is_some_and(|it| it.member == leader.member)
                 }),
             available: server == ServerStatus::Up || server == ServerStatus::Unknown && missing.is_none(),
-            down_since: since.map(|at| Time(about.started.wall_at(at).try_into().unwrap_or_default())),
+            down_since: since.map(|at| Time::at(about, at)),
         }
     }
 }

@@ -134,12 +134,7 @@ async fn check_voter_health(
     if info.config.server.is_some() {
         problems.extend(server_problem(client.get_json("/v1/voters").await?, what, false));
     }
-    if problems.is_empty() {
-        writeln!(output.out, "the local server is a voter")?;
-        return Ok(Outcome::Done);
-    }
-    writeln!(output.err, "{}", problems.join("\n"))?;
-    Ok(Outcome::Failed)
+    report_health(&problems, "the local server is a voter", output)
 }
 
 /// Checks that the local server could take the place of a voter, and that the cluster can spare one.
@@ -162,8 +157,13 @@ async fn check_caught_up(client: &Client, output: &mut Output<'_>) -> Result<Out
     let status: api::status::ClusterStatus = client.get_json("/v1/status").await?;
     let down = status.voters.iter().filter(|voter| !voter.available);
     problems.extend(down.map(|voter| format!("voter {} is not up", shown(&voter.name))));
+    report_health(&problems, "the local server has caught up, and all voters are up", output)
+}
+
+/// Prints the problems and fails, or prints `healthy` if there are none.
+fn report_health(problems: &[String], healthy: &str, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     if problems.is_empty() {
-        writeln!(output.out, "the local server has caught up, and all voters are up")?;
+        writeln!(output.out, "{healthy}")?;
         return Ok(Outcome::Done);
     }
     writeln!(output.err, "{}", problems.join("\n"))?;

@@ -8,7 +8,6 @@ use crate::{
     api::maintenance::{MaintenanceRequest, MaintenanceStatus},
     cli::{
         api_flags::ApiFlags,
-        client::ClientError,
         error::CliError,
         output::{Format, Outcome, Output},
     },
@@ -60,7 +59,7 @@ pub(crate) async fn run(args: &MaintenanceArgs, output: &mut Output<'_>) -> Resu
         }
         Some(MaintenanceSubcommand::Off { at }) => at.client()?.delete(PATH).await,
     };
-    let status: MaintenanceStatus = response.map_err(explain_missing_route)?;
+    let status: MaintenanceStatus = response.map_err(|error| error.explain_missing_route("upgrade it"))?;
     match args.format {
         Format::Json => writeln!(output.out, "{}", serde_json::json!(status))?,
         Format::Table => print(&status, output)?,
@@ -84,12 +83,4 @@ fn print(status: &MaintenanceStatus, output: &mut Output<'_>) -> std::io::Result
         )?;
     }
     Ok(())
-}
-
-fn explain_missing_route(error: ClientError) -> ClientError {
-    if let ClientError::Refused { status: 404, at, path, .. } = error {
-        let detail = "the agent is too old for this command: upgrade it".to_owned();
-        return ClientError::Refused { status: 404, at, path, detail };
-    }
-    error
 }

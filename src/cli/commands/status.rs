@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     api::status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
     cli::{
-        client::{Client, ClientError, RawApiResponse},
+        client::{Client, RawApiResponse},
         error::CliError,
         output::{
             Completion, Format, Outcome, Output,
@@ -46,10 +46,8 @@ pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Co
         })
     };
     match args.view.run(PATH, args.format, output, show).await {
-        Err(CliError::Client(ClientError::Refused { status: 404, at, path, .. })) => {
-            let detail =
-                "the agent is too old for this command: upgrade it, or use `chronik-agent quorum`".to_owned();
-            Err(ClientError::Refused { status: 404, at, path, detail }.into())
+        Err(CliError::Client(error)) => {
+            Err(error.explain_missing_route("upgrade it, or use `chronik-agent quorum`").into())
         }
         result => Ok(Completion { outcome: result?, degraded: degraded.get() }),
     }

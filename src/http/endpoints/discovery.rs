@@ -10,7 +10,7 @@ use crate::{
     api,
     http::{
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem, to_timestamp},
+        response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
     snapshot::{ProviderReport, Snapshot},
@@ -29,7 +29,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 }
 
 fn provider(snapshot: &Snapshot, report: &ProviderReport) -> api::Provider {
-    let at = |at| to_timestamp(&snapshot.about, at);
+    let at = |at| api::Time::at(&snapshot.about, at);
     api::Provider {
         provider: report.provider.to_owned(),
         spec: report.spec.clone(),

@@ -14,7 +14,7 @@ use crate::{
     http::{
         limits::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem, to_timestamp},
+        response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
     membership::former_id,
@@ -51,7 +51,7 @@ pub(crate) async fn get_self(
         tags: config.tags.clone(),
         endpoints: member.map(|member| member.endpoints.clone()).unwrap_or_default(),
         epoch: about.epoch,
-        started: to_timestamp(about, about.started.instant),
+        started: api::Time::at(about, about.started.instant),
         joined: snapshot.joined,
         leaving: snapshot.leaving,
         coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
@@ -79,7 +79,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         version: env!("CARGO_PKG_VERSION").to_owned(),
         features: features.map(|(name, _)| (*name).to_owned()).collect(),
         id: snapshot.about.id,
-        started: to_timestamp(&snapshot.about, snapshot.about.started.instant),
+        started: api::Time::at(&snapshot.about, snapshot.about.started.instant),
         config: settings(&api.shared.configuration.now().config),
         limits: api::Limits {
             body_bytes: MAX_BODY_BYTES,
@@ -108,7 +108,7 @@ fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
         last_undecryptable: packet.map(|packet| api::keys::Undecryptable {
             from: packet.from,
             error: packet.why.to_string(),
-            at: to_timestamp(&snapshot.about, packet.at),
+            at: api::Time::at(&snapshot.about, packet.at),
         }),
     }
 }

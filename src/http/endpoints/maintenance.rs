@@ -59,7 +59,7 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
     let until = state.until(now);
     MaintenanceStatus {
         active: until.is_some(),
-        until: until.map(|end| Time(snapshot.about.started.wall_at(end).try_into().unwrap_or_default())),
+        until: until.map(|end| Time::at(&snapshot.about, end)),
         remaining_s: until.map(|end| (end - now).as_secs()),
         unconfirmed: state.unconfirmed(&snapshot.membership, now),
     }
@@ -83,6 +83,6 @@ async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
-pub(super) fn now() -> Instant {
+fn now() -> Instant {
     Instant::now()
 }

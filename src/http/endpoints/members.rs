@@ -13,7 +13,7 @@ use crate::{
     api::{self, bootstrap::ServerState},
     http::{
         request::query::Query,
-        response::{IndexedResponse, age, json::json, problem::Problem, to_timestamp},
+        response::{IndexedResponse, age, json::json, problem::Problem},
         state::Api,
     },
     membership::{Coordinate, Member, MemberStatus},
@@ -139,7 +139,7 @@ fn to_api_member(
         endpoints: member.endpoints.clone(),
         epoch: member.epoch,
         server: member.founding.server_up.map(ServerState::of),
-        since: to_timestamp(&snapshot.about, member.since),
+        since: api::Time::at(&snapshot.about, member.since),
         last_heard_s: if myself { Some(0.0) } else { heard },
         degraded: member.degraded,
         rtt_s: member.rtt.map(|rtt| rtt.as_secs_f64()),

@@ -22,9 +22,10 @@ use prometheus_client::{
 use super::bootstrap;
 use crate::{
     admission::RepairCause,
+    api::Time,
     api::bootstrap::DecisionName,
     counters::{Counter, Counters},
-    http::{response::to_timestamp, state::Api},
+    http::state::Api,
     membership::MemberStatus,
     notice::EventName,
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
@@ -194,7 +195,7 @@ fn write_agent_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) ->
 /// Converts an instant to seconds since the Unix epoch, with millisecond precision.
 fn unix_seconds(snapshot: &Snapshot, at: std::time::Instant) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "exact for the next 200,000 years")]
-    let ms = to_timestamp(&snapshot.about, at).0.as_millisecond() as f64;
+    let ms = Time::at(&snapshot.about, at).0.as_millisecond() as f64;
     ms / 1000.0
 }
 

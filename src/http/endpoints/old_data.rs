@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::{extract::State, http::Uri, response::Response};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
-use super::maintenance::now;
+use super::maintenance;
 use crate::{
     api::old_data::OldDataVerdict,
     bootstrap::{Cluster, Reason},
@@ -68,7 +68,7 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
     let obstacles = [
         (config.encrypt_key_file.is_none(), "the agent has no --encrypt-key-file"),
         (config.replace_failed.0.is_none(), "--replace-failed is never"),
-        (api.handle.maintenance.borrow().until(now()).is_some(), "maintenance mode is on"),
+        (maintenance::status(api, snapshot).active, "maintenance mode is on"),
         (status.fault.is_some(), "the agent cannot use its state directory"),
         (removal_record::is_in_effect(config), "the server was removed on request while it was running"),
         (

@@ -13,7 +13,7 @@ use crate::{
     api,
     http::{
         request::query::Query,
-        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem, to_timestamp},
+        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
@@ -38,7 +38,7 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
         id: missing.id,
         name: missing.name.clone(),
         status: missing.status,
-        since: missing.since.map(|since| to_timestamp(&snapshot.about, since)),
+        since: missing.since.map(|since| api::Time::at(&snapshot.about, since)),
     });
     api::Quorum {
         index: quorum.index,

@@ -20,7 +20,7 @@ use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir};
-use crate::os::atomic_file;
+use crate::os::atomic_file::{self, sync_dir};
 
 /// The file in the data directory's archive that lists the renames of an unfinished move.
 const JOURNAL_FILE: &str = "moving.json";
@@ -211,8 +211,4 @@ fn journal_path(dir: &Path) -> PathBuf {
 
 fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

@@ -151,7 +151,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
         ("`chronik-agent join {seed}` shows why", Informational),
         ("so run `chronik-agent status` and follow its advice", Informational),
-        ("the agent is too old for this command", Informational),
+        ("upgrade it, or use `chronik-agent quorum`", Informational),
     ]
 }
 

@@ -32,20 +32,23 @@ pub(crate) fn proves(inputs: &DecisionInputs, id: ClusterId) -> bool {
 pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let Some(derived) = derived_id(inputs) else { return };
     let reported = inputs.server().and_then(|server| server.cluster_id);
+    // This runs after every input, and a running server has normally named its cluster already.
+    if reported.is_some_and(|id| id != derived) {
+        return;
+    }
     let active = record.active_clusters();
     let has_resumed = record.start_history(derived).is_some();
     let original = record.aliases(&active).remove(&derived);
     // If a cluster's id is derived from its data, then data that yields another id is foreign to it.
     let is_comparable = || {
+        let published = record.published_ids(&active);
+        let are_all_derived = !published.is_empty() && published.iter().all(|(derived, id)| derived == id);
         active.clusters.contains_key(&derived)
-            || record.words == DirectiveScope::Everywhere
-                && record.published_ids(&active).iter().all(|(derived, id)| derived == id)
-                && !record.published_ids(&active).is_empty()
+            || record.words == DirectiveScope::Everywhere && are_all_derived
     };
-    match (original, reported) {
-        (Some(original), Some(id)) if id == derived && has_resumed => set_cluster(inputs, original),
-        (Some(original), None) if has_resumed => set_cluster(inputs, original),
-        (None, None) if is_comparable() => set_cluster(inputs, derived),
+    match original {
+        Some(original) if has_resumed => set_cluster(inputs, original),
+        None if reported.is_none() && is_comparable() => set_cluster(inputs, derived),
         _ => {}
     }
 }
