@@ -13,6 +13,7 @@ mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
+pub(crate) mod shrink_request;
 mod verify_server;
 mod voter_agents;
 
@@ -306,10 +307,10 @@ impl Reconciler {
         };
         let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
-        let ReconcileStatus { unknown, replication_pending, next_repair, .. } = members;
+        let ReconcileStatus { unknown, replication_pending, next_repair, shrink_target, .. } = members;
         self.publish_status(
             seen,
-            ServerHealth { state, unknown, replication_pending, next_repair },
+            ServerHealth { state, unknown, replication_pending, next_repair, shrink_target },
             differing,
         )
         .await

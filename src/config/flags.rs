@@ -168,7 +168,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "voters",
         arity: FlagArity::One("N"),
-        help: "Maximum number of voters, an odd number. Applies if the agents manage the server's membership \
+        help: "Desired number of voters, an odd number. Applies if the agents manage the server's membership \
                (--server); additional servers run as non-voters, or wait",
         default: Some("all, or the bootstrap count if non-voters are not supported"),
         set: |draft, given| given.store_optional(&mut draft.voters, parse_value::voters),

@@ -56,7 +56,10 @@
 //! - Every change needs a quorum, and is conditional on the configuration version if the server has one. A server
 //!   without versions is safe only if the leader alone makes changes and the member list is read from the leader.
 //! - [`Admission::plan_repair`] also removes a voter that has crashed or lost its data, and lets a running spare take
-//!   over sooner.
+//!   over sooner. While all voters are up, it shrinks the cluster to a lower `--voters` and spreads the voters across
+//!   zones.
+//! - [`Admission::successor`] lets a waiting server vote before a voter leaves. This and a move between zones exceed
+//!   `--voters` by one for a moment.
 //! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete
 //!   replication.
 //!
@@ -83,6 +86,7 @@
 //! time and show what breaks.
 
 mod absence_timers;
+mod layout;
 mod majority;
 mod member_list;
 mod membership_change;
@@ -95,6 +99,7 @@ mod repair;
 mod request_planner;
 mod safeguards;
 mod server_numbering;
+mod succession;
 mod voter_count;
 mod wait_reason;
 
@@ -112,6 +117,7 @@ use std::{
     time::Instant,
 };
 
+pub use layout::LayoutInputs;
 pub use member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
 pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use operator_request::{
@@ -127,10 +133,12 @@ pub use wait_reason::MembershipWaitReason;
 
 use crate::{bootstrap::ServerId, node::NodeId};
 use absence_timers::AbsenceTimers;
+use layout::{LayoutRules, LayoutTimer};
 use mutants::Rules;
 use policy::PolicyEvaluator;
 use repair::{RepairRules, RepairTimers};
 use request_planner::Planner;
+use succession::SuccessionTimer;
 
 pub use crate::compat::admission::*;
 
@@ -139,15 +147,52 @@ pub use crate::compat::admission::*;
 pub struct Admission {
     timers: AbsenceTimers,
     repairs: RepairTimers,
+    layout: LayoutInputs,
+    layout_timer: LayoutTimer,
+    succession: SuccessionTimer,
+}
+
+/// Returns an evaluator of all rules that takes the agents' zones into account.
+fn evaluator<'a>(
+    observation: &'a ClusterObservation,
+    timers: &'a AbsenceTimers,
+    layout: &'a LayoutInputs,
+    now: Instant,
+) -> PolicyEvaluator<'a> {
+    PolicyEvaluator { zones: &layout.zones, ..PolicyEvaluator::new(observation, timers, now, Rules::ALL) }
 }
 
 impl Admission {
+    /// Sets the zones and the requests for fewer voters that all later decisions use.
+    pub fn set_layout(&mut self, layout: LayoutInputs) {
+        self.layout = layout;
+    }
+
+    /// Returns true if there are more voters than `--voters`, or if a spare would spread them more evenly across zones.
+    pub fn is_layout_uneven(&self, observation: &ClusterObservation, now: Instant) -> bool {
+        let policy = evaluator(observation, &self.timers, &self.layout, now);
+        LayoutRules { policy, inputs: &self.layout, disabled: None }.is_uneven()
+    }
+
+    /// Returns the server that must be added ([`OperatorRequest::Add`]) before the voter `leaver` leaves permanently.
+    /// Returns `None` if the voter can be removed now, or if no successor has started within two minutes.
+    pub fn successor(
+        &mut self,
+        leaver: &ServerId,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Option<NodeId> {
+        let policy = evaluator(observation, &self.timers, &self.layout, now);
+        let should_wait = self.succession.should_wait(&policy);
+        succession::successor(&policy, leaver).filter(|_| should_wait)
+    }
+
     /// Decides the next automatic membership change from a fresh observation of the cluster. The result also says why
     /// each other pending join, promotion or removal must wait. Updates the timers that track how long members have
     /// been down.
     pub fn handle_look(&mut self, observation: &ClusterObservation, now: Instant) -> PolicyOutcome {
         self.timers.observe(observation, now);
-        PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL).outcome()
+        evaluator(observation, &self.timers, &self.layout, now).outcome()
     }
 
     /// Decides the next automatic membership change, like [`Self::handle_look`], with two extra safeguards. If a
@@ -165,7 +210,7 @@ impl Admission {
         let optimistic = safeguards.assume_up(observation);
         self.timers.observe(&optimistic, now);
         let [if_down, if_up] = [observation, &optimistic]
-            .map(|observation| PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL));
+            .map(|observation| evaluator(observation, &self.timers, &self.layout, now));
         let allowed_if_up = if_up.allowed_steps();
         let step = if_down.allowed_steps().into_iter().find(|step| {
             allowed_if_up.contains(step) && safeguards.replication_hold(&step.change, observation).is_none()
@@ -179,7 +224,7 @@ impl Admission {
         (outcome, holds)
     }
 
-    /// Returns the next automatic repair, if one is planned. Call it after each [`Self::reconcile`], with the same
+    /// Returns the next automatic repair or layout change, if one is planned. Call it after each [`Self::reconcile`], with the same
     /// observation. The leader's agent applies the repair once it is due and `reconcile` returns no step, and then calls
     /// [`Self::record_repair`].
     pub fn plan_repair(
@@ -191,10 +236,14 @@ impl Admission {
     ) -> Option<Repair> {
         if !safeguards.unknown.is_empty() {
             self.repairs.clear_outages();
+            self.layout_timer.restart();
             return None;
         }
-        let policy = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
-        self.repairs.plan(&RepairRules { policy, inputs, disabled: None })
+        let policy = evaluator(observation, &self.timers, &self.layout, now);
+        let repair = self.repairs.plan(&RepairRules { policy, inputs, disabled: None });
+        let rules = LayoutRules { policy, inputs: &self.layout, disabled: None };
+        let layout = self.layout_timer.plan(&rules, self.repairs.rate_limited_until());
+        repair.or(layout.filter(|_| safeguards.replication_pending.is_none()))
     }
 
     /// Counts a repair that has been applied towards the rate limit.
@@ -216,8 +265,7 @@ impl Admission {
         now: Instant,
     ) -> Result<Result<RequestEvaluation, OperatorRequestRefused>, Hold> {
         let if_up = self.ask(ask, &safeguards.assume_up(observation), now);
-        let if_down =
-            Planner::new(PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL)).evaluate(ask);
+        let if_down = Planner::new(evaluator(observation, &self.timers, &self.layout, now)).evaluate(ask);
         let hold = match (&if_up, &if_down) {
             // With two unknown members, the request could remove the one that is up and keep the one that is down.
             (_, Ok(RequestEvaluation::Does(_))) if safeguards.unknown.len() > 1 => {
@@ -244,7 +292,7 @@ impl Admission {
         observation: &ClusterObservation,
         now: Instant,
     ) -> BTreeSet<ServerId> {
-        let policy = PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL);
+        let policy = evaluator(observation, &self.timers, &self.layout, now);
         let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
         let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
             policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter)
@@ -264,6 +312,6 @@ impl Admission {
         now: Instant,
     ) -> Result<RequestEvaluation, OperatorRequestRefused> {
         self.timers.observe(observation, now);
-        Planner::new(PolicyEvaluator::new(observation, &self.timers, now, Rules::ALL)).evaluate(ask)
+        Planner::new(evaluator(observation, &self.timers, &self.layout, now)).evaluate(ask)
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     },
     bootstrap::{AdmissionStatus, Cluster, EstablishedReport, ServerId, VoterRef, VoterReport},
     handle::{Handle, HandleError, MembershipRpcCommand, Stopped},
-    membership_rpc::{AgentStatusReport, ChangeResult, ChangeResultKind},
+    membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResult, ChangeResultKind},
     node::{EndpointName, Endpoints, NodeId},
     servers::{
         Driver, Fault, Kind, MemberHealth, PolledMemberStatus, ServerPollResult, ServerRequestError,
@@ -37,6 +37,7 @@ pub(super) struct ReconcileStatus {
     pub(super) unknown: BTreeMap<String, String>,
     pub(super) replication_pending: Option<String>,
     pub(super) next_repair: Option<Repair>,
+    pub(super) shrink_target: Option<usize>,
 }
 
 /// Everything that is gathered about the cluster in order to decide on the next membership change.
@@ -117,6 +118,7 @@ impl ChangeApplier {
             unknown: safeguards.unknown.iter().map(|(id, error)| (member_name(id), error.clone())).collect(),
             replication_pending: safeguards.replication_pending.clone(),
             next_repair: repair.clone(),
+            shrink_target: self.decider.shrink_target(observation),
         };
         if !is_leader {
             self.refusals.clear();
@@ -169,9 +171,9 @@ impl ChangeApplier {
         let mut health = self.driver.probe(response).await;
         health.up.insert(response.identity.member.clone());
         let are_all_up = response.members.iter().all(|it| health.up.contains(&it.member));
-        // If all members are up, only the leader's agent has anything to decide.
-        let reports =
-            if is_leader || !are_all_up { self.handle.survey(about).await? } else { BTreeMap::new() };
+        // If nothing needs to be planned, only the leader's agent has anything to decide.
+        let needs_reports = is_leader || !are_all_up || self.decider.is_layout_uneven;
+        let reports = if needs_reports { self.handle.survey(about).await? } else { BTreeMap::new() };
         let snapshot = self.handle.snapshot();
         consult_agents(kind, response, &snapshot, &reports, &mut health);
         for member in response.members.iter().filter(|it| !health.up.contains(&it.member)) {
@@ -190,7 +192,7 @@ impl ChangeApplier {
             own_endpoints: &self.own_endpoints,
             policy: self.decider.policy,
         };
-        Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs), safeguards })
+        Ok(ReconcileInputs { response: reported, cluster: self.decider.observe(&inputs, now()), safeguards })
     }
 
     /// Asks the server to make a membership change, and records whether it refused. A failed change is not retried
@@ -309,14 +311,15 @@ impl ChangeApplier {
                 self.replication.invalidate();
                 let observed = self.observe(capabilities, &response, &cluster, true).await?;
                 let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
-                let request = (queued.operation, queued.node.as_str());
+                let requester = queued.requester.agent(self.handle.snapshot().about.id);
+                let request = (queued.operation, queued.node.as_str(), requester);
                 match self.decider.evaluate_request(request, observation, safeguards, now()) {
                     (Some(change), result) if queued.execute => {
                         match self.apply_and_record(&change, &observed).await {
                             Ok(()) => {
                                 self.report_new_voter(&change, &response, &cluster, observation).await?;
                                 ChangeResult {
-                                    verdict: ChangeResultKind::Made,
+                                    verdict: verdict_after(queued.operation, &change),
                                     text: format!("{change}: done"),
                                     ..result
                                 }
@@ -342,6 +345,13 @@ impl ChangeApplier {
         let usual = || self.driver.kind().facts().endpoints.first()?.names.first()?.parse().ok();
         mine.map(|(name, _)| name.clone()).or_else(usual)
     }
+}
+
+/// Returns the response to a request after `change` was made for it. A voter whose successor was added still waits for
+/// its own removal.
+fn verdict_after(operation: ChangeOperation, change: &Change) -> ChangeResultKind {
+    let is_pending = operation == ChangeOperation::Remove && !matches!(change, Change::Remove(..));
+    if is_pending { ChangeResultKind::Waits } else { ChangeResultKind::Made }
 }
 
 /// Marks members as up in `health` on the word of their own agents. This applies only to members that the driver could

@@ -9,15 +9,18 @@ use std::{
 use super::{
     observe::{MembershipPolicy, ObservationBuilder, ObservationInputs},
     repair_log::RepairLog,
+    shrink_request::{self, ShrinkRequest},
 };
 use crate::{
     admission::{
         Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry, ClusterObservation,
-        Hold, JoiningServer, MembershipWaitReason, NamedMember, ObservedHealth, OperatorRequest, PlannedStep,
-        PolicyOutcome, Repair, RepairInputs, RequestEvaluation as Asked, Safeguards,
+        Hold, JoiningServer, LayoutInputs, MembershipWaitReason, NamedMember, ObservedHealth,
+        OperatorRequest, PlannedStep, PolicyOutcome, Repair, RepairInputs, RequestEvaluation as Asked,
+        Safeguards,
     },
     bootstrap::{AdmissionDelay, AdmissionStatus, Attestation, ClusterId, ServerId, Voter, VoterName},
     handle::Handle,
+    machine::zone_of,
     membership::Membership,
     membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind},
     node::{EndpointName, NodeId},
@@ -31,6 +34,9 @@ pub(super) struct ChangeDecider {
     admission: Admission,
     observer: ObservationBuilder,
     repair_log: RepairLog,
+    shrink_request: ShrinkRequest,
+    /// True if the latest observation called for a layout change, which needs status reports from the agents.
+    pub(super) is_layout_uneven: bool,
     pub(super) policy: MembershipPolicy,
 }
 
@@ -43,6 +49,8 @@ impl ChangeDecider {
             admission: Admission::default(),
             observer: ObservationBuilder::default(),
             repair_log: RepairLog::default(),
+            shrink_request: ShrinkRequest::default(),
+            is_layout_uneven: false,
             policy,
         }
     }
@@ -57,8 +65,24 @@ impl ChangeDecider {
         self.observer.member_agents(kind, response, snapshot)
     }
 
-    pub(super) fn observe(&self, inputs: &ObservationInputs<'_>) -> ClusterObservation {
-        self.observer.build(inputs)
+    /// Builds an observation of the cluster, and passes the agents' zones and requests for fewer voters to the policy.
+    pub(super) fn observe(&mut self, inputs: &ObservationInputs<'_>, now: Instant) -> ClusterObservation {
+        let (observation, agents) = (self.observer.build(inputs), &inputs.snapshot.membership);
+        let is_leader = |id: &&ServerId| inputs.response.leader == Some(member_name(id));
+        let leader = observation.list.members.iter().find(|(id, _)| is_leader(id));
+        let mut layout = LayoutInputs::default();
+        layout.leader = leader.and_then(|(_, member)| member.node);
+        layout.zones = agents.members.values().filter_map(|it| Some((it.id, zone_of(&it.tags)?))).collect();
+        layout.shrink_targets = shrink_request::requests(agents);
+        self.admission.set_layout(layout);
+        self.is_layout_uneven = self.admission.is_layout_uneven(&observation, now);
+        observation
+    }
+
+    /// Returns the number of voters that this agent asks the cluster to shrink to, if any.
+    pub(super) fn shrink_target(&mut self, observation: &ClusterObservation) -> Option<usize> {
+        let voters = observation.list.members.values().filter(|member| member.is_voter).count();
+        self.shrink_request.update(self.policy.voters, voters)
     }
 
     /// Returns the other failed voters that may safely be removed along with the member that `change` removes. Some
@@ -104,6 +128,10 @@ impl ChangeDecider {
         handle: &Handle,
         now: Instant,
     ) {
+        // The promotion that begins a move between zones is counted with the removal that completes it.
+        if matches!(repair.step.change, Change::Promote(_)) {
+            return;
+        }
         let agent = observation.list.members.get(&repair.voter.id).and_then(|voter| voter.node);
         let aliases = agent.map(|id| id.to_string()).into_iter().chain([member_name(&repair.voter.id)]);
         self.admission.record_repair(now);
@@ -132,9 +160,10 @@ impl ChangeDecider {
     }
 
     /// Evaluates an operator's membership change request. Returns the change to make now, if any, and the response.
+    /// `requester` is the agent that received the request.
     pub(super) fn evaluate_request(
         &mut self,
-        (operation, node): (ChangeOperation, &str),
+        (operation, node, requester): (ChangeOperation, &str, NodeId),
         observation: &ClusterObservation,
         safeguards: &Safeguards,
         now: Instant,
@@ -143,6 +172,11 @@ impl ChangeDecider {
         let repaired =
             self.follow_repair(node, observation, now).filter(|_| operation == ChangeOperation::Replace);
         let request = match repaired.unwrap_or_else(|| resolve_request(operation, node, observation)) {
+            // `leave --for-good` names the agent's own node id.
+            Ok(OperatorRequest::Remove(leaver)) if node == requester.to_string() => {
+                let successor = self.admission.successor(&leaver, &safeguards.assume_up(observation), now);
+                successor.map_or(OperatorRequest::Remove(leaver), OperatorRequest::Add)
+            }
             Ok(request) => request,
             Err(refused) => return (None, refused),
         };

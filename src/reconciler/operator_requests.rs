@@ -31,6 +31,14 @@ pub(crate) enum ChangeRequester {
 }
 
 impl ChangeRequester {
+    /// Returns the agent that received the request from its client. `me` is the local agent.
+    pub(super) fn agent(&self, me: NodeId) -> NodeId {
+        match self {
+            Self::Local(_) => me,
+            Self::Remote(agent, _) => *agent,
+        }
+    }
+
     /// Sends the response to the requester.
     pub(super) async fn respond(self, granted: ChangeResult, handle: &Handle) -> Result<(), Stopped> {
         match self {

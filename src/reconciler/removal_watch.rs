@@ -1,17 +1,18 @@
 //! Detects that the local server was removed from its cluster while it was running.
 //!
 //! A failed server is replaced only after it has been out of service for some time. A removal that comes sooner was
-//! therefore requested. This needs no message from the leader's agent, which may be an earlier version.
+//! therefore requested, unless this agent expected it as a layout change. This needs no message from the leader's agent, which may be an earlier version.
 
 use std::{
     convert::Infallible,
     time::{Duration, Instant},
 };
 
-use super::{POLL_INTERVAL, now};
+use super::{POLL_INTERVAL, decide::member_name, now};
 use crate::{
     bootstrap::Reason,
     handle::{Handle, live_config::LiveConfig},
+    snapshot::Snapshot,
     storage::removal_record,
 };
 
@@ -27,6 +28,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
     let mut in_service_at: Option<Instant> = None;
     // The time since which the server has been in service although a removal is recorded.
     let mut back_since: Option<Instant> = None;
+    // The last time at which a scale-down or a move between zones was about to remove the local server.
+    let mut planned_at: Option<Instant> = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (snapshot, active, now) = (handle.snapshot(), configuration.now(), now());
@@ -43,15 +46,27 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         if back_since.is_some_and(|since| now - since > NOTICE_WINDOW) {
             removal_record::clear(config);
         }
+        if is_layout_removal_planned(&handle, &snapshot) {
+            planned_at = Some(now);
+        }
         if is_in_service {
             in_service_at = Some(now);
         } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. })) {
             // The result of the last poll stays visible for one interval after the server has failed.
             let timeout = config.replace_failed.0.unwrap_or(Duration::MAX).saturating_sub(POLL_INTERVAL);
             let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
-            if in_service_at.take().is_some_and(|at| now - at < window) {
+            let was_planned = planned_at.is_some_and(|at| now - at < 2 * NOTICE_WINDOW);
+            if in_service_at.take().is_some_and(|at| now - at < window) && !was_planned {
                 removal_record::write(config);
             }
         }
     }
+}
+
+fn is_layout_removal_planned(handle: &Handle, snapshot: &Snapshot) -> bool {
+    let health = handle.server_health.borrow();
+    let planned = health.next_repair.as_ref().filter(|repair| repair.cause.is_layout_change());
+    let mut members = snapshot.server.iter().flat_map(|server| &server.members);
+    let me = members.find(|member| member.id == Some(snapshot.about.id));
+    planned.zip(me).is_some_and(|(repair, me)| member_name(&repair.voter.id) == me.member)
 }

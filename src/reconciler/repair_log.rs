@@ -23,7 +23,7 @@ impl RepairLog {
             cause = cause.code(),
             seconds,
             replacement,
-            "automatic repair: removed voter {voter} because {}",
+            "automatic repair: removed {voter} because {}",
             evidence(*cause)
         );
         handle.repairs.send_modify(|counts| *counts.entry(*cause).or_default() += 1);
@@ -48,6 +48,8 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::ServerDown => "its server stayed down or kept crashing while its agent was alive",
         RepairCause::DataLost => "its host reported an empty data directory",
         RepairCause::AboveTarget => "its host was down and the cluster had more voters than --voters",
+        RepairCause::ScaleDown => "all voters were up and all their agents had a lower --voters",
+        RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         _ => "it was down",
     }
 }

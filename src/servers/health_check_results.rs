@@ -34,6 +34,8 @@ pub(crate) struct ServerHealth {
     pub(crate) replication_pending: Option<String>,
     /// The automatic repair that is due first.
     pub(crate) next_repair: Option<Repair>,
+    /// The value of `--voters`, while this agent asks for the cluster to shrink to it.
+    pub(crate) shrink_target: Option<usize>,
 }
 
 /// Liveness of a cluster's members, keyed by [`ServerMember::member`](super::ServerMember::member).

@@ -2,7 +2,7 @@
 
 use super::voter_states::{Observations, available, own_name};
 use crate::{
-    admission::Repair,
+    admission::{Repair, RepairCause},
     api::{
         Time,
         status::{NextAction, ServerStatus, StatusProblem, VoterStatus},
@@ -75,6 +75,7 @@ pub(super) fn find(
             problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
     }
+    problems.extend(observations.server_health.next_repair.as_ref().and_then(layout_problem));
     if let Some(repair) = &observations.server_health.next_repair
         && let Some(problem) = problems.iter_mut().find(|it| it.node.as_ref() == Some(&repair.voter.name))
     {
@@ -135,6 +136,17 @@ fn next_action(snapshot: &Snapshot, repair: &Repair) -> NextAction {
         None => format!("remove {voter}"),
     };
     NextAction { action, due: Time::at(&snapshot.about, repair.due) }
+}
+
+/// Describes why a healthy member is about to be removed. Returns `None` for the repair of a voter that is down.
+fn layout_problem(repair: &Repair) -> Option<StatusProblem> {
+    let message = if repair.cause == RepairCause::ScaleDown {
+        "the cluster has more voters than --voters"
+    } else {
+        "the voters are not spread evenly across zones"
+    };
+    let problem = StatusProblem::new(repair.cause.code(), Some(&repair.voter.name), message.to_owned(), None);
+    repair.cause.is_layout_change().then_some(StatusProblem { degrades: false, ..problem })
 }
 
 fn has_agent(voter: &VoterStatus) -> bool {

@@ -17,6 +17,7 @@
 )]
 
 mod cases;
+mod layout;
 mod parameters;
 mod policy_adapter;
 mod repair;

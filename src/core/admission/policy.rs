@@ -1,6 +1,9 @@
 //! Applies the membership change rules to one observation, and lists every allowed change in order of preference.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use super::{
     absence_timers::AbsenceTimers,
@@ -28,6 +31,8 @@ pub(super) struct PolicyEvaluator<'a> {
     pub(super) now: Instant,
     pub(super) rules: Rules,
     pub(super) tally: VoterTally,
+    /// The agents' zones, which decide the order in which servers are added and promoted.
+    pub(super) zones: &'a BTreeMap<NodeId, String>,
 }
 
 impl<'a> PolicyEvaluator<'a> {
@@ -37,7 +42,21 @@ impl<'a> PolicyEvaluator<'a> {
         now: Instant,
         rules: Rules,
     ) -> Self {
-        Self { observation, timers, now, rules, tally: observation.tally() }
+        static NO_ZONES: BTreeMap<NodeId, String> = BTreeMap::new();
+        Self { observation, timers, now, rules, tally: observation.tally(), zones: &NO_ZONES }
+    }
+
+    /// Returns the number of running voters in an agent's zone. Agents without a zone count as one zone.
+    pub(super) fn voters_in_zone_of(&self, node: Option<NodeId>) -> usize {
+        let zone = |node: Option<NodeId>| self.zones.get(&node?);
+        self.observation.voters().filter(|(_, voter)| voter.is_up() && zone(voter.node) == zone(node)).count()
+    }
+
+    /// Returns a sort key that puts the servers in the zones with the fewest voters first, and those without a zone
+    /// last.
+    fn zone_order(&self, node: Option<NodeId>) -> (usize, Option<NodeId>) {
+        let has_zone = node.is_some_and(|node| self.zones.contains_key(&node));
+        (if has_zone { self.voters_in_zone_of(node) } else { usize::MAX }, node)
     }
 
     /// Returns every automatic change that the rules allow, in order of preference. Only the first is applied. The
@@ -290,15 +309,15 @@ impl<'a> PolicyEvaluator<'a> {
         self.promotable_learners().map(|(id, learner)| Change::Promote(named_member(id, learner))).collect()
     }
 
-    /// Returns the learners that are ready for promotion (running, caught up and with a live agent), ordered by node
-    /// id.
+    /// Returns the learners that are ready for promotion (running, caught up and with a live agent), ordered by zone,
+    /// then by node id.
     pub(super) fn promotable_learners(
         &self,
     ) -> impl Iterator<Item = (&'a ServerId, &'a ClusterMemberEntry)> + use<'a> {
         let policy = *self;
         let mut ready: Vec<_> =
             self.observation.learners().filter(|(_, learner)| policy.is_promotable(learner)).collect();
-        ready.sort_by_key(|(_, learner)| learner.node);
+        ready.sort_by_key(|(_, learner)| self.zone_order(learner.node));
         ready.into_iter()
     }
 
@@ -415,13 +434,15 @@ impl<'a> PolicyEvaluator<'a> {
         MembershipWaitReason::EnoughVoters { voters: self.tally.voters, most: self.observation.max_voters() }
     }
 
-    /// Returns the agents whose servers may be added without an operator's request, ordered by node id.
+    /// Returns the agents whose servers may be added without an operator's request, ordered by zone, then by node
+    /// id.
     pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
-        let policy = *self;
         let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
-        agents.filter(move |(node, agent)| {
-            policy.is_candidate(*node, agent) && policy.check_can_join(agent).is_ok()
-        })
+        let mut joiners: Vec<_> = agents
+            .filter(|(node, agent)| self.is_candidate(*node, agent) && self.check_can_join(agent).is_ok())
+            .collect();
+        joiners.sort_by_key(|(node, _)| self.zone_order(Some(*node)));
+        joiners.into_iter()
     }
 
     /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.

@@ -37,7 +37,7 @@ const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_REPAIRS: usize = 10;
 const RATE_WINDOW: Duration = Duration::from_secs(3600);
 
-/// The reason why a voter needs repair.
+/// The reason why a member is removed automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RepairCause {
@@ -51,12 +51,23 @@ pub enum RepairCause {
     DataLost,
     /// The server and its agent are down, and the cluster has more voters than `--voters`.
     AboveTarget,
+    /// The voter is running, but `--voters` was lowered.
+    ScaleDown,
+    /// The member is running, but a spare in another zone would spread the voters more evenly.
+    ZoneImbalance,
 }
 
 impl RepairCause {
     /// Every cause.
-    pub const ALL: &'static [Self] =
-        &[Self::HostFailed, Self::HostStopped, Self::ServerDown, Self::DataLost, Self::AboveTarget];
+    pub const ALL: &'static [Self] = &[
+        Self::HostFailed,
+        Self::HostStopped,
+        Self::ServerDown,
+        Self::DataLost,
+        Self::AboveTarget,
+        Self::ScaleDown,
+        Self::ZoneImbalance,
+    ];
 
     /// Returns the name used in logs and metrics.
     pub fn code(self) -> &'static str {
@@ -66,7 +77,14 @@ impl RepairCause {
             Self::ServerDown => "server_down",
             Self::DataLost => "data_lost",
             Self::AboveTarget => "above_target",
+            Self::ScaleDown => "scale_down",
+            Self::ZoneImbalance => "zone_imbalance",
         }
+    }
+
+    /// Returns true if the member is healthy, and is removed only to reach the desired layout.
+    pub fn is_layout_change(self) -> bool {
+        matches!(self, Self::ScaleDown | Self::ZoneImbalance)
     }
 }
 
@@ -187,6 +205,7 @@ impl RepairRules<'_> {
         }
         let spare = policy.promotable_learners().next().map(|(_, learner)| learner.name.clone());
         let (replacement, timeout) = match (cause, spare) {
+            (RepairCause::ScaleDown | RepairCause::ZoneImbalance, _) => return None,
             (RepairCause::AboveTarget, _) => (None, RESTART_TIMEOUT),
             (RepairCause::DataLost, spare) => {
                 (spare.or_else(|| Some(self.emptied_host(voter)?.name.clone())), DATA_LOST_TIMEOUT)
@@ -283,7 +302,8 @@ impl RepairTimers {
         }
     }
 
-    fn rate_limited_until(&self) -> Option<Instant> {
+    /// Returns the earliest time at which the rate limit allows another repair.
+    pub(super) fn rate_limited_until(&self) -> Option<Instant> {
         let after_last = self.recent_repairs.back().map(|last| *last + MIN_REPAIR_INTERVAL);
         let oldest = self.recent_repairs.front().filter(|_| self.recent_repairs.len() == MAX_REPAIRS);
         after_last.max(oldest.map(|oldest| *oldest + RATE_WINDOW))

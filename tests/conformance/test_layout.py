@@ -1,0 +1,128 @@
+"""Changes of size, zones and hosts in a healthy cluster, with no membership command, while a client writes."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from hosts import consistently, eventually
+from packages import VERSIONS
+
+CONFIG = "/etc/chronik-agent/agent.toml"
+# Chronik defaults to `--replace-failed never`.
+KINDS = [kind for kind in VERSIONS if kind != "chronik"]
+WITH_LEARNERS = ["etcd", "zookeeper"]
+
+pytestmark = pytest.mark.nightly
+
+
+def voters(host):
+    return sorted(member["name"] for member in host.api("/v1/voters")["members"] if member["votes"])
+
+
+def wait_for(host, expected):
+    def check():
+        assert voters(host) == sorted(it.name for it in expected)
+        assert all(it.votes() for it in expected)
+
+    eventually(check)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
+    cluster = new_cluster(kind)
+    cluster.agent_flags = f"--config {CONFIG}"
+
+    def configure(hosts, size):
+        for host in hosts:
+            host.write(CONFIG, f"voters = {size}\n")
+            if "agent" in host.services:
+                host.check("chronik-agent config reload")
+
+    def resize(size):
+        begin = time.monotonic()
+        configure(hosts, size)
+        wait_for(hosts[0], hosts[:size])
+        record_property(f"to {size} voters", f"{time.monotonic() - begin:.0f} s")
+        writer.wait_for_progress()
+
+    configure([cluster.add_host() for _ in range(3)], 3)
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    spares = [cluster.add_host() for _ in range(2)]
+    configure(spares, 3)
+    hosts = [host.start() for host in cluster.hosts]
+    resize(5)
+    # A rollout that has not reached every voter changes nothing.
+    configure(hosts[:4], 3)
+    consistently(lambda: len(voters(hosts[0])) == 5, 40)
+    resize(3)
+    for host in spares:
+        host.destroy()
+    hosts = cluster.hosts
+    # Without learners, a single voter cannot grow without suspending the quorum, which needs `voters add`.
+    if kind in WITH_LEARNERS:
+        resize(1)
+        resize(3)
+    record_property("writes lost", f"0 of {writer.verify()}")
+
+
+@pytest.mark.parametrize("kind", WITH_LEARNERS)
+def test_voters_are_spread_across_zones(new_cluster, record_property, kind):
+    cluster = new_cluster(kind)
+
+    def add_host(zone):
+        cluster.agent_flags = f"--voters 3 --tag zone={zone}"
+        return cluster.add_host()
+
+    first, second, third = (add_host(zone) for zone in "aab")
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    # etcd has room for one learner, which this spare takes.
+    useless = add_host("a").start()
+    eventually(lambda: useless.run("chronik-agent health --for caught-up").ok)
+    begin, useful = time.monotonic(), add_host("c").start()
+    eventually(lambda: "not spread evenly" in third.run("chronik-agent status").text)
+
+    def is_spread():
+        names = voters(third)
+        assert len(names) >= 3
+        return names in ([it.name, third.name, useful.name] for it in (first, second))
+
+    eventually(is_spread, errors=(OSError,))
+    record_property("zone_imbalance", f"{time.monotonic() - begin:.0f} s")
+    (kept,) = (host for host in (first, second) if host.name in voters(third))
+    removed = second if kept is first else first
+    useless.destroy()
+    # The removed voter becomes a spare.
+    eventually(lambda: removed.run("chronik-agent health --for caught-up").ok)
+    removed.destroy()
+    record_property("writes lost", f"0 of {writer.verify()}")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_voters_that_leave_at_once_wait_for_successors(new_cluster, record_property, kind):
+    cluster = new_cluster(kind)
+    cluster.agent_flags = "--voters 3"
+    old = cluster.bootstrap()
+    writer = cluster.start_writer()
+    new = [cluster.add_host().start() for _ in old]
+    for host in new:
+        eventually(lambda host=host: "enough_voters" in host.reasons())
+    begin, counts = time.monotonic(), set()
+
+    def leave(host):
+        result = host.run("chronik-agent leave --for-good", timeout=300)
+        assert result.ok, result.text
+        host.destroy()
+
+    with ThreadPoolExecutor() as pool:
+        departures = [pool.submit(leave, host) for host in old]
+        while not all(departure.done() for departure in departures):
+            counts.add(len(new[0].api("/v1/bootstrap?look=true")["voters"]))
+            time.sleep(0.1)
+        for departure in departures:
+            departure.result()
+    cluster.wait_for_voters()
+    assert min(counts) == 3
+    record_property("three departures", f"{time.monotonic() - begin:.0f} s")
+    record_property("writes lost", f"0 of {writer.verify()}")
