@@ -356,7 +356,7 @@ enum FinishedTask {
 /// The persistent state with which the node starts.
 struct StartupState {
     node: NodeRecord,
-    /// The node's start counter (epoch) at the previous start, if one was recorded.
+    /// The start timestamp of the agent's previous run, if one was recorded.
     previous_epoch: Option<Epoch>,
     /// The error that made the state on disk unusable, if any. A node with such an error does not vote in bootstrap.
     fault: Option<StateError>,
@@ -377,8 +377,8 @@ fn connect_handle(
     handle
 }
 
-/// Persists this start's epoch (the node's start counter), before any other node can learn of it. If the stored state
-/// is unreadable, it is left untouched and the node runs under a temporary id.
+/// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable,
+/// it is left untouched and the node runs under a temporary id.
 fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
     let known = match state.node() {

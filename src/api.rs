@@ -242,7 +242,7 @@ pub struct LocalAgentInfo {
     /// This agent's network coordinate; null until one of its probes has been answered.
     #[serde(default)]
     pub coordinate: Option<Coordinate>,
-    /// The local server's last report; null before the first one.
+    /// The local server's id and data status, as last sent to this agent; null if none has been sent.
     pub server: Option<bootstrap::Server>,
     /// The local server's state when its driver last polled it; null without `--server`.
     #[serde(default)]

@@ -49,11 +49,11 @@ pub enum Command {
         /// The outcome for each address, sent once all attempts have finished.
         reply: oneshot::Sender<Vec<JoinOutcome>>,
     },
-    /// Record the local server's status report. Repeated reports serve as its heartbeat.
+    /// Record the local server's id and whether it has data. When repeated, this serves as the server's heartbeat.
     Attest {
-        /// The local server's status report.
+        /// The local server's id and data status.
         report: ServerReport,
-        /// The reply, sent once the report is processed and, if necessary, persisted.
+        /// The reply, sent once the server's status is processed and, if necessary, persisted.
         reply: Reply<()>,
     },
     /// Get the decision on how the local server should start: wait, bootstrap a new cluster, join or resume. A decision
@@ -66,18 +66,18 @@ pub enum Command {
     },
     /// Record that the local server is about to be started.
     Begin {
-        /// The local server's current status report.
+        /// The local server's current id and data status.
         report: ServerReport,
         /// The decision on how the server should start (such as bootstrap, join or resume), sent once the start is
         /// recorded on disk.
         reply: Reply<Decision>,
     },
-    /// Withdraw the local server's earlier report about its cluster.
+    /// Withdraw the cluster id and voter list that this agent published for its local server.
     Retract {
         /// The reply, sent once the withdrawal is on disk.
         reply: Reply<()>,
     },
-    /// Record the driver's latest observation of the local server.
+    /// Publish the result of the latest poll of the local server, such as its leader and member list.
     See {
         /// The server's state, to be published as part of the agent's state.
         seen: Box<PolledServerStatus>,
@@ -87,7 +87,8 @@ pub enum Command {
         /// has on record.
         list: Option<EstablishedReport>,
     },
-    /// A request about the membership of the server's cluster.
+    /// Exchange a request with other agents about the members of the server's cluster, such as adding or removing a
+    /// voter.
     Council(MembershipRpcCommand),
     /// A request caused by a configuration change.
     Configure(ConfigureCommand),
@@ -122,18 +123,18 @@ pub enum Command {
         /// in bootstrap, and therefore still counts towards the maximum number of servers.
         reply: Reply<bool, ForgetRefused>,
     },
-    /// Record the local server's report that its cluster exists, and who its voters are.
+    /// Record that the local server's cluster is running, and store its voter list.
     Establish {
         /// The cluster's id and voters, as reported by the server.
         report: EstablishedReport,
-        /// The reply, sent once the report is persisted or rejected.
+        /// The reply, sent once the voter list is persisted or rejected.
         reply: Reply<(), ReportRefused>,
     },
     /// An operator's command that forces a new cluster to be bootstrapped, with the given nodes as its initial members.
     Override {
         /// The nodes that will bootstrap the new cluster.
         founders: BTreeSet<NodeId>,
-        /// The operator's consent to data loss, required if a cluster is already established.
+        /// The operator's consent to data loss, required if a cluster has already formed.
         data_loss: DataLoss,
         /// The operator's name, if given.
         by: Option<PersonName>,
@@ -142,7 +143,7 @@ pub enum Command {
     },
     /// An operator's request that this node forget its cluster and restart as a new node.
     Reset {
-        /// The operator's consent to data loss, required if the cluster is established.
+        /// The operator's consent to data loss, required if the cluster has already formed.
         data_loss: DataLoss,
         /// The operator's name, if given.
         by: Option<PersonName>,
@@ -270,7 +271,8 @@ impl Handle {
         self.send_command(|reply| Command::Join { addrs, reply }).await
     }
 
-    /// Submits the local server's status report, which also serves as its heartbeat.
+    /// Tells the agent the local server's id and whether it has data. When repeated, this serves as the server's
+    /// heartbeat.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped. A failed disk write is not an error here; if it matters, the decision
@@ -303,7 +305,7 @@ impl Handle {
         self.send_command(|reply| Command::Begin { report, reply }).await?
     }
 
-    /// Withdraws the local server's earlier report about its cluster.
+    /// Withdraws the cluster id and voter list that this agent published for its local server.
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails.
@@ -311,7 +313,7 @@ impl Handle {
         self.send_command(|reply| Command::Retract { reply }).await?
     }
 
-    /// Submits the driver's latest observation of the local server.
+    /// Publishes the result of the latest poll of the local server, such as its leader and member list.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
@@ -364,10 +366,10 @@ impl Handle {
         self.send_command(|reply| Command::Forget { id, by, reply }).await?
     }
 
-    /// Reports that the local server's cluster exists, and who its voters are.
+    /// Tells the agent that the local server's cluster is running, and who its voters are.
     ///
     /// # Errors
-    /// Fails if the agent has stopped, the report contradicts known state, or the disk write fails (then retry).
+    /// Fails if the agent has stopped, the voter list contradicts known state, or the disk write fails (then retry).
     pub async fn establish(&self, report: EstablishedReport) -> Result<(), HandleError<ReportRefused>> {
         self.send_command(|reply| Command::Establish { report, reply }).await?
     }

@@ -20,7 +20,7 @@ pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// a few labels for each address.
 const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 
-/// Number of invalid entries that are reported individually.
+/// Number of invalid entries that get a warning of their own.
 const MAX_REPORTED: usize = 8;
 
 /// Parses a seed file's contents without resolving host names. Returns a warning for each invalid entry, or a single

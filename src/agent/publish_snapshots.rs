@@ -92,7 +92,7 @@ impl Publisher {
         self.refresh_at = now;
     }
 
-    /// Stores a provider's latest report.
+    /// Stores the result of a discovery provider's latest poll.
     pub(super) fn update_provider(&mut self, Update { position, report }: Update) {
         let discovery = Arc::make_mut(&mut self.discovery);
         // Ignore a late report from a provider that a reload has just replaced.
@@ -103,7 +103,7 @@ impl Publisher {
         }
     }
 
-    /// Replaces the list of provider reports.
+    /// Replaces the latest poll results of all discovery providers.
     pub(super) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
         self.discovery = Arc::new(Discovery { index: self.discovery.index + 1, providers: reports });
     }

@@ -17,9 +17,10 @@ use crate::{
     snapshot::{Discovery, LostVoters, ProviderReport, Snapshot},
 };
 
-/// Debounce delay before changes are reported. Members on one host or network fail within a second of each other.
+/// Debounce delay before membership and quorum changes are logged as events. Members on one host or network fail within
+/// a second of each other.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
-/// Maximum delay before changes are reported, even if more keep arriving.
+/// Maximum delay before membership and quorum changes are logged as events, even if more keep arriving.
 const MAX_DEBOUNCE_DELAY: Duration = Duration::from_secs(5);
 /// Grace period after startup during which a missing quorum is not reported, because peers are still being discovered.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
@@ -30,18 +31,18 @@ const PROVIDER_FAILURE_THRESHOLD: u32 = 3;
 /// the timing of unreported changes.
 #[derive(Debug)]
 pub(super) struct SnapshotDiffer {
-    /// Time at which the agent started or the cluster was established, whichever is later.
+    /// Time at which the agent started or the cluster first formed, whichever is later.
     started: Instant,
     members: Arc<Membership>,
-    /// The voters that were unavailable when last reported.
+    /// The voters that were unavailable when the last event was logged.
     missing: Vec<Missing>,
-    /// Start of the current loss of quorum, if one has been reported.
+    /// Start of the current loss of quorum, if an event has been logged for it.
     quorum_lost_since: Option<Instant>,
-    /// Times of the first and last unreported changes.
+    /// Times of the first and last membership or quorum changes that have not been logged as events yet.
     changes: Option<(Instant, Instant)>,
     /// The providers reported as down, keyed by spec, with the start of each outage.
     providers_down: BTreeMap<String, Instant>,
-    /// The voters whose data loss has been reported.
+    /// The voters whose data loss has already been logged as an event.
     data_lost: BTreeSet<NodeId>,
 }
 
@@ -56,7 +57,7 @@ struct MemberStatusChanges {
 }
 
 impl SnapshotDiffer {
-    /// Creates a tracker with `first` as the baseline, which is not reported.
+    /// Creates a tracker that logs changes relative to the snapshot `first`.
     pub(super) fn new(first: &Snapshot) -> Self {
         Self {
             started: first.taken,
@@ -115,7 +116,7 @@ impl SnapshotDiffer {
         notices
     }
 
-    /// Returns notices for all membership and quorum changes since the last report.
+    /// Returns notices for all membership and quorum changes since the previous call.
     fn flush_changes(&mut self, next: &Snapshot) -> Vec<Notice> {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);

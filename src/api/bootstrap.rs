@@ -30,7 +30,7 @@ pub struct Bootstrap {
     /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub me: Option<LocalClusterRole>,
-    /// The founders (initial members), sorted by member number (`ordinal`). Absent if the decision is `wait` or
+    /// The cluster's initial members, sorted by member number (`ordinal`). Absent if the decision is `wait` or
     /// `conflict`, so that no server uses them by mistake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<Founder>>,
@@ -48,8 +48,8 @@ pub struct Bootstrap {
     /// admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voting: Option<bool>,
-    /// The signed proof that the agents agreed on the founders, for `chronik-agent bootstrap verify`; absent if the
-    /// cluster was not formed by such an agreement.
+    /// The signed proof that the agents agreed on the initial members, for `chronik-agent bootstrap verify`; absent if
+    /// the cluster was not formed by such an agreement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<serde_json::Value>")]
     pub certificate: Option<Certificate>,
@@ -57,7 +57,7 @@ pub struct Bootstrap {
     /// `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clusters: Option<Vec<ClusterId>>,
-    /// The operators' manual interventions in bootstrap that are known to this agent.
+    /// The manual bootstrap commands known to this agent, such as `bootstrap override`, `resolve` and `vouch`.
     #[serde(flatten)]
     pub words: OperatorDirectives,
     /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
@@ -78,7 +78,7 @@ impl Bootstrap {
 pub enum DecisionName {
     /// Do not start the server yet.
     Wait,
-    /// Initialise a new cluster with exactly the listed founders.
+    /// Initialise a new cluster with exactly the listed initial members.
     Bootstrap,
     /// Start the server with its existing data, and do not initialise a cluster.
     Resume,
@@ -128,23 +128,24 @@ pub struct LocalClusterRole {
     /// True if the server is a voter.
     pub voter: bool,
     /// The server's small integer id, such as ZooKeeper's `myid`, which is the same on every node and never reused.
-    /// Founders are numbered from 1. Other servers get a number on admission if the server software uses numbers;
-    /// otherwise this is null.
+    /// Initial cluster members are numbered from 1. Other servers get a number on admission if the server software uses
+    /// numbers; otherwise this is null.
     pub ordinal: Option<u16>,
 }
 
-/// A founder: one of the cluster's initial members.
+/// One of the cluster's initial members, called founders in flags and JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Founder {
-    /// The founder's small integer id, such as ZooKeeper's `myid`, starting at 1. It is the same on every node.
+    /// The initial cluster member's small integer id, such as ZooKeeper's `myid`, starting at 1. It is the same on
+    /// every node.
     pub ordinal: u16,
-    /// The node id of the founder's agent.
+    /// The node id of the initial cluster member's agent.
     pub id: NodeId,
-    /// The founder's human-readable name.
+    /// The initial cluster member's human-readable name.
     pub name: NodeName,
-    /// The gossip address of the founder's agent at bootstrap time.
+    /// The gossip address of the initial cluster member's agent at bootstrap time.
     pub addr: SocketAddr,
-    /// The addresses of the founder's server at bootstrap time.
+    /// The addresses of the initial cluster member's server at bootstrap time.
     pub endpoints: Endpoints,
 }
 
@@ -153,7 +154,8 @@ pub struct Founder {
 pub struct Voter {
     /// The voter's small integer id, such as ZooKeeper's `myid`; see `me.ordinal`.
     pub ordinal: Option<u16>,
-    /// The node id of the voter's agent; null if the voter was reported by an endpoint that no known agent advertises.
+    /// The node id of the voter's agent; null if the voter list identifies it by an endpoint that no known agent
+    /// advertises.
     pub id: Option<NodeId>,
     /// The voter's name, if known.
     pub name: Option<NodeName>,
@@ -161,7 +163,7 @@ pub struct Voter {
     pub endpoints: Endpoints,
 }
 
-/// The local server's last report, as shown in `GET /v1/self`.
+/// The local server's id and data status, as last sent to its agent and shown in `GET /v1/self`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Server {
     /// The server's id.
@@ -241,10 +243,10 @@ pub struct ServerRequest {
     /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// True if this is a one-off report, so that missing heartbeats do not mark the server as down.
+    /// True if the server sends this request only once, so that missing heartbeats do not mark it as down.
     #[serde(default)]
     pub once: bool,
-    /// True if this report announces that the server is about to start, and will follow the bootstrap decision in the
+    /// True if this request announces that the server is about to start, and will follow the bootstrap decision in the
     /// response. The agent records the start before it responds.
     #[serde(default)]
     pub begun: bool,
@@ -271,14 +273,14 @@ pub struct EstablishedRequest {
     /// The voters, without duplicates. An empty list keeps the known voters.
     #[serde(default)]
     pub voters: Vec<VoterRequest>,
-    /// True to adopt the cluster even though no server with data has reported to this agent.
+    /// True to adopt the cluster even though the local server has not told this agent that it has data.
     #[serde(default)]
     pub adopt: bool,
 }
 
-/// One voter in a report of the cluster's voter list. It is identified by one of `id`, `endpoint` and `ordinal` (a
-/// small integer id, such as ZooKeeper's `myid`). `ordinal` may also be given together with `id` or `endpoint`, which
-/// assigns that number to the voter.
+/// One entry in the voter list that a server sends to its agent. It is identified by one of `id`, `endpoint` and
+/// `ordinal` (a small integer id, such as ZooKeeper's `myid`). `ordinal` may also be given together with `id` or
+/// `endpoint`, which assigns that number to the voter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VoterRequest {
@@ -297,9 +299,9 @@ pub struct VoterRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OverrideRequest {
-    /// The node ids of the new cluster's founders.
+    /// The node ids of the new cluster's initial members.
     pub founders: Vec<String>,
-    /// True to bootstrap even if a cluster is already established or a server has already been started.
+    /// True to bootstrap even if a cluster has already formed or a server has already been started.
     #[serde(default)]
     pub i_will_lose_data: bool,
 }
@@ -310,9 +312,9 @@ pub struct OverrideRequest {
 pub struct OverrideResponse {
     /// The id of the new cluster.
     pub cluster_id: ClusterId,
-    /// True if every founder has accepted the override, so that it is in effect.
+    /// True if every initial cluster member has accepted the override, so that it is in effect.
     pub complete: bool,
-    /// The founders that have not yet accepted the override.
+    /// The initial cluster members that have not yet accepted the override.
     pub missing: Vec<MissingFounder>,
 }
 
@@ -320,7 +322,7 @@ pub struct OverrideResponse {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetRequest {
-    /// True to reset the agent even if its cluster is established.
+    /// True to reset the agent even if its cluster has already formed.
     #[serde(default)]
     pub i_will_lose_data: bool,
     /// The id of the cluster to retire (give up). If omitted, this agent discards its bootstrap state and becomes a new

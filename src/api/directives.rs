@@ -11,7 +11,8 @@ use crate::{
 
 pub use crate::compat::api_directives::*;
 
-/// The manual interventions in bootstrap (operator directives) that an agent knows of. Empty lists are omitted.
+/// The manual bootstrap commands that an agent knows of, such as `bootstrap override`, `resolve` and `vouch`. Empty
+/// lists are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Words")]
 pub struct OperatorDirectives {
@@ -27,7 +28,8 @@ pub struct OperatorDirectives {
     pub resolved: Vec<ResolveDirective>,
 }
 
-/// A bootstrap override issued by an operator. It takes effect once all of its founders have accepted it.
+/// A bootstrap override issued by an operator. It takes effect once all of its initial cluster members have accepted
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Offer")]
 pub struct OverrideDirective {
@@ -36,29 +38,29 @@ pub struct OverrideDirective {
     /// Who issued the override, on which node and when.
     #[serde(flatten)]
     pub said: DirectiveOrigin,
-    /// The node ids of the new cluster's founders.
+    /// The node ids of the new cluster's initial members.
     pub founders: Vec<NodeId>,
     /// The clusters that the override replaces, which are given up.
     pub ends: Vec<ClusterId>,
-    /// True if every founder has accepted the override, so that it is in effect.
+    /// True if every initial cluster member has accepted the override, so that it is in effect.
     pub complete: bool,
-    /// The founders that have not accepted the override.
+    /// The initial cluster members that have not accepted the override.
     pub missing: Vec<MissingFounder>,
 }
 
-/// A founder that has not accepted a bootstrap override.
+/// An initial cluster member that has not accepted a bootstrap override.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissingFounder {
-    /// The founder's node id.
+    /// The initial cluster member's node id.
     pub id: NodeId,
-    /// The founder's name.
+    /// The initial cluster member's name.
     pub name: NodeName,
-    /// The founder's reason for not accepting, phrased to follow its name; null if it has not responded.
+    /// The initial cluster member's reason for not accepting, phrased to follow its name; null if it has not responded.
     pub why: Option<String>,
-    /// True if an operator must repeat the override on this founder's own agent. Without a gossip encryption key, an
-    /// override issued on another node cannot be trusted.
+    /// True if an operator must repeat the override on this initial cluster member's own agent. Without a gossip
+    /// encryption key, an override issued on another node cannot be trusted.
     pub unsaid: bool,
-    /// The clusters known to this founder that the override does not replace.
+    /// The clusters known to this initial member that the override does not replace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub knows: Vec<ClusterId>,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/server/old-data`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct OldDataVerdict {
-    /// The id of the server whose data was checked; null if no server has reported itself.
+    /// The id of the server whose data was checked; null if no server has sent its id to this agent.
     pub(crate) server_id: Option<String>,
     /// True if the data may be moved aside now, so that the server joins as a new member.
     pub(crate) may_move: bool,

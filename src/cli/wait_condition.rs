@@ -67,7 +67,8 @@ enum ConditionStatus {
 pub(super) enum DecisionRequester {
     /// The server itself. The agent records on disk that it gave this server a `bootstrap` decision.
     Server,
-    /// A launcher such as `exec`, which reports the server's start separately. Holds the server's id, if known.
+    /// A launcher such as `exec`, which tells the agent in a separate request when it starts the server. Holds the
+    /// server's id, if known.
     Launcher(Option<String>),
 }
 

@@ -223,11 +223,11 @@ impl Bootstrap {
     }
 
     /// Answers the local server's question of what to do, such as wait, bootstrap or join. Without `server_id`, the id
-    /// from the server's last report is used.
+    /// that the server last sent is used.
     ///
     /// If a server without data is told to bootstrap, that fact is added to the persistent state, and the caller must
-    /// not deliver the answer until the state is saved. Such an answer also uses up any confirmation that all founders
-    /// have no data, so a later request needs a new confirmation.
+    /// not deliver the answer until the state is saved. Such an answer also uses up any confirmation that all initial
+    /// members have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let server = self.inputs.server();
         let server_id = server_id.or(server.map(|server| &server.server_id)).cloned();
@@ -259,11 +259,11 @@ impl Bootstrap {
         decision
     }
 
-    /// Handles the local server's report that its cluster is running, together with its voter list.
+    /// Records that the local server's cluster is running, and stores the voter list that the server sent.
     ///
     /// # Errors
-    /// Fails if the report is about another cluster, names an unknown voter or names a voter twice. The report is then
-    /// not stored.
+    /// Fails if the list belongs to another cluster, names an unknown voter or names a voter twice. Nothing is then
+    /// stored.
     pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
         let result = self.apply_established_report(report);
         let refused = matches!(result, Err(ReportRefused::OtherCluster { .. }));
@@ -294,7 +294,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Records an operator's order to abandon the cluster `id`, so that it no longer counts as active.
+    /// Records an operator's command to abandon the cluster `id`, so that it no longer counts as active.
     ///
     /// # Errors
     /// Fails if `id` is neither an active cluster nor a proposed override.
@@ -319,9 +319,10 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Handles an operator's `forget` command for a node that has failed or left, so that its reports are ignored.
-    /// `last` identifies the last known run of its agent, if it is a gossip member. Returns true if the node is still
-    /// counted as a participant in the bootstrap vote, because it may already have voted.
+    /// Handles an operator's `forget` command for a node that has failed or left, so that the server status and voter
+    /// list that it published are ignored. `last` identifies the last known run of its agent, if it is a gossip member.
+    /// Returns true if the node is still counted as a participant in the bootstrap vote, because it may already have
+    /// voted.
     ///
     /// # Errors
     /// Fails if the node is alive or unknown.
@@ -426,14 +427,15 @@ impl Bootstrap {
         &self.outcome.warnings
     }
 
-    /// Returns the known overrides (founder lists that an operator set by hand), each with the founders that have not
-    /// accepted it.
+    /// Returns the known overrides (lists of initial cluster members that an operator set by hand), each with the
+    /// initial members that have not accepted it.
     pub fn offers(&self) -> Vec<OverrideProposal> {
         operator::override_proposal::list_proposals(self.paxos.replicated_state()).collect()
     }
 
-    /// Returns the operator commands to show in the status: those that keep or abandon a cluster, and those that
-    /// declare a node or address permanently gone. A declaration is omitted if its node or address is responding again.
+    /// Returns the manual bootstrap commands that are in effect: those that choose which cluster to keep after a split
+    /// brain, and those that declare a node or address permanently gone. A declaration is omitted if its node or
+    /// address is responding again.
     pub fn words(&self) -> Vec<DirectiveSummary> {
         let is_answered =
             |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
@@ -459,7 +461,8 @@ impl Bootstrap {
         self.paxos.replicated_state().foundings.get(&self.outcome.cluster.as_ref()?.id)
     }
 
-    /// Returns the digest of the saved replicated state, or `None` if that state is empty.
+    /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect
+    /// differences; `None` if that state is empty.
     pub fn knowledge(&self) -> Option<u64> {
         self.outbox.record().knowledge.digest(self.inputs.config().words)
     }
@@ -497,7 +500,7 @@ impl Bootstrap {
         Some(self.outbox.record().authority().highest_ordinal(self.cluster()?.id))
     }
 
-    /// Returns whether the local server has reported having data, for publication in gossip.
+    /// Returns whether the local server has data, has none, or has not said yet, for publication in gossip.
     pub fn attestation(&self) -> Attestation {
         self.inputs.attestation()
     }

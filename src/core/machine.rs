@@ -208,7 +208,7 @@ impl Machine {
         self.gossip.leave(now);
     }
 
-    /// Handles the local server's report of its own state. Repeated reports serve as its heartbeat. Reports from a
+    /// Records the local server's id and whether it has data. Repeated calls serve as its heartbeat. Calls with a
     /// different server id are ignored while the current local server is running.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         if self.is_other_server(&report.server_id, now) {
@@ -219,10 +219,10 @@ impl Machine {
         self.bootstrap.handle_server_report(report, now);
     }
 
-    /// Passes a report from the local server to the liveness tracker, and returns the version of it that bootstrap
-    /// should store. Its progress counter (start count or log index) is updated only periodically, to limit disk
-    /// writes. If the server has restarted or its counter went backwards, the last counter from before is stored first,
-    /// so that a restore from backup can be detected.
+    /// Passes the local server's heartbeat to the liveness tracker, and returns the data status that bootstrap should
+    /// store. Its progress counter (start count or log index) is updated only periodically, to limit disk writes. If
+    /// the server has restarted or its counter went backwards, the last counter from before is stored first, so that a
+    /// restore from backup can be detected.
     fn record_server_report(&mut self, report: ServerReport, now: Instant) -> ServerReport {
         let (before, report) = self.server.record_report(report, now);
         if let Some(before) = before {
@@ -275,7 +275,8 @@ impl Machine {
         self.bootstrap().forget(id, last, by, now)
     }
 
-    /// Returns the bootstrap state machine, so that the caller can pass it server reports and operator commands.
+    /// Returns the bootstrap state machine, so that the caller can pass it the local server's data status and voter
+    /// list, and operator commands.
     pub fn bootstrap(&mut self) -> &mut Bootstrap {
         self.refresh_tracker.mark_outdated();
         &mut self.bootstrap
@@ -407,7 +408,8 @@ impl Machine {
         }
     }
 
-    /// Returns the membership RPC state, through which agents coordinate changes to the servers' cluster configuration.
+    /// Returns the state machine for requests between agents, such as forwarding a membership change to the leader's
+    /// agent.
     pub fn council(&mut self) -> &mut MembershipRpc {
         &mut self.council
     }
@@ -468,7 +470,7 @@ impl Machine {
         self.bootstrap.fault()
     }
 
-    /// Returns true if this node's current knowledge of the cluster has been written to disk.
+    /// Returns true if this node's current bootstrap state has been written to disk.
     pub fn is_durable(&self) -> bool {
         self.bootstrap.is_durable()
     }

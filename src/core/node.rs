@@ -106,7 +106,8 @@ impl fmt::Debug for NodeId {
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The highest epoch that the wire format can carry: 48 bits of milliseconds, enough until the year 10889.
+    /// The highest node start timestamp that the wire format can carry: 48 bits of milliseconds, enough until the year
+    /// 10889.
     pub const LAST: Self = Self((1 << 48) - 1);
 
     /// Returns the epoch (a timestamp that identifies one start of a node) for a start at `unix_ms`, given the previous

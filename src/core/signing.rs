@@ -26,15 +26,15 @@ const SIGNATURE_LEN: usize = 64;
 /// The kind of a signed statement, used for domain separation: a signature for one kind is invalid for every other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Domain {
-    /// A node's statement of its start time, its address and the metadata that it publishes.
+    /// A node's signed claim of its start time, its address and the metadata that it publishes.
     Life,
     /// The message with which a node announces that it is leaving.
     Goodbye,
     /// A bootstrap message addressed to one node.
     Message,
-    /// A node's report about its local server.
+    /// The status that a node gossips about its local server, including its voter list.
     Report,
-    /// An operator's order, such as `forget`, signed by the node that received it from the operator.
+    /// An operator's command, such as `forget`, signed by the node that received it from the operator.
     Word,
     /// A node's declaration that its id will never be used again.
     Retirement,

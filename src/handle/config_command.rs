@@ -22,7 +22,7 @@ pub enum ConfigureCommand {
     },
     /// Replace the list of seed providers.
     Providers {
-        /// One report per provider, in the configured order.
+        /// The latest poll result of each discovery provider, in the configured order.
         reports: Vec<ProviderReport>,
         /// The reply, sent once the list is replaced.
         reply: oneshot::Sender<()>,

@@ -14,14 +14,14 @@ use crate::{
 /// A command that queries or changes the membership of the server's cluster.
 #[derive(Debug)]
 pub enum MembershipRpcCommand {
-    /// Ask other agents for status reports, including which of the nodes in `about` they consider down.
+    /// Ask other agents for the state of their servers, and which of the nodes in `about` they consider down.
     Survey {
         /// The nodes to ask about.
         about: BTreeSet<NodeId>,
         /// True to send the query to the nodes in `about` themselves; false to send it to all agents that run next to a
         /// server.
         among: bool,
-        /// The status reports received within about a second, plus this agent's own.
+        /// The agents' responses received within about a second, plus this agent's own.
         reply: oneshot::Sender<BTreeMap<NodeId, AgentStatusReport>>,
     },
     /// Send each of these agents its server's admission status: added to the cluster, or why it must wait.
@@ -51,7 +51,7 @@ pub enum MembershipRpcCommand {
     Grant {
         /// The node that sent the request.
         to: NodeId,
-        /// The original request.
+        /// The operator's request to add, remove or replace a member, which this command answers.
         wish: ChangeRequest,
         /// The response.
         granted: ChangeResult,

@@ -24,7 +24,7 @@ impl Handle {
             .await
     }
 
-    /// Replaces the list of seed provider reports, keeping the given order.
+    /// Replaces the latest poll results of all discovery providers, keeping the given order.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
@@ -32,7 +32,8 @@ impl Handle {
         self.send_command(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
     }
 
-    /// Asks the other servers' agents for status reports, including which of the nodes in `about` they consider down.
+    /// Asks the other servers' agents for the state of their servers, and which of the nodes in `about` they consider
+    /// down.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
@@ -60,7 +61,8 @@ impl Handle {
         .await
     }
 
-    /// Sends a membership command without waiting for a reply.
+    /// Queues a request about the members of the server's cluster, such as adding or removing a voter, without waiting
+    /// for a reply.
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.

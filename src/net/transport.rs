@@ -112,8 +112,8 @@ pub struct CompletedDial {
     pub(crate) reservation: Option<QuotaReservation>,
 }
 
-/// The limits on what peers may consume over TCP: quotas on connections and memory, and a check that lets only holders
-/// of a gossip key send large frames.
+/// The limits on what peers may consume over TCP: quotas on connections and memory, and a check that lets only peers
+/// that have a gossip key send large frames.
 #[derive(Debug, Clone)]
 pub struct TransportQuotas {
     gate: Arc<watch::Sender<Gate>>,

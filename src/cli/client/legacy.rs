@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 /// only control what the agent records about the request, and that release records nothing on a read.
 const OPTIONAL_KEYS: [&str; 2] = ["look", "server_id"];
 /// The JSON fields of `PUT /v1/server` that the client may omit if an agent of the first release rejects them. That
-/// release lacks the checks that use these fields, and records the server's id on every report.
+/// release lacks the checks that use these fields, and records the server's id on every such request.
 const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 
 /// Rewrites a request for an older agent, whose error message `detail` names an unknown query key or JSON field.

@@ -46,20 +46,20 @@ pub struct BootstrapArgs {
 /// The subcommands of `bootstrap`.
 #[derive(Debug, Subcommand)]
 enum BootstrapSubcommand {
-    /// Report that the cluster has formed
+    /// Tell the agent that the cluster has formed
     ///
-    /// Use this for a server that does not send the report itself.
+    /// Use this for a server that does not tell its agent itself.
     Complete(CompleteArgs),
     /// Adopt an existing cluster that the agents did not bootstrap
     ///
     /// Use this when the servers already have data.
     Adopt(AdoptArgs),
-    /// Force a bootstrap with exactly the given founders
+    /// Force a bootstrap with exactly the given initial cluster members
     ///
-    /// Overrides the agents' current bootstrap state. Requires --i-will-lose-data if a cluster is already established
-    /// or a server has already been started.
+    /// Overrides the agents' current bootstrap state. Requires --i-will-lose-data if a cluster has already formed or a
+    /// server has already been started.
     Override(OverrideArgs),
-    /// Withdraw the local server's report that the cluster has formed
+    /// Undo `bootstrap complete`: withdraw the cluster id and voter list that this node published
     Retract(RetractArgs),
     /// Resolve a split brain by choosing which cluster to keep
     ///
@@ -137,7 +137,7 @@ struct ResetArgs {
     /// Retire this cluster instead of resetting the agent
     #[arg(long, value_name = "ID", conflicts_with = "i_will_lose_data")]
     cluster: Option<ClusterId>,
-    /// Reset the agent even if its cluster is established
+    /// Reset the agent even if its cluster has already formed
     #[arg(long)]
     i_will_lose_data: bool,
     /// Skip the confirmation prompt

@@ -27,7 +27,7 @@ const SYSTEMD_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 /// default start timeout, so the server gets the usual time however long the wait before it was.
 const SERVER_START_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The timeout and progress reporting of a command that is waiting for the agent or for a condition.
+/// Tracks the timeout of a command that is waiting for the agent or for a condition, and prints why it is waiting.
 pub(crate) struct WaitProgress<'a, 'b> {
     /// The output streams of the waiting command.
     pub(crate) output: &'a mut Output<'b>,
@@ -79,7 +79,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         self.reason = why.into();
     }
 
-    /// Awaits `step`, reporting the reason for waiting in the meantime.
+    /// Awaits `step`, printing the reason for waiting in the meantime.
     pub(crate) async fn report_during<T>(&mut self, step: impl Future<Output = T>) -> T {
         let mut step = pin!(step);
         loop {

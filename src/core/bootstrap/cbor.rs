@@ -20,7 +20,7 @@ pub(crate) mod node_id {
     }
 }
 
-/// Encodes an epoch as an unsigned integer.
+/// Encodes a node's start timestamp as an unsigned integer.
 pub(super) mod epoch {
     use minicbor::{Decoder, Encoder};
 

@@ -15,7 +15,8 @@ use crate::node::{ClusterName, Endpoints, NodeId, NodeName};
 use initial_config::{ClusterId, Founder, InitialConfig};
 use server_id::ServerId;
 
-/// The known state of a cluster, derived from its initial configuration and its servers' reports.
+/// The known state of a cluster, derived from its initial configuration and the voter lists that its servers have
+/// published.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -23,10 +24,11 @@ pub struct Cluster {
     /// The cluster id.
     #[n(0)]
     pub id: ClusterId,
-    /// The initial configuration; `None` if the cluster existed before its agents and is known only from reports.
+    /// The initial configuration; `None` if the cluster existed before its agents and is known only because its servers
+    /// have named it.
     #[n(1)]
     pub founding: Option<InitialConfig>,
-    /// The current voters. These are the founders until a server reports a voter list.
+    /// The current voters. These are the initial cluster members until a server reports a voter list.
     #[n(2)]
     pub voters: Vec<Voter>,
     /// Version of `voters`, as numbered by the servers; 0 until a server reports a list.
@@ -45,8 +47,8 @@ pub struct Voter {
     /// Its agent's id; `None` if the server named an endpoint that no known agent announces.
     #[cbor(n(0), with = "cbor::maybe_node_id")]
     pub id: Option<NodeId>,
-    /// The voter's member number. A founder's comes from the initial configuration; other voters get one on admission,
-    /// if the server numbers its members.
+    /// The voter's member number. An initial cluster member's comes from the initial configuration; other voters get
+    /// one on admission, if the server numbers its members.
     #[n(1)]
     pub ordinal: Option<u16>,
     /// The voter's node name, if known.
@@ -64,7 +66,7 @@ pub struct Voter {
 pub struct VoterName(#[cbor(n(0), with = "cbor::text")] pub NodeName);
 
 impl Voter {
-    /// Creates the voter entry for a founder with the given ordinal (integer member id).
+    /// Creates the voter entry for an initial cluster member with the given ordinal (integer member id).
     pub(super) fn founder(ordinal: u16, founder: &Founder) -> Self {
         Self {
             id: Some(founder.id),
@@ -104,7 +106,7 @@ impl fmt::Display for Voter {
 }
 
 impl Cluster {
-    /// Creates a newly bootstrapped cluster, whose voters are its founders.
+    /// Creates a newly bootstrapped cluster, whose voters are its initial members.
     pub fn founded(initial_config: InitialConfig) -> Self {
         let voters = (1..)
             .zip(initial_config.founders())
@@ -119,13 +121,13 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the node `id` is one of the founders.
+    /// Returns true if the node `id` is one of the initial cluster members.
     pub(super) fn has_founder(&self, id: NodeId) -> bool {
         self.founding.as_ref().is_some_and(|initial_config| initial_config.founder(id).is_some())
     }
 
-    /// Returns true if the node `id` is a founder or a current voter. Only such nodes are trusted to say who the
-    /// cluster's members are.
+    /// Returns true if the node `id` is an initial cluster member or a current voter. Only such nodes are trusted to
+    /// say who the cluster's members are.
     pub fn has_say(&self, id: NodeId) -> bool {
         self.has_founder(id) || self.has_voter(id)
     }
@@ -135,7 +137,7 @@ impl Cluster {
         self.voters.iter().any(|voter| voter.id == Some(id))
     }
 
-    /// Creates a cluster that the agents did not bootstrap and know only from a server's report.
+    /// Creates a cluster that the agents did not bootstrap and know only because a server says that it belongs to it.
     pub(super) fn reported(id: ClusterId) -> Self {
         Self { id, founding: None, voters: Vec::new(), config_index: 0, established: true }
     }

@@ -13,7 +13,7 @@ use crate::node::{ClusterName, Endpoints, NodeName, Role};
 pub struct Config {
     /// Name of the cluster to bootstrap or join.
     pub cluster_name: ClusterName,
-    /// Server or observer. Observers are never founders and do not vote.
+    /// Server or observer. Observers are never initial cluster members and do not vote.
     pub role: Role,
     /// This node's name.
     pub name: NodeName,
@@ -21,9 +21,9 @@ pub struct Config {
     pub addr: SocketAddr,
     /// The local server's endpoints.
     pub endpoints: Endpoints,
-    /// Zone of this node, such as a data centre; founders are spread over zones.
+    /// Zone of this node, such as a data centre; initial cluster members are spread over zones.
     pub zone: Option<String>,
-    /// The expected number or ids of the founders; `None` if this agent never bootstraps a cluster.
+    /// The expected number or ids of the initial members; `None` if this agent never bootstraps a cluster.
     pub terms: Option<FounderExpectation>,
     /// This agent's permission to bootstrap a cluster, or only to join one.
     pub admission: BootstrapPolicy,
@@ -31,8 +31,8 @@ pub struct Config {
     pub entry: ServerJoinMethod,
     /// Treatment of a seed that does not answer.
     pub seed_gate: SeedGate,
-    /// Whether operator commands such as `forget` apply only at this agent or cluster-wide. Commands issued at other
-    /// nodes are trusted only if gossip is encrypted.
+    /// Whether operator commands such as `forget` apply only at the agent that received them, or at all agents.
+    /// Commands issued at other nodes are trusted only if gossip is encrypted.
     pub words: DirectiveScope,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
@@ -79,8 +79,8 @@ pub struct BallotTiming {
     /// Time for which the set of eligible servers must be stable before a ballot. It must exceed the time that gossip
     /// takes to discover all servers that start together.
     pub settle: Duration,
-    /// How long to wait for an unresponsive founder or seed. A Paxos ballot first requires the vote of every proposed
-    /// founder; after this timeout, any quorum is enough.
+    /// How long to wait for an unresponsive initial cluster member or seed. A Paxos ballot first requires the vote of
+    /// every proposed initial member; after this timeout, any quorum is enough.
     pub patience: Duration,
     /// Interval between resends of an unanswered request, which must exceed the response time. It is also how long a
     /// ballot waits for further promises once it has a quorum.

@@ -138,8 +138,8 @@ impl DecisionContext<'_> {
         Reason::TwoClusters { ours, rival, behind_ours: behind(ours), behind_rival: behind(rival) }
     }
 
-    /// Returns the reason to wait if this node has accepted an operator override that some of its other founders have
-    /// not accepted yet.
+    /// Returns the reason to wait if this node has accepted an operator override that some of its other initial cluster
+    /// members have not accepted yet.
     fn pending_override_reason(&self) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let initial_config = saved.pending_override()?;
@@ -229,8 +229,8 @@ impl DecisionContext<'_> {
     }
 
     /// Returns another live agent whose server uses the same server id in this cluster, which suggests that a data
-    /// directory was copied. Always returns `None` if this node is a founder or a voter, because the other agent must
-    /// then give way.
+    /// directory was copied. Always returns `None` if this node is an initial member or a voter, because the other
+    /// agent must then give way.
     fn other_holder(&self, cluster: &Cluster, server_id: &ServerId, group: &Group) -> Option<NodeId> {
         let me = self.saved.node_id();
         if group.me.founder || group.voters.iter().any(|voter| voter.id == Some(me)) {
@@ -326,8 +326,9 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Returns a reason to wait if this founder's endpoints have changed since the initial configuration was agreed.
-    /// Its server must not initialise with addresses that differ from those that the other founders expect.
+    /// Returns a reason to wait if this initial member's endpoints have changed since the initial configuration was
+    /// agreed. Its server must not initialise with addresses that differ from those that the other initial members
+    /// expect.
     fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
         let me = self.inputs.own_entry();
         let founded = group.founders.iter().find(|founder| founder.id == me.id)?;

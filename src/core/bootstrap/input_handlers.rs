@@ -45,15 +45,15 @@ impl Bootstrap {
         self.inputs.set_protocols(protocols);
     }
 
-    /// Proposes an override: a new cluster with exactly these founders, which replaces all clusters known to this node.
-    /// Returns the new cluster id.
+    /// Proposes an override: a new cluster with exactly these initial members, which replaces all clusters known to
+    /// this node. Returns the new cluster id.
     ///
-    /// The override takes effect once every founder has accepted it. It then applies to the founders, and to nodes
-    /// whose server has no data and was never told to start. Other nodes see it as a rival cluster.
+    /// The override takes effect once every initial member has accepted it. It then applies to the initial members, and
+    /// to nodes whose server has no data and was never told to start. Other nodes see it as a rival cluster.
     ///
     /// # Errors
-    /// Fails if a cluster is established, the local server is a named founder and has been started, or a founder is
-    /// unknown.
+    /// Fails if a cluster has already formed, the local server is a named initial member and has been started, or an
+    /// initial member is unknown.
     pub fn override_founders(
         &mut self,
         founders: &BTreeSet<NodeId>,
@@ -86,8 +86,8 @@ impl Bootstrap {
         Ok(id)
     }
 
-    /// Handles the local server's report of its id and whether it has data. If the agent knows no cluster yet and the
-    /// report names the cluster that the data belongs to, the agent adopts that cluster.
+    /// Records the local server's id and whether it has data. If the agent knows no cluster yet and the server names
+    /// the cluster that the data belongs to, the agent adopts that cluster.
     pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
         // A one-off report comes from a launcher that is waiting to start the server.
         if report.once && !report.has_state {
@@ -101,11 +101,11 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Handles the local server's status report, like [`Self::server_attests`].
+    /// Records the local server's id and whether it has data, like [`Self::server_attests`].
     ///
-    /// A server without data that reports periodically may act on a `bootstrap` decision without asking for it, so its
-    /// report is also recorded as a request for the decision. This is skipped once all founders are confirmed to have
-    /// no data, because that confirmation is valid for only one request.
+    /// A server without data that sends this periodically may act on a `bootstrap` decision without asking for it, so
+    /// this call is also recorded as a request for the decision. This is skipped once all initial members are confirmed
+    /// to have no data, because that confirmation is valid for only one request.
     pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
@@ -114,8 +114,9 @@ impl Bootstrap {
         }
     }
 
-    /// Like [`Self::established`], but if the report adopts the cluster that the local server's data names, that
-    /// cluster replaces the one that this agent knows. `by` is recorded as the author of the replacement.
+    /// Records the local server's cluster and voter list, like [`Self::established`]. If `report` adopts the cluster
+    /// that the server's data names, that cluster replaces the one that this agent knows. `by` is recorded as the
+    /// author of the replacement.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::established`], and then replaces nothing.
@@ -138,7 +139,7 @@ impl Bootstrap {
         self.established(report, now)
     }
 
-    /// Retracts the local server's report of its cluster and voters.
+    /// Withdraws the cluster id and voter list that this agent published for its local server.
     pub fn retract(&mut self, now: Instant) {
         self.paxos.update_report(|own| own.group = None);
         id_replacement::retract_rival(&mut self.paxos);
@@ -249,7 +250,7 @@ impl Bootstrap {
     }
 
     /// Handles a message that says whether the local server has been added to the cluster. It is accepted only from the
-    /// agent of one of the cluster's founders or voters.
+    /// agent of one of the cluster's initial members or voters.
     pub fn hear_admittance(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
         let is_of = |cluster: &&Cluster| cluster.id == status.cluster_id;
         let named = self.outcome.cluster.as_ref().filter(is_of);
@@ -396,8 +397,8 @@ impl Bootstrap {
         self.decide();
     }
 
-    /// Accepts or refuses each operator override (a hand-picked founder list) that names this node, depending on the
-    /// local server's state. Changed replies are broadcast to the peers.
+    /// Accepts or refuses each operator override (a hand-picked list of initial members) that names this node,
+    /// depending on the local server's state. Changed replies are broadcast to the peers.
     fn evaluate_overrides(&mut self, now: Instant) {
         let server = self.inputs.server_data_state(now);
         if self.inputs.fault().is_none() && self.paxos.evaluate_overrides(server) {
@@ -405,8 +406,9 @@ impl Bootstrap {
         }
     }
 
-    /// Publishes and persists what the local server last reported about its data. Before that, it advances the check in
-    /// which peers confirm that this data was not rolled back to a snapshot.
+    /// Gossips and saves the local server's latest data status: its id, its cluster and how far its data has
+    /// progressed. Before that, it advances the check in which peers confirm that this data was not rolled back to a
+    /// snapshot.
     fn record_server_state(&mut self, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
@@ -439,9 +441,9 @@ impl Bootstrap {
         self.paxos.recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
     }
 
-    /// Starts, continues or stops asking the other founders whether their servers have no data. This is needed if the
-    /// local server may have lost its data before the cluster was first reported as running: it may initialise again
-    /// only if all founders are empty.
+    /// Starts, continues or stops asking the other initial cluster members whether their servers have no data. This is
+    /// needed if the local server may have lost its data before the cluster was first known to be running: it may
+    /// initialise again only if all initial members are empty.
     fn drive_empty_data_check(&mut self, now: Instant) {
         match self.empty_data_check_target(now) {
             Some((cluster_id, founders)) => {
@@ -484,8 +486,9 @@ impl Bootstrap {
         is_needed.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
-    /// Tells another founder whether the local server has no data and is waiting to start. If that founder is about to
-    /// confirm that all founders are empty, the local server's start is delayed briefly so that the answer stays true.
+    /// Tells another initial cluster member whether the local server has no data and is waiting to start. If that
+    /// initial member is about to confirm that all initial members are empty, the local server's start is delayed
+    /// briefly so that the answer stays true.
     pub(super) fn handle_empty_data_request(&mut self, from: NodeId, probe: EmptyDataProbe, now: Instant) {
         let Some(cluster) = &self.outcome.cluster else { return };
         let is_ours = probe.cluster_id == cluster.id && !cluster.established;
@@ -497,8 +500,8 @@ impl Bootstrap {
         self.outbox.push(from, if is_empty { Body::Blank(answer) } else { Body::NotBlank(answer) });
     }
 
-    /// Records another founder's answer to whether its server has no data. If that founder is running the same check,
-    /// the local server's start is delayed briefly so that both checks can succeed.
+    /// Records another initial cluster member's answer to whether its server has no data. If that initial member is
+    /// running the same check, the local server's start is delayed briefly so that both checks can succeed.
     pub(super) fn handle_empty_data_response(
         &mut self,
         from: NodeId,
@@ -543,7 +546,7 @@ impl Bootstrap {
         self.hold_recovery();
     }
 
-    /// Stores an operator's order, such as `forget`, and broadcasts the updated state.
+    /// Stores an operator's command, such as `forget`, and broadcasts the updated state.
     pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author, now: Instant) {
         self.paxos.issue_directive(action, by);
         self.broadcast_state();
@@ -551,7 +554,7 @@ impl Bootstrap {
     }
 
     /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted,
-    /// founders and voters first; anti-entropy reaches the rest.
+    /// initial cluster members and voters first; anti-entropy reaches the rest.
     pub(super) fn broadcast_state(&mut self) {
         let mut others = self.inputs.peer_ids();
         let cluster = self.outcome.cluster.as_ref();

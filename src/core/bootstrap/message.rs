@@ -64,10 +64,10 @@ pub enum Body {
     /// merge it. If it contains anything new, the receiver requests the state with `Ask`.
     #[n(7)]
     Known(#[n(0)] Box<ReplicatedState>),
-    /// Asks a founder whether its server currently has no data and is waiting to start.
+    /// Asks an initial cluster member whether its server currently has no data and is waiting to start.
     #[n(8)]
     Look(#[n(0)] EmptyDataProbe),
-    /// Response to `Look`: the server has no data and is waiting to start.
+    /// Answers a peer's check for data (`Look`): the sender's server has no data and is waiting to start.
     #[n(9)]
     Blank(#[n(0)] EmptyDataProbe),
     /// Response to `Look`: the server has data, is not waiting, or is in an unknown state.
@@ -96,12 +96,13 @@ pub struct ReplicatedStateResponse {
     /// The random number from the request.
     #[n(0)]
     pub number: u64,
-    /// The sender's replicated state.
+    /// The sender's copy of the bootstrap state that agents replicate: initial configurations, voter lists and operator
+    /// commands.
     #[n(1)]
     pub knowledge: ReplicatedState,
 }
 
-/// The payload of requests and responses in the check that no founder's server has data.
+/// The payload of requests and responses in the check that no initial cluster member's server has data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(map)]
 pub struct EmptyDataProbe {
@@ -111,8 +112,8 @@ pub struct EmptyDataProbe {
     /// The number that matches a response to its request, chosen by the requester.
     #[n(1)]
     pub number: u64,
-    /// True if the sender may be about to confirm that all founders have no data. The receiver must briefly delay
-    /// starting its server, so that this stays true.
+    /// True if the sender may be about to confirm that all initial cluster members have no data. The receiver must
+    /// briefly delay starting its server, so that this stays true.
     #[n(2)]
     pub holds: bool,
 }
@@ -142,10 +143,11 @@ pub struct Promise {
     /// The configuration that the sender last accepted, and its ballot.
     #[n(1)]
     pub accepted: Option<AcceptedBefore>,
-    /// The sender's id, name and addresses, to be listed in the initial configuration if it is chosen as a founder.
+    /// The sender's id, name and addresses, to be listed in the initial configuration if it is chosen as an initial
+    /// member.
     #[n(2)]
     pub founder: Founder,
-    /// Zone of the sender, such as a data centre; founders are spread over zones.
+    /// Zone of the sender, such as a data centre; initial cluster members are spread over zones.
     #[n(3)]
     pub zone: Option<String>,
 }

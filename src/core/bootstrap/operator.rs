@@ -42,7 +42,7 @@ pub enum OverrideRefused {
          (split brain); empty its data directory, and pass --i-will-lose-data"
     )]
     Begun(ClusterId),
-    /// A named founder is unknown.
+    /// A named initial cluster member is unknown.
     #[error("no server {0} is known: `chronik-agent members` lists the known servers")]
     Unknown(NodeId),
     /// The limit on stored initial configurations has been reached.
@@ -92,21 +92,21 @@ pub enum VouchRefused {
     NotCounted(GoneTarget),
 }
 
-/// The operator's choice to allow or forbid losing the data of an established cluster.
+/// The operator's choice to allow or forbid losing the data of a cluster that has already formed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataLoss {
-    /// The command must fail instead of abandoning an established cluster.
+    /// The command must fail instead of abandoning a cluster that has already formed.
     Refused,
     /// The operator passed `--i-will-lose-data`.
     Allowed,
 }
 
-/// The error for a `bootstrap reset` that would abandon an established cluster without `--i-will-lose-data`.
+/// The error for a `bootstrap reset` without `--i-will-lose-data` that would abandon a cluster that has already formed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cluster {0} is established: forgetting it needs --i-will-lose-data")]
 pub struct ResetRefused(pub ClusterId);
 
-/// The local server's current state, which a founder checks before accepting an override.
+/// The local server's current state, which an initial cluster member checks before accepting an override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LocalServerDataState {
     /// True if the server has data or has been started.
@@ -115,8 +115,9 @@ pub(super) struct LocalServerDataState {
     pub(super) is_empty_and_waiting: bool,
 }
 
-/// Decides whether this node accepts an operator override (a hand-picked founder list) that names it. Without gossip
-/// encryption an attacker could have sent the override, so it is then accepted only if it was issued at this agent.
+/// Decides whether this node accepts an operator override (a hand-picked list of initial members) that names it.
+/// Without gossip encryption an attacker could have sent the override, so it is then accepted only if it was issued at
+/// this agent.
 pub(super) fn reply_to_override(
     record: &BootstrapRecord,
     initial_config: &InitialConfig,
@@ -164,15 +165,15 @@ fn evaluate_trusted_override(
     if has_begun || server.holds_data { OverrideReply::Begun } else { OverrideReply::Accepted }
 }
 
-/// Builds and signs an operator override: a new cluster with exactly these founders, which replaces the clusters known
-/// to this node. The new cluster id is a hash that includes the ids of the replaced clusters.
+/// Builds and signs an operator override: a new cluster with exactly these initial members, which replaces the clusters
+/// known to this node. The new cluster id is a hash that includes the ids of the replaced clusters.
 ///
-/// If the operator already issued an identical override at another founder, and this node can accept it, that one is
-/// returned instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
+/// If the operator already issued an identical override at another initial member, and this node can accept it, that
+/// one is returned instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
 ///
 /// # Errors
-/// Fails if a founder is unknown, a cluster is established, or the local server is a named founder and has been
-/// started.
+/// Fails if an initial member is unknown, a cluster has already formed, or the local server is a named initial member
+/// and has been started.
 pub(super) fn build_override(
     record: &BootstrapRecord,
     founders: &BTreeSet<NodeId>,
@@ -236,7 +237,7 @@ pub(super) fn build_override(
 /// Signs an override with this node's key and returns its certificate.
 ///
 /// # Errors
-/// Fails if the override names no founder.
+/// Fails if the override names no initial member.
 fn certify_override(
     record: &BootstrapRecord,
     name: &ClusterName,

@@ -35,7 +35,7 @@ pub struct PeerView {
 impl PeerView {
     /// Applies operator commands to `electorate`, the set of servers that may vote in a bootstrap. Nodes removed with
     /// `forget` are added back if they may have voted. Nodes declared permanently gone are dropped, and so are those in
-    /// `settled`, which are departed founders of clusters that no longer exist.
+    /// `settled`, which are departed initial cluster members of clusters that no longer exist.
     pub(super) fn adjust_electorate(
         &self,
         electorate: &mut Electorate,
@@ -76,7 +76,7 @@ pub struct SeedListing {
 /// Another node, as gossip knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerViewEntry {
-    /// The peer's id, name and addresses, as they would be listed if it became a founder.
+    /// The peer's id, name and addresses, as they would be listed if it became an initial cluster member.
     pub founder: Founder,
     /// Its zone, such as a data centre.
     pub zone: Option<String>,
@@ -84,7 +84,7 @@ pub struct PeerViewEntry {
     pub role: Role,
     /// The peer's liveness, and whether it is in direct contact.
     pub contact: Contact,
-    /// The number of founders that the peer expects, if it advertises one.
+    /// The number of initial cluster members that the peer expects, if it advertises one.
     pub expect: Option<u16>,
     /// Digest of the peer's `--founders` list, if it has one: see [`FounderExpectation::named_digest`].
     ///
@@ -94,7 +94,8 @@ pub struct PeerViewEntry {
     pub cluster_id: Option<ClusterId>,
     /// The peer's latest statement on whether its server has data.
     pub attestation: Attestation,
-    /// Digest of the peer's replicated state; `None` if that state is empty.
+    /// Hash of the peer's copy of the replicated bootstrap state, used to detect differences; `None` if that state is
+    /// empty.
     pub knowledge: Option<u64>,
 }
 
@@ -112,7 +113,7 @@ pub enum Contact {
 /// A server's statement on whether it has data, as published in gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attestation {
-    /// The server has not reported yet.
+    /// The server has not yet told its agent whether it has data.
     Silent,
     /// The server has no data.
     Blank,

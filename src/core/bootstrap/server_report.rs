@@ -10,7 +10,8 @@ use super::cluster::{
 };
 use crate::node::{EndpointName, NodeId};
 
-/// The local server's report of its identity and data.
+/// What the local server tells its agent about itself: its id, whether it has data, and which cluster that data belongs
+/// to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerReport {
     /// The server's id, which it stores with its data.
@@ -19,7 +20,8 @@ pub struct ServerReport {
     pub has_state: bool,
     /// The cluster that the data belongs to, if the server knows it.
     pub cluster_id: Option<ClusterId>,
-    /// True for a one-off report. The absence of further reports then does not mean that the server has stopped.
+    /// True if the server sends its status only once, not as a heartbeat. Silence then does not mean that the server
+    /// has stopped.
     pub once: bool,
     /// A progress counter that only grows with the data: the start count stored with it, or the last log index. `None`
     /// if the server has no counter.
@@ -30,18 +32,18 @@ pub struct ServerReport {
 }
 
 impl ServerReport {
-    /// Creates a periodic report for a server that has no data.
+    /// Creates the heartbeat of a server that has no data.
     pub fn blank(server_id: ServerId) -> Self {
         Self { server_id, has_state: false, cluster_id: None, once: false, starts: None, unwritten: false }
     }
 
-    /// Creates a periodic report for a server that is running with its data.
+    /// Creates the heartbeat of a server that is running with its data.
     pub fn running(server_id: ServerId, cluster_id: Option<ClusterId>, starts: Option<u64>) -> Self {
         Self { has_state: true, cluster_id, starts, ..Self::blank(server_id) }
     }
 }
 
-/// A server's report that its cluster is running, with the current voters.
+/// The message with which a server tells its agent that its cluster is running, and lists the current voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EstablishedReport {
     /// The cluster.
@@ -52,12 +54,12 @@ pub struct EstablishedReport {
     pub voters: Vec<VoterReport>,
     /// The highest member number in use, including learners; `None` if the server does not number its members.
     pub highest_number: Option<u16>,
-    /// True if an operator vouches for this report. An unknown cluster is then accepted even if the local server has
-    /// not reported having data. For a known cluster, this voter list supersedes all earlier ones.
+    /// True if an operator vouches for this voter list. An unknown cluster is then accepted even if the local server
+    /// has not reported having data. For a known cluster, this voter list supersedes all earlier ones.
     pub adopt: bool,
 }
 
-/// One voter in a server's report.
+/// One entry in the voter list that a server sends to its agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterReport {
     /// The voter.
@@ -71,7 +73,7 @@ pub struct VoterReport {
 pub enum VoterRef {
     /// By its agent's id.
     Id(NodeId),
-    /// By its member number, from the initial configuration or an earlier report.
+    /// By its member number, from the initial configuration or an earlier voter list.
     Ordinal(u16),
     /// By one of its endpoints.
     Endpoint(EndpointName, String),
@@ -93,16 +95,16 @@ impl fmt::Display for VoterRef {
     }
 }
 
-/// The reason why a server's cluster report was rejected. A rejected report is not stored.
+/// The reason why the agent rejected the cluster id and voter list that a server sent. A rejected list is not stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportRefused {
-    /// The report is about a different cluster from this agent's.
+    /// The voter list belongs to a different cluster from this agent's.
     #[error(
         "the server reports cluster {reported}, but this agent belongs to cluster {known}: report {known}, or give \
          this server an empty data directory"
     )]
     OtherCluster {
-        /// The cluster in the report.
+        /// The cluster that the server named.
         reported: ClusterId,
         /// The cluster that is known.
         known: ClusterId,
@@ -113,13 +115,14 @@ pub enum ReportRefused {
          again with \"adopt\":true"
     )]
     Unknown(ClusterId),
-    /// This agent is not trusted to report the cluster's voters, because its server is neither a founder nor a voter.
+    /// This agent is not trusted to publish the cluster's voter list, because its server is neither an initial member
+    /// nor a voter.
     #[error(
         "this agent's server is not a founder or voter of cluster {0}, so it cannot report the voters: send the \
          report to one of the agents that `chronik-agent bootstrap` lists"
     )]
     NotNamed(ClusterId),
-    /// The report refers to a member number that no founder or voter has.
+    /// The voter list refers to a member number that no initial cluster member or voter has.
     #[error("the cluster has no founder or voter {0}: name it by id or endpoint")]
     NoSuchOrdinal(u16),
     /// Two references resolve to the same voter.
@@ -139,8 +142,8 @@ pub enum ReportRefused {
 }
 
 impl EstablishedReport {
-    /// Resolves the report's voter references to voters of `cluster`. `known` holds the nodes currently known to
-    /// gossip.
+    /// Matches each entry of this voter list, given by id, number or endpoint, to a voter of `cluster`. `known` holds
+    /// the nodes currently known to gossip.
     pub(super) fn resolve(&self, cluster: &Cluster, known: &[&Founder]) -> Result<Vec<Voter>, ReportRefused> {
         let mut voters: Vec<(Voter, &VoterRef)> = Vec::new();
         for VoterReport { voter: reference, number } in &self.voters {

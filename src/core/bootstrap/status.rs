@@ -23,16 +23,17 @@ pub struct Status {
     /// The signed votes that prove how the cluster was bootstrapped. `None` if there are none, for example because the
     /// cluster existed before its agents.
     pub certificate: Option<Arc<Certificate>>,
-    /// The local server, if it has reported itself.
+    /// The local server, if it has sent its id and data status to the agent.
     pub server: Option<Server>,
     /// The reason why this agent's persistent state cannot be read, trusted or written, if any.
     pub fault: Option<Reason>,
     /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub remarks: Vec<Reason>,
-    /// The known operator overrides, each with the founders that have not accepted it.
+    /// The known operator overrides, each with the initial cluster members that have not accepted it.
     pub offers: Vec<OverrideProposal>,
-    /// The operator commands that keep or abandon a cluster, or that declare a node or address permanently gone. A
-    /// declaration is omitted if its node or address is responding again.
+    /// The manual bootstrap commands that are in effect: those that choose which cluster to keep after a split brain,
+    /// and those that declare a node or address permanently gone. A declaration is omitted if its node or address is
+    /// responding again.
     pub words: Vec<DirectiveSummary>,
     /// Maps the id of each server that holds data of the cluster to the node id of that server's agent.
     pub holders: BTreeMap<ServerId, NodeId>,
@@ -66,9 +67,10 @@ impl Status {
 /// The last known state of the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// The server's latest report.
+    /// The server's id and data status, as last sent to the agent.
     pub report: ServerReport,
-    /// True if the report is recent enough for the server to count as running; `None` for a one-off report.
+    /// True if the server's last heartbeat is recent enough for it to count as running; `None` if it sends no
+    /// heartbeats.
     pub up: Option<bool>,
 }
 

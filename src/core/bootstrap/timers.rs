@@ -24,7 +24,7 @@ const MIN_SYNC_FANOUT: usize = 4;
 /// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
 
-/// The set of eligible founders, and the time since which it has been unchanged.
+/// The set of eligible initial cluster members, and the time since which it has been unchanged.
 #[derive(Debug)]
 struct StableFounderSet {
     eligible: BTreeSet<NodeId>,
@@ -46,8 +46,8 @@ pub(super) struct BootstrapTimers {
     highest_round: u64,
     /// For each server with an outstanding request, the time of the first unanswered one.
     unanswered_since: BTreeMap<NodeId, Instant>,
-    /// For each founder that this node has voted for but has not recently heard from directly, the time at which
-    /// contact was lost.
+    /// For each initial cluster member that this node has voted for but has not recently heard from directly, the time
+    /// at which contact was lost.
     absent_since: BTreeMap<NodeId, Instant>,
     ballot_ended_at: Option<Instant>,
     resend_at: Option<Instant>,
@@ -129,8 +129,8 @@ impl BootstrapTimers {
         }
     }
 
-    /// Returns the time at which the set of `eligible` founders will have been unchanged for long enough to start a
-    /// ballot (`BallotTiming::settle`). The wait restarts if the set differs from the previous call.
+    /// Returns the time at which the set of `eligible` initial cluster members will have been unchanged for long enough
+    /// to start a ballot (`BallotTiming::settle`). The wait restarts if the set differs from the previous call.
     pub(super) fn settles_at(&mut self, eligible: &BTreeSet<NodeId>, now: Instant) -> Instant {
         let since = match &self.settled {
             Some(settled) if settled.eligible == *eligible => settled.since,
@@ -204,9 +204,9 @@ impl BootstrapTimers {
         self.unanswered_since.entry(id).or_insert(now);
     }
 
-    /// Records which proposed founders this node has not recently heard from, and starts a timeout for each new one.
-    /// These timeouts are not reset by a new ballot. Otherwise they might never expire, because proposers keep
-    /// interrupting each other's ballots while they wait for a dead founder.
+    /// Records which proposed initial cluster members this node has not recently heard from, and starts a timeout for
+    /// each new one. These timeouts are not reset by a new ballot. Otherwise they might never expire, because proposers
+    /// keep interrupting each other's ballots while they wait for a dead initial member.
     pub(super) fn set_absent_founders(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
         self.absent_since.retain(|id, _| absent.contains(id));
         absent.iter().for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));

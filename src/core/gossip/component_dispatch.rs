@@ -293,8 +293,8 @@ impl GossipComponents {
         self.actions.push_front(out);
     }
 
-    /// Starts suspecting the member named in `report`. If it is already suspected, adds the report's evidence to that
-    /// suspicion.
+    /// Starts suspecting that a member has failed, on the given evidence. If it is already suspected, adds the evidence
+    /// to that suspicion.
     fn suspect(&mut self, report: SuspicionReport, out: &mut Vec<Action>, now: Instant) {
         if !self.detector.add_evidence(&report, &gossip_context!(self, now), out) {
             let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);

@@ -133,7 +133,7 @@ impl Detector {
         self.schedule_review(&accused.id, context, out);
     }
 
-    /// Gossips that this node suspects a member, unless enough other members have already reported the same.
+    /// Gossips that this node suspects a member, unless enough other members have already gossiped the same suspicion.
     fn accuse(
         &self,
         accused: &Peer,
@@ -154,11 +154,11 @@ impl Detector {
         self.confirmations.is_redundant(accusation)
     }
 
-    /// Handles an accusation: another node's report that it suspects a member.
+    /// Handles an accusation: another node's message that it suspects a member.
     ///
-    /// If the suspect is this node, it refutes the suspicion, even if the report was only passed on by a third node.
-    /// The accuser may be unable to reach this node directly. Left unrefuted, the report could count as confirmation of
-    /// an unrelated suspicion an hour later.
+    /// If the suspect is this node, it refutes the suspicion, even if the message was only passed on by a third node.
+    /// The accuser may be unable to reach this node directly. Left unrefuted, the accusation could count as
+    /// confirmation of an unrelated suspicion an hour later.
     pub(super) fn handle_accusation(
         &mut self,
         accusation: Accusation,
@@ -412,8 +412,8 @@ impl Detector {
             .is_some_and(|suspicion| suspicion.from_declaration && suspicion.accused == *accused)
     }
 
-    /// Marks a member as failed on another node's word, provided that it is still suspect after having had time to
-    /// refute.
+    /// Marks a member as failed because another node declared it failed, provided that it is still suspect after having
+    /// had time to refute.
     pub(super) fn apply_declaration(
         &mut self,
         accused: &Peer,

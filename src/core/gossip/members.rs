@@ -481,7 +481,7 @@ impl MemberTable {
         self.entries.index()
     }
 
-    /// Returns the next member with an unreported change, and marks that change as reported.
+    /// Returns the next member whose change has not been passed to the caller yet, and marks that change as delivered.
     pub(super) fn poll_change(&mut self) -> Option<NodeId> {
         self.entries.poll_change()
     }

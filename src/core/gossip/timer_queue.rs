@@ -30,7 +30,8 @@ pub(super) enum TimerEvent {
     Exchange(SocketAddr),
     /// Checks whether the suspicion of this member has timed out.
     ReviewSuspicion(NodeId),
-    /// Marks a member as failed on another node's word, unless the member has refuted the claim by now.
+    /// Marks a member as failed because another node declared it failed, unless the member has refuted the claim by
+    /// now.
     ApplyDeclaration {
         /// The member that was declared failed.
         accused: Peer,

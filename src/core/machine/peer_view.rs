@@ -143,7 +143,8 @@ impl PeerViewBuilder<'_> {
     }
 
     /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
-    /// knows only through other nodes. Founders must be in direct contact, so this may allow the bootstrap to begin.
+    /// knows only through other nodes. Initial cluster members must be in direct contact, so this may allow the
+    /// bootstrap to begin.
     pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
         let is_newly_direct = |member: &Member| {
@@ -221,7 +222,7 @@ fn may_vote(member: &Member) -> bool {
     lacks_metadata || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
 }
 
-/// Returns a node's `zone` tag, which is used to spread founders across zones.
+/// Returns a node's `zone` tag, which is used to spread initial cluster members across zones.
 pub fn zone_of(tags: &Tags) -> Option<String> {
     tags.iter().find(|(key, _)| key.as_str() == "zone").map(|(_, zone)| zone.clone())
 }

@@ -12,8 +12,8 @@ use crate::{
     node::NodeId,
 };
 
-/// Builds this node's status report for the membership RPC: the local server's state and the highest assigned ordinal
-/// (integer member id).
+/// Builds this agent's response to a peer's status request: the local server's state and the highest member number
+/// assigned so far.
 pub(super) fn own_status_report(bootstrap: &Bootstrap, now: Instant) -> AgentStatusReport {
     let is_lost = |reason: &Reason| matches!(reason, Reason::ServerStateLost { .. });
     let server = match (bootstrap.attestation(), bootstrap.server_comes(now)) {

@@ -12,7 +12,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// maximum.
 const PROGRESS_RECORD_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// The local server's last report and liveness.
+/// Tracks the local server's latest heartbeat, and whether it is up.
 #[derive(Debug, Default)]
 pub(super) struct LocalServerTracker {
     last: Option<Heartbeat>,
@@ -22,11 +22,11 @@ pub(super) struct LocalServerTracker {
 
 #[derive(Debug)]
 struct Heartbeat {
-    /// The local server's latest report, except that its progress counter (`starts`) is the last one that was saved.
-    /// The counter is saved only periodically, to limit disk writes.
+    /// The local server's latest data status, except that its progress counter (`starts`) is the last one that was
+    /// saved. The counter is saved only periodically, to limit disk writes.
     report: ServerReport,
     at: Instant,
-    /// Set once this server has sent the same report twice. Only repeated reports count as heartbeats.
+    /// Set once this server has sent the same status twice. Only repeated messages count as heartbeats.
     is_repeated: bool,
     /// The latest progress counter that the server reported, which may not have been recorded yet.
     latest_progress: Option<u64>,
@@ -36,8 +36,9 @@ struct Heartbeat {
 }
 
 impl LocalServerTracker {
-    /// Handles a report from the local server, and returns the reports that the caller must store, in order. The second
-    /// is this report. Its progress counter (such as the log index) is updated only periodically, to limit disk writes.
+    /// Handles a heartbeat from the local server, and returns the data statuses that the caller must store, in order.
+    /// The second is the one in this heartbeat. Its progress counter (such as the log index) is updated only
+    /// periodically, to limit disk writes.
     ///
     /// The first is set if the server has restarted, been replaced or gone backwards while its previous counter was
     /// still unsaved. It carries that counter, so that a restore from backup can be detected.
@@ -95,7 +96,8 @@ impl LocalServerTracker {
         Some(now.duration_since(*at) <= HEARTBEAT_TIMEOUT)
     }
 
-    /// Returns the server's last report and liveness for API readers, or `None` if it has never reported.
+    /// Returns the server's latest data status and whether it is up, for API readers; `None` if it has never sent a
+    /// status.
     pub(super) fn status(&self, now: Instant) -> Option<Server> {
         let Heartbeat { report, .. } = self.last.as_ref()?;
         Some(Server { report: report.clone(), up: self.is_up(now) })

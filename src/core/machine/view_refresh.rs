@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Machine {
-    /// Stops reporting the local server as either up or down, because the driver cannot determine its state.
+    /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
     pub fn server_is_unknown(&mut self, now: Instant) {
         if self.server.is_up(now).is_some() {
             self.refresh_tracker.mark_outdated();
@@ -95,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// Returns this node's status report, as it would be sent to other agents over the membership RPC.
+    /// Returns what this agent tells other agents that ask for its status, such as the state of its local server.
     pub fn account(&self, now: Instant) -> AgentStatusReport {
         rpc_dispatch::own_status_report(&self.bootstrap, now)
     }

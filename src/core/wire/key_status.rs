@@ -25,7 +25,7 @@ pub struct KeyState {
     pub trouble: Option<String>,
 }
 
-/// One member's report on its keyring.
+/// One member's answer to a keyring request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberKeys {
     /// The member's node id.

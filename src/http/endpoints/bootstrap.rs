@@ -36,11 +36,12 @@ const RESOLVE_BODY_HINT: &str = r#"send {"keep":"…"} with the id of the cluste
 const VOUCH_BODY_HINT: &str =
     r#"send {"gone":"…"} with the id or the address of an agent that is permanently gone"#;
 
-/// The time allowed for live founders to respond to a forced bootstrap (an override), which takes a few messages and
-/// one disk write each.
+/// The time allowed for live initial cluster members to respond to a forced bootstrap (an override), which takes a few
+/// messages and one disk write each.
 const OVERRIDE_ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Records the local server's report that the cluster has formed, and returns the resulting decision.
+/// Records that the cluster has formed, with the voter list that the local server sent, and returns the resulting
+/// bootstrap decision.
 pub(crate) async fn established(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -75,7 +76,7 @@ fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<
     }
 }
 
-/// Withdraws the local server's report that the cluster has formed, and returns the resulting decision.
+/// Withdraws the cluster id and voter list that this agent published, and returns the resulting bootstrap decision.
 pub(crate) async fn retract(State(api): State<Api>) -> Result<Response, Problem> {
     api.handle.retract().await?;
     Ok(current_decision_response(&api))

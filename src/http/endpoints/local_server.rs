@@ -99,8 +99,8 @@ pub(crate) async fn put(
     Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
 }
 
-/// Passes the local server's report of its state to the bootstrap state machine, and returns the decision for that
-/// server. Must not be used for a report that says that the server is about to start (`begun`).
+/// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that
+/// server. Must not be used for a request that says that the server is about to start (`begun`).
 async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
@@ -117,7 +117,7 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     Ok(decision)
 }
 
-/// Converts the local server's last report to its API form.
+/// Converts the local server's latest id and data status to its API form.
 pub(crate) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<schema::Server> {
     let server = snapshot.founding.server.as_ref()?;
     Some(schema::Server {

@@ -28,7 +28,7 @@ pub enum StateError {
     Locked {
         /// The path of the state directory.
         path: PathBuf,
-        /// The pid of the lock holder, read from the lock file.
+        /// The pid of the process that holds the lock, read from the lock file.
         pid: Option<u32>,
     },
     /// Other users can access the directory, and the agent cannot restrict its mode because it contains unrelated

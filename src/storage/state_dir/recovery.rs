@@ -12,7 +12,8 @@ use crate::bootstrap::RecoveryRequest;
 
 const FILE: &str = "recovery";
 
-/// How long a request survives restarts: enough for a reboot, but a host that returns days later does not act on it.
+/// How long an operator's request to recover from quorum loss survives restarts: enough for a reboot, but a host that
+/// returns days later does not act on it.
 const LIFETIME: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize, Deserialize)]

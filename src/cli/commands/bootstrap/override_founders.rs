@@ -26,10 +26,10 @@ use crate::{
 pub(crate) struct OverrideArgs {
     #[command(flatten)]
     at: ApiFlags,
-    /// Node ids of the founders, as listed by `members`
+    /// Node ids of the initial cluster members, as listed by `members`
     #[arg(long, required = true, value_delimiter = ',', value_name = "ID,…")]
     founders: Vec<NodeId>,
-    /// Bootstrap even if a cluster is already established or a server has already been started
+    /// Bootstrap even if a cluster has already formed or a server has already been started
     #[arg(long)]
     i_will_lose_data: bool,
     /// Skip the confirmation prompt
@@ -80,8 +80,8 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
 }
 
 /// Returns the phrase " in place of cluster …" for a forced bootstrap (`bootstrap override`). It lists the clusters
-/// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's founders know.
-/// The phrase is empty if there are none.
+/// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's initial
+/// members know. The phrase is empty if there are none.
 fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
     let overrides = known.words.overrides.iter().map(|directive| directive.cluster_id);
     let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());

@@ -19,7 +19,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Size limit of each input. The response for 64 founders with long endpoints takes under 1 MiB.
+/// Size limit of each input. The response for 64 initial cluster members with long endpoints takes under 1 MiB.
 const MAX_INPUT_BYTES: usize = 2 << 20;
 
 /// The flags of `bootstrap verify`.
@@ -29,7 +29,7 @@ pub(crate) struct VerifyArgs {
     /// for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// File of trusted node ids, one per line; every founder and signer must be listed
+    /// File of trusted node ids, one per line; every initial cluster member and signer must be listed
     #[arg(long, value_name = "FILE")]
     ids: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
 }
 
 /// Prints the contents of a verified bootstrap certificate, which proves that the agents agreed on the cluster's
-/// founders. Returns how many of its founders and signers are missing from the trusted node ids in `ids`.
+/// initial members. Returns how many of its initial members and signers are missing from the trusted node ids in `ids`.
 fn print_verification(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,

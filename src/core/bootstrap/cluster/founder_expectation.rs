@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::id_hash;
 use crate::{bootstrap::cbor, node::NodeId};
 
-/// Maximum number of founders, far above the number of voters in any real cluster.
+/// Maximum number of initial members, far above the number of voters in any real cluster.
 pub const MOST_FOUNDERS: usize = 64;
 
 /// Maximum number of servers in a ballot. Every request lists all of them and is sent to all of them, so traffic grows
@@ -21,18 +21,18 @@ const MAX_COUNTED_SERVERS: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FounderExpectation {
-    /// `--bootstrap-expect N`: any N servers may be the founders, and any N form a quorum.
+    /// `--bootstrap-expect N`: any N servers may be the initial cluster members, and any N form a quorum.
     Count(NonZeroU16),
-    /// `--founders`: exactly these servers are the founders, and a majority of them forms a quorum.
+    /// `--founders`: exactly these servers are the initial cluster members, and a majority of them forms a quorum.
     Named(NamedFounders),
 }
 
-/// The servers that an operator named as founders: at least one, and at most [`MOST_FOUNDERS`].
+/// The servers that an operator named as initial cluster members: at least one, and at most [`MOST_FOUNDERS`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "BTreeSet<NodeId>", into = "BTreeSet<NodeId>")]
 pub struct NamedFounders(BTreeSet<NodeId>);
 
-/// The error for a list of founders that is empty or too long.
+/// The error for a list of initial cluster members that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a list of founders must name at least one server and at most {MOST_FOUNDERS}")]
 pub struct InvalidFounderCount;
@@ -52,14 +52,14 @@ impl From<NamedFounders> for BTreeSet<NodeId> {
 }
 
 impl NamedFounders {
-    /// Returns the founders' ids in ascending order.
+    /// Returns the initial cluster members' ids in ascending order.
     pub fn ids(&self) -> &BTreeSet<NodeId> {
         &self.0
     }
 }
 
 impl FounderExpectation {
-    /// Returns the number of founders.
+    /// Returns the number of initial cluster members.
     pub fn expect(&self) -> usize {
         match self {
             Self::Count(count) => usize::from(count.get()),
@@ -68,7 +68,7 @@ impl FounderExpectation {
     }
 
     /// Returns how many servers must vote in each Paxos phase once a ballot has stopped waiting for an unresponsive
-    /// founder.
+    /// initial cluster member.
     ///
     /// With `--founders`, any two such quorums overlap. With `--bootstrap-expect`, they overlap as long as at most
     /// [`FounderExpectation::most_servers`] servers take part.
@@ -79,8 +79,8 @@ impl FounderExpectation {
         }
     }
 
-    /// Returns the maximum number of servers for which any two quorums overlap (2N - 1), or `None` if the founders are
-    /// named.
+    /// Returns the maximum number of servers for which any two quorums overlap (2N - 1), or `None` if the initial
+    /// cluster members are named.
     pub fn most_servers(&self) -> Option<usize> {
         match self {
             Self::Count(_) => Some(2 * self.expect() - 1),
@@ -95,13 +95,13 @@ impl FounderExpectation {
     }
 
     /// Returns the number of counted servers above which an agent does not take part in ballots, or `None` if the
-    /// founders are named.
+    /// initial cluster members are named.
     pub(crate) fn server_limit(&self) -> Option<usize> {
         Some(self.most_servers()?.max(MAX_COUNTED_SERVERS))
     }
 
-    /// Returns a digest of the named founders, for comparing lists between nodes, or `None` if only their number is
-    /// set.
+    /// Returns a digest of the named initial cluster members, for comparing lists between nodes, or `None` if only
+    /// their number is set.
     pub fn named_digest(&self) -> Option<u64> {
         let Self::Named(NamedFounders(ids)) = self else { return None };
         let mut hash = Sha256::new();

@@ -121,7 +121,7 @@ pub struct Founder {
     pub endpoints: Endpoints,
 }
 
-/// The initial configuration of a cluster: an immutable set of founders. Two configurations with the same id are
+/// The initial configuration of a cluster: an immutable set of initial members. Two configurations with the same id are
 /// identical.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
@@ -138,7 +138,8 @@ pub struct InitialConfig {
     operator: Option<Override>,
 }
 
-/// The details of an operator override, in which an operator names the founders regardless of any earlier bootstrap.
+/// The details of an operator override, in which an operator names the initial cluster members regardless of any
+/// earlier bootstrap.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -148,10 +149,11 @@ pub struct Override {
     /// The clusters that the operator's override replaces; empty if none was known.
     #[n(0)]
     pub overrides: BTreeSet<ClusterId>,
-    /// True if a founder may accept the override even though its server has been started (`--i-will-lose-data`).
+    /// True if an initial cluster member may accept the override even though its server has been started
+    /// (`--i-will-lose-data`).
     #[n(1)]
     pub forced: bool,
-    /// The person who named the founders.
+    /// The person who named the initial cluster members.
     #[n(2)]
     pub by: Author,
 }
@@ -186,8 +188,8 @@ impl InitialConfig {
         self.ballot.node.is_legacy()
     }
 
-    /// Replaces each founder's node id with the result of `rename`. The cluster id and the founders' member numbers
-    /// stay the same, so the cluster id is no longer the hash of the returned configuration.
+    /// Replaces each initial cluster member's node id with the result of `rename`. The cluster id and the initial
+    /// members' member numbers stay the same, so the cluster id is no longer the hash of the returned configuration.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
         self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
         self
@@ -198,15 +200,15 @@ impl InitialConfig {
         self.hash(name).finalize().into()
     }
 
-    /// Returns true if the id matches the content, and the founders are sorted, distinct and within the size limit. A
-    /// configuration from a peer must pass this check.
+    /// Returns true if the id matches the content, and the initial cluster members are sorted, distinct and within the
+    /// size limit. A configuration from a peer must pass this check.
     pub fn is_genuine(&self, name: &ClusterName) -> bool {
         self.founders.is_sorted_by(|earlier, later| earlier.id < later.id)
             && (1..=MOST_FOUNDERS).contains(&self.founders.len())
             && self.id == id_hash::truncate_digest(self.hash(name)).into()
     }
 
-    /// Returns true if the founders match the expected number or the named list in `expectation`.
+    /// Returns true if the initial cluster members match the expected number or the named list in `expectation`.
     pub(crate) fn matches_expectation(&self, expectation: &FounderExpectation) -> bool {
         match expectation {
             FounderExpectation::Count(_) => self.founders.len() == expectation.expect(),
@@ -224,28 +226,28 @@ impl InitialConfig {
         self.ballot
     }
 
-    /// Returns the founders, ordered by node id. The first has ordinal (member number) 1.
+    /// Returns the initial cluster members, ordered by node id. The first has ordinal (member number) 1.
     pub fn founders(&self) -> &[Founder] {
         &self.founders
     }
 
-    /// Returns the override details if an operator named the founders, or `None` if Paxos chose them.
+    /// Returns the override details if an operator named the initial cluster members, or `None` if Paxos chose them.
     pub fn operator(&self) -> Option<&Override> {
         self.operator.as_ref()
     }
 
-    /// Returns the entry for the node `id`, if it is a founder.
+    /// Returns the entry for the node `id`, if it is an initial cluster member.
     pub fn founder(&self, id: NodeId) -> Option<&Founder> {
         self.founders.iter().find(|founder| founder.id == id)
     }
 
-    /// Returns a founder's position, from 1 to N. It is the same on every node.
+    /// Returns an initial cluster member's position, from 1 to N. It is the same on every node.
     pub fn ordinal(&self, id: NodeId) -> Option<u16> {
         let position = self.founders.iter().position(|founder| founder.id == id)?;
         u16::try_from(position + 1).ok()
     }
 
-    /// Returns the founders' node ids.
+    /// Returns the initial cluster members' node ids.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.founders.iter().map(|founder| founder.id)
     }

@@ -15,8 +15,8 @@ use crate::{
 /// How long a message from the leader's agent about the local server's membership stays valid. That agent polls its
 /// server every two seconds, and a poll takes up to three, so a newer message normally arrives in time.
 const STATUS_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of cluster members listed in an `AdmissionStatus`. It equals the limit on voters in a server's
-/// report.
+/// Maximum number of cluster members listed in an `AdmissionStatus`. It equals the limit on voters in the voter list
+/// that an agent gossips.
 const MAX_MEMBERS: usize = 64;
 /// Maximum length in bytes of a text field.
 const MAX_TEXT_BYTES: usize = 512;

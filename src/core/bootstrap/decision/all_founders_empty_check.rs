@@ -8,34 +8,37 @@ use std::{
 
 use crate::{bootstrap::cluster::initial_config::ClusterId, node::NodeId};
 
-/// Time for which a server counts as waiting after its last request or report. A waiting server sends one every second.
+/// Time for which a server counts as waiting to start after its last request to the agent. A waiting server sends one
+/// every second.
 pub(crate) const SERVER_WAITING_TTL: Duration = Duration::from_secs(3);
-/// Interval between requests to the other founders.
+/// Interval between requests to the other initial cluster members.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(300);
-/// How long the local server's start is delayed after hearing that another founder is checking that all founders have
-/// no data. Starting earlier would make that check fail, whereas the delay lets concurrent checks all succeed.
+/// How long the local server's start is delayed after hearing that another initial cluster member is checking that all
+/// initial members have no data. Starting earlier would make that check fail, whereas the delay lets concurrent checks
+/// all succeed.
 const START_HOLD_DURATION: Duration = Duration::from_millis(1_500);
 
-/// The state of the check that no founder's server has data. A founder that may have lost its data must pass this check
-/// before it initialises again. The result is discarded as soon as the local server stops waiting to start.
+/// The state of the check that no initial cluster member's server has data. An initial member that may have lost its
+/// data must pass this check before it initialises again. The result is discarded as soon as the local server stops
+/// waiting to start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EmptyDataCheck {
-    /// The cluster and the founders to check; `None` while no check is needed.
+    /// The cluster and the initial members to check; `None` while no check is needed.
     target: Option<(ClusterId, BTreeSet<NodeId>)>,
-    /// The id of the current round of requests that ask the founders whether they have data. Responses with another id
-    /// are ignored.
+    /// The id of the current round of requests that ask the initial cluster members whether they have data. Responses
+    /// with another id are ignored.
     number: u64,
-    /// Founders that have confirmed in this round that they have no data.
+    /// Initial cluster members that have confirmed in this round that they have no data.
     confirmed: BTreeSet<NodeId>,
-    /// Number of consecutive polling rounds in which every founder answered that it has no data. Founders answer at
-    /// different times, so two rounds are needed to prove that all were empty at the same moment.
+    /// Number of consecutive polling rounds in which every initial cluster member answered that it has no data. Initial
+    /// members answer at different times, so two rounds are needed to prove that all were empty at the same moment.
     rounds: u8,
     requested_at: Option<Instant>,
-    /// Time of the last message from another founder that is running its own check.
+    /// Time of the last message from another initial cluster member that is running its own check.
     peer_check_at: Option<Instant>,
 }
 
-/// The requests to send now, which ask other founders whether their servers have no data.
+/// The requests to send now, which ask other initial cluster members whether their servers have no data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EmptyDataRequests {
     pub(crate) number: u64,
@@ -44,8 +47,9 @@ pub(crate) struct EmptyDataRequests {
 }
 
 impl EmptyDataCheck {
-    /// Starts asking these founders whether their servers have no data, unless the same check is already running.
-    /// Request numbers start at a random value, so that late responses to an earlier check or process are ignored.
+    /// Starts asking these initial cluster members whether their servers have no data, unless the same check is already
+    /// running. Request numbers start at a random value, so that late responses to an earlier check or process are
+    /// ignored.
     pub(crate) fn start(
         &mut self,
         cluster_id: ClusterId,
@@ -66,12 +70,12 @@ impl EmptyDataCheck {
         *self = Self { peer_check_at: self.peer_check_at, ..Self::default() };
     }
 
-    /// Returns true if all founders had no data at the same moment during this check.
+    /// Returns true if all initial cluster members had no data at the same moment during this check.
     pub(crate) fn has_passed(&self) -> bool {
         self.target.is_some() && self.rounds >= 2
     }
 
-    /// Returns the founders that have not confirmed in this round that they have no data.
+    /// Returns the initial cluster members that have not confirmed in this round that they have no data.
     pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
         let founders = self.target.iter().flat_map(|(_, founders)| founders);
         founders.filter(|id| !self.confirmed.contains(id)).copied().collect()
@@ -88,15 +92,15 @@ impl EmptyDataCheck {
     }
 
     /// Returns the next time at which this check needs attention: when a request must be resent, or when the local
-    /// server's start stops being delayed for another founder's check.
+    /// server's start stops being delayed for another initial cluster member's check.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let next = self.requested_at.filter(|_| self.is_running()).map(|asked| asked + REQUEST_INTERVAL);
         let free = self.peer_check_at.map(|at| at + START_HOLD_DURATION).filter(|free| *free > now);
         [next, free].into_iter().flatten().min()
     }
 
-    /// Records a founder's answer to whether its server has no data. If `is_empty` is false, all earlier answers are
-    /// discarded and the check starts over.
+    /// Records an initial cluster member's answer to whether its server has no data. If `is_empty` is false, all
+    /// earlier answers are discarded and the check starts over.
     pub(crate) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
         let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
         if number != self.number || !is_asked || self.has_passed() {
@@ -131,14 +135,14 @@ impl EmptyDataCheck {
         self.target.is_some() && !self.has_passed()
     }
 
-    /// Records that another founder is about to confirm that all founders have no data. The local server's start is
-    /// delayed briefly, so that it does not make that check fail.
+    /// Records that another initial cluster member is about to confirm that all initial members have no data. The local
+    /// server's start is delayed briefly, so that it does not make that check fail.
     pub(crate) fn record_peer_check(&mut self, now: Instant) {
         self.peer_check_at = Some(now);
     }
 
-    /// Returns true while the local server's start is delayed because another founder is checking that all founders
-    /// have no data.
+    /// Returns true while the local server's start is delayed because another initial cluster member is checking that
+    /// all initial members have no data.
     pub(crate) fn is_start_held(&self, now: Instant) -> bool {
         self.peer_check_at.is_some_and(|at| now < at + START_HOLD_DURATION)
     }

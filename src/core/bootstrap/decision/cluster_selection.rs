@@ -46,8 +46,8 @@ pub(crate) fn bypasses_founders(
 impl DecisionContext<'_> {
     /// Selects the cluster that this node belongs to. With `--cluster-id`, only that cluster qualifies. Otherwise the
     /// first choice is the cluster that the local server is already part of, and the second is the only active cluster.
-    /// The last choice is a cluster with this node as a founder, if the competing clusters were never started and
-    /// consist only of join-only servers.
+    /// The last choice is a cluster with this node as an initial member, if the competing clusters were never started
+    /// and consist only of join-only servers.
     pub(crate) fn select_cluster(&self) -> Option<ClusterId> {
         let clusters = &self.active.clusters;
         if let Some(pinned) = self.inputs.pinned_cluster() {
@@ -57,11 +57,12 @@ impl DecisionContext<'_> {
         self.local_server_cluster().or_else(only).or_else(|| self.unchallenged_cluster())
     }
 
-    /// Returns the cluster that has this node as a founder, if all competing clusters of the same name can be ignored.
+    /// Returns the cluster that has this node as an initial member, if all competing clusters of the same name can be
+    /// ignored.
     ///
-    /// A competing cluster is ignored if an operator created it with `bootstrap override`, no server has reported it,
-    /// and all its founders are live join-only agents. Current agents refuse such an override, but older versions
-    /// accept it.
+    /// A competing cluster is ignored if an operator created it with `bootstrap override`, no server says that it
+    /// belongs to it, and all its initial members are live join-only agents. Current agents refuse such an override,
+    /// but older versions accept it.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
         let Self { saved, inputs, active } = self;
         let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
@@ -96,9 +97,9 @@ impl DecisionContext<'_> {
     ///
     /// The candidates are tried in this order, and only if their initial configuration is known:
     ///
-    /// 1. A cluster created by an operator override that this node has accepted.
-    /// 2. A cluster that the local server holds data of, was told to bootstrap, or has reported.
-    /// 3. A running cluster that has this node as a founder.
+    /// 1. A cluster created by an operator override that this node has accepted. 2. A cluster that the local server
+    /// holds data of, was told to bootstrap, or has reported. 3. A running cluster that has this node as an initial
+    /// member.
     ///
     /// If none matches, the result is the cluster that the local server has reported.
     fn local_server_cluster(&self) -> Option<ClusterId> {
@@ -126,9 +127,9 @@ impl DecisionContext<'_> {
         proven.or(reported.filter(|id| active.clusters.contains_key(id)))
     }
 
-    /// Returns true if this node consents to being a founder of the cluster: it accepted the initial configuration, its
-    /// server was already told to start, or the configuration matches its own bootstrap settings. Other nodes'
-    /// signatures are not enough, because any node can sign a configuration that names others.
+    /// Returns true if this node consents to being an initial member of the cluster: it accepted the initial
+    /// configuration, its server was already told to start, or the configuration matches its own bootstrap settings.
+    /// Other nodes' signatures are not enough, because any node can sign a configuration that names others.
     pub(crate) fn consents_to_be_founder(&self, cluster: &Cluster) -> bool {
         let Self { saved, inputs, .. } = self;
         let is_operators =

@@ -28,7 +28,8 @@ pub(crate) fn proves(inputs: &DecisionInputs, id: ClusterId) -> bool {
     inputs.server().is_some_and(|server| server.cluster_id == Some(id)) && derived_id(inputs).is_some()
 }
 
-/// Completes the local server's report with the cluster that its data belongs to, as far as the record shows that.
+/// Adds the id of the cluster that the local server's data belongs to, if the server did not name it and the agent's
+/// saved state shows it.
 pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let Some(derived) = derived_id(inputs) else { return };
     let reported = inputs.server().and_then(|server| server.cluster_id);
@@ -89,7 +90,7 @@ fn set_cluster(inputs: &mut DecisionInputs, id: ClusterId) {
     }
 }
 
-/// Completes `group` for a server with data, in a cluster whose voters no server has reported. If the cluster is
+/// Completes `group` for a server with data, in a cluster whose voter list no server has published. If the cluster is
 /// resumed from its data, the servers that hold that data stand in for the voters.
 ///
 /// # Errors

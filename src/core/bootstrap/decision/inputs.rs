@@ -44,13 +44,13 @@ pub(crate) struct DecisionInputs {
     /// The servers that may cast a Paxos vote, including this one.
     electorate: Electorate,
     server: Option<ServerReport>,
-    /// True while handling a report that the local server is about to be started.
+    /// True while handling the request which announces that the local server is about to be started.
     is_starting: bool,
     /// Time at which the local server last showed that it is waiting to start; `None` once it has been told to start.
     last_waiting_at: Option<Instant>,
-    /// Progress of the check that no founder's server has data.
+    /// Progress of the check that no initial cluster member's server has data.
     empty_data_check: EmptyDataCheckStatus,
-    /// The cluster that the local server last reported, if it differs from this agent's cluster.
+    /// The cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
     misreported: Option<ClusterId>,
     /// The local server's own voter list, kept for comparison with the list that the agents use.
     server_list: Option<EstablishedReport>,
@@ -62,15 +62,15 @@ pub(crate) struct DecisionInputs {
     fault: Option<Reason>,
 }
 
-/// Progress of the check that no founder's server has data.
+/// Progress of the check that no initial cluster member's server has data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EmptyDataCheckStatus {
-    /// True if all founders' servers were confirmed to have no data at the same moment, since the local server began
-    /// waiting to start.
+    /// True if all initial cluster members' servers were confirmed to have no data at the same moment, since the local
+    /// server began waiting to start.
     pub(crate) has_passed: bool,
-    /// True while another founder is running the check. The local server is not started meanwhile.
+    /// True while another initial cluster member is running the check. The local server is not started meanwhile.
     pub(crate) is_start_held: bool,
-    /// Founders whose servers are not yet confirmed to have no data.
+    /// Initial cluster members whose servers are not yet confirmed to have no data.
     pub(crate) unconfirmed: Vec<NodeId>,
 }
 
@@ -111,7 +111,8 @@ impl DecisionInputs {
         self.config.zone = zone;
     }
 
-    /// Returns this node's id, name and addresses, as they would be listed if it became a founder of a new cluster.
+    /// Returns this node's id, name and addresses, as they would be listed if it became an initial member of a new
+    /// cluster.
     pub(crate) fn own_entry(&self) -> &Founder {
         &self.own_entry
     }
@@ -139,7 +140,7 @@ impl DecisionInputs {
 
     /// Applies operator commands to the set of servers that may vote in a bootstrap. Nodes removed with `forget` stay
     /// in the set if they may have voted. Nodes declared permanently gone are dropped, and so are those in `settled`,
-    /// which are departed founders of clusters that no longer exist.
+    /// which are departed initial cluster members of clusters that no longer exist.
     pub(crate) fn adjust_electorate(
         &mut self,
         effects: &DirectiveEffects,
@@ -202,12 +203,12 @@ impl DecisionInputs {
         self.peer_view.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
     }
 
-    /// Returns the cluster that the local server last reported, if it differs from this agent's cluster.
+    /// Returns the cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
     pub(crate) fn misreported(&self) -> Option<ClusterId> {
         self.misreported
     }
 
-    /// Records the cluster that the local server wrongly reported, or clears it with `None`.
+    /// Records the cluster that the local server wrongly claimed to belong to, or clears it with `None`.
     pub(crate) fn set_misreported(&mut self, cluster_id: Option<ClusterId>) {
         self.misreported = cluster_id;
     }
@@ -252,8 +253,8 @@ impl DecisionInputs {
         self.recovery = recovery;
     }
 
-    /// Returns the agent that last reported whether the local server has been added to the cluster, unless that report
-    /// has expired.
+    /// Returns the agent that last told this one whether the local server has been added to the cluster, unless that
+    /// message has expired.
     pub(crate) fn admission_sender(&self) -> Option<NodeId> {
         self.admission_status.sender()
     }
@@ -300,7 +301,7 @@ impl DecisionInputs {
     }
 
     /// Returns whether the local server has data and whether it is waiting to start. These facts decide whether this
-    /// node may accept a founder list that an operator set by hand.
+    /// node may accept a list of initial cluster members that an operator set by hand.
     pub(crate) fn server_data_state(&self, now: Instant) -> LocalServerDataState {
         LocalServerDataState {
             holds_data: self.server_holds_data(),
@@ -308,12 +309,12 @@ impl DecisionInputs {
         }
     }
 
-    /// Returns the progress of the check that no founder's server has data.
+    /// Returns the progress of the check that no initial cluster member's server has data.
     pub(crate) fn empty_data_check(&self) -> &EmptyDataCheckStatus {
         &self.empty_data_check
     }
 
-    /// Stores the progress of the check that no founder's server has data.
+    /// Stores the progress of the check that no initial cluster member's server has data.
     pub(crate) fn set_empty_data_check(&mut self, status: EmptyDataCheckStatus) {
         self.empty_data_check = status;
     }
@@ -390,7 +391,7 @@ impl DecisionInputs {
             && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
-    /// Returns whether the local server has reported having data.
+    /// Returns whether the local server has data, has none, or has not said yet.
     pub(crate) fn attestation(&self) -> Attestation {
         match &self.server {
             None => Attestation::Silent,

@@ -11,13 +11,14 @@ use crate::bootstrap::cluster::{
 /// The instruction for the local server: wait, bootstrap, resume, join, or stop because of a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Do not start yet. This variant carries no founders or voters, so that they cannot be used by mistake.
+    /// Do not start yet. This variant carries no initial cluster members or voters, so that they cannot be used by
+    /// mistake.
     Wait {
         /// Every reason that applies.
         reasons: Vec<Reason>,
     },
-    /// Initialise a new cluster with exactly these founders. The founders stay the same across restarts, and the
-    /// decision applies until the cluster is established.
+    /// Initialise a new cluster with exactly these initial members. The initial members stay the same across restarts,
+    /// and the decision applies until the cluster has formed.
     Bootstrap(Group),
     /// The server is a member: start with the existing data, and never initialise.
     Resume(Group),
@@ -54,8 +55,8 @@ pub struct Group {
     pub established: bool,
     /// The local server's role in the cluster.
     pub me: LocalServerRole,
-    /// The founders as listed in the initial configuration, starting with ordinal (member number) 1; empty if the
-    /// cluster existed before its agents.
+    /// The initial members as listed in the initial configuration, starting with ordinal (member number) 1; empty if
+    /// the cluster existed before its agents.
     pub founders: Vec<Founder>,
     /// The voters, with their currently advertised names and endpoints.
     pub voters: Vec<Voter>,
@@ -70,19 +71,19 @@ pub struct Group {
 /// The local server's role in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalServerRole {
-    /// True if the server is a founder.
+    /// True if the server is an initial cluster member.
     pub founder: bool,
     /// True if the server is a voter.
     pub voter: bool,
-    /// The server's member number, the same on every node. Founders are numbered from 1; other servers get a number on
-    /// admission, if the server numbers its members.
+    /// The server's member number, the same on every node. Initial cluster members are numbered from 1; other servers
+    /// get a number on admission, if the server numbers its members.
     pub ordinal: Option<u16>,
 }
 
 /// A conflict that needs an operator: a split brain, or two agents with the same node id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
-    /// The active clusters with this name. A cluster that has this node as a founder comes first.
+    /// The active clusters with this name. A cluster that has this node as an initial member comes first.
     pub clusters: Vec<ClusterId>,
     /// Address of another agent that uses this node's id.
     pub duplicate: Option<SocketAddr>,

@@ -67,9 +67,9 @@ reasons! {
         "{have} of {need} servers are alive and have responded",
         "start the others, or check the network";
 
-    /// Servers disagree on the number of founders.
+    /// Servers disagree on the number of initial cluster members.
     ExpectMismatch {
-        /// Number of founders expected here.
+        /// Number of initial cluster members expected here.
         expect: usize,
         /// Servers that expect another number.
         others: DisplayList<OtherExpect>,
@@ -77,20 +77,20 @@ reasons! {
         "{expect} founders are expected here, but {others}",
         "set the same --bootstrap-expect everywhere";
 
-    /// This node has already voted for a set of founders, but `--bootstrap-expect` or `--founders` has changed since
-    /// that vote.
+    /// This node has already voted for a set of initial cluster members, but `--bootstrap-expect` or `--founders` has
+    /// changed since that vote.
     TermsChanged {
-        /// Number of founders that this node expected when it cast its earlier vote.
+        /// Number of initial cluster members that this node expected when it cast its earlier vote.
         accepted: usize,
-        /// Number of founders expected now.
+        /// Number of initial cluster members expected now.
         expect: usize,
     } = "expect_mismatch",
         "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it \
          now expects {expect} (or different founders)",
         "restore the earlier setting, or discard that configuration with `chronik-agent bootstrap reset`";
 
-    /// An initial configuration names this server as a founder, but this node did not accept it and its bootstrap
-    /// settings do not match.
+    /// An initial configuration names this server as an initial member, but this node did not accept it and its
+    /// bootstrap settings do not match.
     NotAccepted {
         /// The cluster.
         cluster_id: ClusterId,
@@ -137,8 +137,8 @@ reasons! {
         "a cluster may already exist at these addresses; wait for their agents or start them; if an address is permanently \
          gone, remove it from the provider or run `chronik-agent bootstrap vouch --gone ADDR`";
 
-    /// The set of servers that could become founders changed recently. The bootstrap vote starts only after that set
-    /// has been stable for a short time.
+    /// The set of servers that could become initial cluster members changed recently. The bootstrap vote starts only
+    /// after that set has been stable for a short time.
     Settling = "settling",
         "the set of known servers has just changed",
         "nothing to do";
@@ -219,14 +219,14 @@ reasons! {
          `chronik-agent voters replace` with its name); never initialise it again";
 
     /// The local server has no data although it may have been started before, so it may have lost writes. It must not
-    /// initialise again until all other founders are confirmed to have no data, because they could depend on those
-    /// writes.
+    /// initialise again until all other initial cluster members are confirmed to have no data, because they could
+    /// depend on those writes.
     StateLostUnseen {
         /// The cluster.
         cluster_id: ClusterId,
-        /// Founders whose servers are not confirmed to have no data.
+        /// Initial cluster members whose servers are not confirmed to have no data.
         unseen: DisplayList<String>,
-        /// The founders in the initial configuration.
+        /// The initial members in the initial configuration.
         founders: Founders,
     } = "server_state_lost",
         "the local server has no data, but this agent previously told a server to initialise cluster {cluster_id}; \
@@ -239,14 +239,15 @@ reasons! {
     FounderMoved {
         /// Endpoints that have changed or been removed.
         endpoints: DisplayList<EndpointName>,
-        /// The founders in the initial configuration.
+        /// The initial members in the initial configuration.
         founders: Founders,
     } = "founder_moved",
         "this server's addresses have changed since it was chosen as a founder: {endpoints}",
         "advertise the previous addresses again, or agree on the current ones with `chronik-agent bootstrap override \
          --founders {founders}`, as long as no founder's server has been started";
 
-    /// Another founder is checking that no founder has data, and the local server must not start meanwhile.
+    /// Another initial cluster member is checking that no initial member has data, and the local server must not start
+    /// meanwhile.
     OthersLook = "settling",
         "another founder is checking that no server has data, and this server must not start meanwhile",
         "nothing to do";
@@ -263,19 +264,19 @@ reasons! {
         "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
          with PUT /v1/server, or move the data away so that the server joins as a new member";
 
-    /// This agent knows of the cluster only because other nodes reported it, and none of those nodes is alive to
+    /// This agent knows of the cluster only because other nodes announced it, and none of those nodes is alive to
     /// confirm it.
     ClaimUnconfirmed {
         /// The cluster.
         cluster_id: ClusterId,
-        /// The nodes that reported the cluster.
+        /// The nodes that announced that the cluster exists.
         by: DisplayList<String>,
     } = "claim_unconfirmed",
         "{by} reported that cluster {cluster_id} exists, but none of these nodes is alive",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
          id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
-    /// The local server reports, or holds data of, a different cluster from this agent's.
+    /// The local server claims to belong to, or holds data of, a different cluster from this agent's.
     ServerDisagrees {
         /// The server's cluster.
         server: ClusterId,
@@ -375,11 +376,11 @@ reasons! {
         "server {up} is already running with this agent",
         "stop it first, or give this server an agent of its own";
 
-    /// Another agent already reports a server with the same id, which suggests copied data.
+    /// Another agent already has a server with the same id, which suggests copied data.
     ServerIdTaken {
-        /// The server id that both agents report.
+        /// The server id that both agents' servers have.
         server_id: ServerId,
-        /// The other agent that reports the same server id.
+        /// The other agent whose server has the same server id.
         by: String,
     } = "server_id_taken",
         "{by} is already the agent of server {server_id}",
@@ -410,7 +411,7 @@ reasons! {
 
     /// Operators have issued concurrent orders to keep or abandon a cluster that contradict each other.
     OperatorsDisagree {
-        /// The clusters that one operator's order keeps and another abandons.
+        /// The clusters that one operator's command keeps and another abandons.
         clusters: DisplayList<ClusterId>,
     } = "operators_disagree",
         "operators have issued conflicting commands for {clusters}",
@@ -424,13 +425,13 @@ reasons! {
         "an operator has abandoned cluster {cluster_id}, which this server belongs to",
         "empty its data directory and report that it has no data, then it joins the cluster that was kept";
 
-    /// This node has accepted an operator override and is waiting for its other founders to accept it.
+    /// This node has accepted an operator override and is waiting for its other initial cluster members to accept it.
     OverridePending {
         /// The cluster that the override would create.
         cluster_id: ClusterId,
-        /// Founders that have not accepted the override, each with its reason.
+        /// Initial cluster members that have not accepted the override, each with its reason.
         missing: DisplayList<String>,
-        /// Founders that have accepted the override.
+        /// Initial cluster members that have accepted the override.
         others: Founders,
     } = "override_pending",
         "this server has accepted an operator's override to bootstrap cluster {cluster_id}, but other founders have \
@@ -471,9 +472,9 @@ reasons! {
         ours: ClusterId,
         /// The rival cluster.
         rival: ClusterId,
-        /// The nodes that founded this server's cluster, or that report it as theirs.
+        /// The nodes that bootstrapped this server's cluster, or whose servers belong to it.
         behind_ours: DisplayList<String>,
-        /// The nodes that founded the other cluster of the same name, or that report it as theirs.
+        /// The nodes that bootstrapped the other cluster of the same name, or whose servers belong to it.
         behind_rival: DisplayList<String>,
     } = "two_clusters",
         "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",

@@ -25,9 +25,9 @@ pub struct RecoveryRequest {
     pub(crate) cluster_id: ClusterId,
     /// The generation of the voter list that the request published.
     pub(crate) generation: u64,
-    /// The sequence number of the report that published that list.
+    /// The sequence number of the gossiped server status in which this node published that voter list.
     pub(crate) report_number: u64,
-    /// The highest log index at which any server was known to have reported its voters.
+    /// The highest log index at which any server was known to have published its voter list.
     pub(crate) reported_index: u64,
 }
 
@@ -35,13 +35,15 @@ pub struct RecoveryRequest {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingRecovery {
     pub(crate) request: RecoveryRequest,
-    /// After a restart, the time until which the server is held back, so that peers can report a returned majority.
+    /// After a restart, the time until which the server is held back, so that peers can tell this agent if a majority
+    /// of the voters is running again.
     pub(crate) held_until: Option<Instant>,
 }
 
 impl RecoveryRequest {
-    /// Returns true if a server has reported its voters, and so had a leader, since the request. Either its index has
-    /// advanced or, for servers whose index changes only with the members, its agent had already heard of the request.
+    /// Returns true if a server has published its voter list, and so had a leader, since the operator requested
+    /// recovery from quorum loss. Either its index has advanced or, for servers whose index changes only with the
+    /// members, its agent had already heard of the request.
     pub(crate) fn has_majority_returned(self, record: &BootstrapRecord) -> bool {
         let groups = cluster_reports(record, self.cluster_id);
         let mut heard = groups.iter().filter_map(|group| group.heard);
@@ -49,7 +51,8 @@ impl RecoveryRequest {
             || heard.any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
     }
 
-    /// Returns true if this node's latest report is still the voter list that the request published.
+    /// Returns true if the voter list that this node currently gossips is still the one that the recovery request
+    /// published.
     pub(crate) fn is_current(self, record: &BootstrapRecord) -> bool {
         let own = record.own_report().and_then(|own| own.group.as_ref());
         record.node_id() == self.node_id
@@ -61,14 +64,15 @@ impl RecoveryRequest {
     }
 }
 
-/// Returns the highest log index at which a server has reported the cluster's voters. Servers report only while they
-/// have a leader.
+/// Returns the highest log index at which a server has published the cluster's voter list. Servers publish it only
+/// while they have a leader.
 pub(crate) fn reported_index(record: &BootstrapRecord, id: ClusterId) -> u64 {
     let indexes = cluster_reports(record, id).into_iter().map(|group| group.index);
     indexes.filter(|index| index.is_given).map(|index| index.value).max().unwrap_or(0)
 }
 
-/// Returns the authoritative reports about the cluster, including those that an operator's list has superseded.
+/// Returns the voter lists that trusted nodes have published for the cluster, including those that an operator's list
+/// has superseded.
 fn cluster_reports(record: &BootstrapRecord, id: ClusterId) -> Vec<&GroupReport> {
     let active = record.active_clusters();
     let initial_config = active.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());

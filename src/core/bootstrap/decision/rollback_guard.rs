@@ -37,8 +37,8 @@ pub(crate) struct RollbackGuard {
     /// Clusters for which the check for rolled-back data has finished. Later failures and membership changes do not
     /// restart it.
     checked: BTreeSet<ClusterId>,
-    /// Clusters in which the local server may start: the check for rolled-back data has finished, and what the peers
-    /// reported has been saved to disk. Saving comes first because the start decision is computed from the saved state.
+    /// Clusters in which the local server may start: the check for rolled-back data has finished, and the peers'
+    /// answers have been saved to disk. Saving comes first because the start decision is computed from the saved state.
     open: BTreeSet<ClusterId>,
     /// The id of the cluster that this node had already voted to create when the agent started. A cluster that it votes
     /// for later is new, so its data cannot have been rolled back.
@@ -51,7 +51,7 @@ pub(crate) struct RollbackGuard {
     retry_factor: u32,
 }
 
-/// The voters whose agents have not answered the rollback check yet.
+/// The voters whose agents have not yet confirmed that the local server's data is not from an older snapshot.
 struct UnansweredVoters<'a> {
     voters: Vec<&'a Voter>,
     /// How many more of these voters' agents must answer before a rollback of the local data can be ruled out.
@@ -85,8 +85,8 @@ impl RollbackGuard {
         self.checked.insert(cluster_id);
     }
 
-    /// Records that the peers' answers so far are saved on disk. The local server may then start in every cluster for
-    /// which the rollback check has finished.
+    /// Records that the peers' answers so far are saved on disk. The local server may then start in every cluster in
+    /// which peers have confirmed that its data is not from an older snapshot.
     pub(crate) fn mark_durable(&mut self) {
         self.open.clone_from(&self.checked);
     }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Translates between the node ids of old agent versions and the key-based ids that replaced them on upgrade, according
-/// to the reports that this node has received.
+/// to the old ids that upgraded nodes have published.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FormerIds<'a> {
     pub knowledge: &'a ReplicatedState,
@@ -91,7 +91,7 @@ impl<'a> FormerIds<'a> {
         one.has_same_voters(other) || by_former_id(one).has_same_voters(&by_former_id(other))
     }
 
-    /// Returns an initial configuration with its founders' pre-migration node ids replaced by their new ones.
+    /// Returns an initial configuration with its initial members' pre-migration node ids replaced by their new ones.
     pub(crate) fn with_current_ids(self, initial_config: &'a InitialConfig) -> Cow<'a, InitialConfig> {
         if initial_config.is_legacy() {
             Cow::Owned(initial_config.clone().map_founder_ids(|id| self.successor(id)))
@@ -100,9 +100,9 @@ impl<'a> FormerIds<'a> {
         }
     }
 
-    /// Returns the initial configurations that nodes carried over from an old agent version, with the founders' ids
-    /// translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
-    /// effect even after the node that reported it is gone.
+    /// Returns the initial configurations that nodes carried over from an old agent version, with the initial members'
+    /// ids translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
+    /// effect even after the node that published it is gone.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
         let ReplicatedState { reports, foundings: certified, .. } = self.knowledge;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);

@@ -20,8 +20,8 @@ use crate::{
 
 /// Replaces old node ids in `--founders` with the key-based ids that those nodes got on upgrade, where they are known.
 ///
-/// This cannot cause a second bootstrap. A new ballot needs every named founder, so it waits until all have reported
-/// their new ids, and those reports also reveal any cluster that they created earlier.
+/// This cannot cause a second bootstrap. A new ballot needs every named initial member, so it waits until all have
+/// published their new ids, and those messages also reveal any cluster that they created earlier.
 pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
     let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
     let ids = record.authority().former_ids();
@@ -33,7 +33,8 @@ pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record:
 }
 
 /// Adds a reason to wait that names the `--founders` entries whose agents have not been upgraded to key-based node ids
-/// yet. It replaces the reasons about mismatched founder lists, because such a mismatch is expected during the upgrade.
+/// yet. It replaces the reasons about mismatched lists of initial cluster members, because such a mismatch is expected
+/// during the upgrade.
 pub(in crate::bootstrap) fn explain_unmigrated_founders(
     mut preconditions: BallotPreconditions,
     inputs: &DecisionInputs,
@@ -56,7 +57,7 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
     preconditions
 }
 
-/// Returns a server's report with pre-migration node ids replaced by new ones.
+/// Returns the voter list that a server sent, with pre-migration node ids replaced by new ones.
 pub(in crate::bootstrap) fn rename_voters(
     report: &EstablishedReport,
     record: &BootstrapRecord,
@@ -70,8 +71,8 @@ pub(in crate::bootstrap) fn rename_voters(
     report
 }
 
-/// Returns `group`, but with the previously reported voters if the server's new list is empty. This applies only to
-/// nodes upgraded from the old state format, where the previous list may be the only copy.
+/// Returns `group`, but with the previous voter list if the server's new list is empty. This applies only to nodes
+/// upgraded from the old state format, where the previous list may be the only copy.
 pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRecord) -> GroupReport {
     let before = record.own_report().and_then(|own| own.group.as_ref());
     match before.filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some()) {
@@ -82,11 +83,11 @@ pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRe
     }
 }
 
-/// Updates the voter list in this node's report as peers are upgraded to key-based node ids. Returns true if the report
-/// has changed.
+/// Updates the voter list that this node gossips, as peers are upgraded to key-based node ids. Returns true if that
+/// list has changed.
 ///
 /// Old ids in the list are replaced with new ones, for agents that cannot translate them. An upgraded observer keeps
-/// its list locally, where no peer can correct it, so it drops that list once another node has reported one.
+/// its list locally, where no peer can correct it, so it drops that list once another node has published one.
 pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &DecisionInputs) -> bool {
     let record = paxos.record();
     let ids = record.authority().former_ids();
@@ -107,7 +108,7 @@ pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &De
     true
 }
 
-/// Stops reporting a competing cluster of the same name that this node carried over from the old state format.
+/// Stops announcing a competing cluster of the same name that this node carried over from the old state format.
 pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
     let record = paxos.record();
     let has_rival = record.authority().former_ids().own().is_some_and(|origin| origin.rival.is_some());

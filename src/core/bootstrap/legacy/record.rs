@@ -128,7 +128,7 @@ impl From<StoredCluster> for Cluster {
     }
 }
 
-/// Converts the stored voter list into a report of the local server.
+/// Converts the stored voter list into the form in which agents gossip it.
 fn to_group_report(cluster: &Cluster) -> GroupReport {
     // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over
     // that.

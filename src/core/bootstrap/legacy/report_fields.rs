@@ -15,10 +15,11 @@ use crate::{
     signing::{NodeKey, Signed},
 };
 
-/// CBOR map key of the [`MigrationOrigin`] in a report. It is the first entry of the map, so that a report without one
-/// costs nothing to check.
+/// CBOR map key of the [`MigrationOrigin`] in the server status that a node gossips. It is the first entry of the map,
+/// so that a status without one costs nothing to check.
 const ORIGIN_KEY: u8 = 16;
-/// CBOR map key of the initial configuration in a migrated node's report. It is the second entry of the map.
+/// CBOR map key of the initial configuration in the server status that an upgraded node gossips. It is the second entry
+/// of the map.
 const INITIAL_CONFIG_KEY: u8 = 17;
 
 /// What a node knew before it was upgraded to a key-based id: its old id and its clusters. It is embedded in the node's
@@ -29,21 +30,22 @@ pub(crate) struct MigrationOrigin {
     #[cbor(n(0), with = "cbor::node_id")]
     pub former_id: NodeId,
     /// The cluster that the node belonged to before its upgrade to a key-based id. `None` if there was none, or if the
-    /// report's voter list already says all that is known about it.
+    /// published voter list already says all that is known about it.
     #[n(1)]
     pub cluster_id: Option<ClusterId>,
     /// A second cluster with the same name.
     #[n(2)]
     pub rival: Option<ClusterId>,
-    /// True if this node keeps its report to itself instead of replicating it. Upgraded observers do so, because there
-    /// may be more of them than the replicated state has room for.
+    /// True if this node keeps its server status and voter list to itself instead of gossiping them. Upgraded observers
+    /// do so, because there may be more of them than the replicated state has room for.
     #[n(3)]
     pub is_local: bool,
 }
 
 impl MigrationOrigin {
-    /// Returns the node's old id and clusters from its report, if it was upgraded from the old state format. Returns
-    /// `None` if the claimed old id is a key-based one, so that a node cannot impersonate a current node.
+    /// Returns the node's old id and clusters from the server status that it gossips, if it was upgraded from the old
+    /// state format. Returns `None` if the claimed old id is a key-based one, so that a node cannot impersonate a
+    /// current node.
     pub(crate) fn of(report: &Signed<Report>) -> Option<Self> {
         let origin: Self = decoder_at_origin(report)?.decode().ok()?;
         origin.former_id.is_legacy().then_some(origin)
@@ -54,8 +56,8 @@ impl MigrationOrigin {
         self.cluster_id.into_iter().chain(self.rival)
     }
 
-    /// Signs `report` with two extra fields from before the node's upgrade: its old identity (`self`), and its
-    /// cluster's initial configuration.
+    /// Signs the server status that this node gossips, with two extra fields from before the node's upgrade: its old
+    /// identity (`self`), and its cluster's initial configuration.
     pub(crate) fn sign(
         self,
         initial_config: Option<&InitialConfig>,
@@ -78,15 +80,15 @@ impl MigrationOrigin {
     }
 }
 
-/// Returns the initial configuration embedded in a migrated node's report, as the node stored it. Its digest is not
-/// checked.
+/// Returns the initial configuration embedded in the server status that an upgraded node gossips, as the node stored
+/// it. Its digest is not checked.
 pub(crate) fn embedded_initial_config(report: &Signed<Report>) -> Option<InitialConfig> {
     let mut fields = decoder_at_origin(report)?;
     fields.skip().ok()?;
     (fields.u8().ok()? == INITIAL_CONFIG_KEY).then(|| fields.decode().ok())?
 }
 
-/// Returns true if this report is sent to other nodes.
+/// Returns true if this server status is gossiped to other nodes, not kept locally.
 pub(crate) fn is_replicated(report: &Signed<Report>) -> bool {
     MigrationOrigin::of(report).is_none_or(|origin| !origin.is_local)
 }

@@ -15,7 +15,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Builds the operator's order that declares a node or address permanently gone.
+/// Builds the operator's command that declares a node or address permanently gone.
 ///
 /// # Errors
 /// Fails if the node is alive, or if the node or address is not counted as a possible participant in the bootstrap

@@ -21,7 +21,7 @@ use crate::{
     signing::{Domain, Signed, Statement},
 };
 
-/// The id of a directive (an operator's order, such as `forget`): a digest of its whole content.
+/// The id of a replicated operator command, such as `forget`: a digest of its whole content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct DirectiveId(#[n(0)] ClusterId);
@@ -62,10 +62,10 @@ pub struct Directive {
     /// The node where the operator issued this order.
     #[cbor(n(1), with = "cbor::node_id")]
     pub node: NodeId,
-    /// Sequence number among the operators' orders issued at that node.
+    /// Sequence number among the operator commands issued at that node.
     #[n(2)]
     pub number: u64,
-    /// The operators' orders that the issuing node already knew, which causally precede this one.
+    /// The operator commands that the issuing node already knew, which causally precede this one.
     #[n(3)]
     pub seen: BTreeSet<DirectiveId>,
     /// The operator who issued this order.
@@ -137,7 +137,7 @@ impl Directive {
         tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
     }
 
-    /// Computes the id of the operator's order from its content.
+    /// Computes the id of the operator's command from its content.
     pub fn id(&self) -> DirectiveId {
         let bytes = minicbor::to_vec(self).expect("writing to a vector cannot fail");
         DirectiveId(id_hash::truncate_digest(Sha256::new_with_prefix(bytes)).into())
@@ -172,7 +172,7 @@ impl fmt::Display for GoneTarget {
     }
 }
 
-/// Returns the operators' orders to show in the status. `forget` orders are omitted, because forgotten nodes should
+/// Returns the operator commands to show in the status. `forget` is omitted, because forgotten nodes should
 /// stay hidden and there may be many.
 pub(crate) fn summarize_directives(
     directives: &BTreeMap<DirectiveId, Signed<Directive>>,
@@ -186,12 +186,12 @@ pub(crate) fn summarize_directives(
     })
 }
 
-/// The combined effect of all operators' orders, such as to abandon a cluster, that have not been superseded.
+/// The combined effect of all operator commands, such as to abandon a cluster, that have not been superseded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DirectiveEffects {
     /// Clusters that an operator has given up or retired.
     pub(crate) retired_clusters: BTreeSet<ClusterId>,
-    /// Clusters that one operator's order keeps and a concurrent one abandons.
+    /// Clusters that one operator's command keeps and a concurrent one abandons.
     pub(crate) disputed_clusters: BTreeSet<ClusterId>,
     /// Nodes declared permanently gone.
     pub(crate) gone_nodes: BTreeSet<NodeId>,
@@ -200,7 +200,7 @@ pub(crate) struct DirectiveEffects {
 }
 
 impl DirectiveEffects {
-    /// Computes the combined effect of a set of operators' orders.
+    /// Computes the combined effect of a set of operator commands.
     pub(crate) fn compute(directives: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
         let is_overruled = |id: &DirectiveId, directive: &Directive| {
             directives.values().any(|later| {
@@ -240,7 +240,7 @@ impl DirectiveEffects {
 }
 
 impl DirectiveAction {
-    /// Returns the node or address that this operator's order declares permanently gone, if any.
+    /// Returns the node or address that this operator's command declares permanently gone, if any.
     pub fn gone(&self) -> Option<GoneTarget> {
         match self {
             Self::GoneId(id) => Some(GoneTarget::Id(*id)),

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Records that an operator ran `forget` on a node, and how that node was last seen. The tombstone stops applying if
-/// the node comes back: it restarts, rejoins, or publishes a report with a different sequence number.
+/// the node comes back: it restarts, rejoins, or gossips a server status with a different sequence number.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -26,7 +26,7 @@ pub struct NodeTombstone {
     /// `None` if the node was not a gossip member and was known only from the replicated state.
     #[n(1)]
     pub last: Option<LastNodeGeneration>,
-    /// Sequence number of the node's last report; 0 if it made none.
+    /// Sequence number of the last server status that the node gossiped; 0 if it gossiped none.
     #[n(2)]
     pub report: u64,
     /// True if the node counted as a possible bootstrap participant, meaning that it may have cast a Paxos vote.
@@ -41,7 +41,7 @@ pub struct NodeTombstone {
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct LastNodeGeneration {
-    /// The node's epoch, which increases with each start of its agent.
+    /// The timestamp of the node's latest start, which increases each time its agent restarts.
     #[cbor(n(0), with = "cbor::epoch")]
     pub epoch: Epoch,
     /// Number of times that the node rejoined after being declared failed, during that run of its agent.

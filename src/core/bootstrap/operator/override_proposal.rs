@@ -14,12 +14,13 @@ use crate::{
     node::NodeId,
 };
 
-/// An override (a founder list that an operator set by hand) and its progress, as shown in the status.
+/// An override (a list of initial cluster members that an operator set by hand) and its progress, as shown in the
+/// status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OverrideProposal {
     /// The initial configuration that the operator proposed.
     pub founding: InitialConfig,
-    /// The founders that have not accepted the override, each with its reply, if any.
+    /// The initial cluster members that have not accepted the override, each with its reply, if any.
     pub missing: BTreeMap<NodeId, Option<OverrideReply>>,
 }
 
@@ -31,19 +32,19 @@ fn reply_of<'a>(
     state.reports.get(&id).and_then(|report| report.consents.get(&initial_config.id()))
 }
 
-/// Returns true if the founder `id` has accepted this operator override.
+/// Returns true if the initial cluster member `id` has accepted this operator override.
 pub(crate) fn has_accepted(state: &ReplicatedState, initial_config: &InitialConfig, id: NodeId) -> bool {
     reply_of(state, initial_config, id) == Some(&OverrideReply::Accepted)
 }
 
 /// Returns true if an initial configuration can take effect: it was chosen by Paxos, or it is an override that all its
-/// founders have accepted.
+/// initial members have accepted.
 pub(crate) fn is_complete(state: &ReplicatedState, initial_config: &InitialConfig) -> bool {
     initial_config.operator().is_none()
         || initial_config.ids().all(|id| has_accepted(state, initial_config, id))
 }
 
-/// Returns all known operator overrides, whether or not their founders have accepted them.
+/// Returns all known operator overrides, whether or not their initial cluster members have accepted them.
 pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = OverrideProposal> {
     let all = state.foundings.values().filter(|founding| founding.operator().is_some());
     all.map(|founding| {
@@ -53,10 +54,11 @@ pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = Ov
     })
 }
 
-/// Returns the operator overrides (hand-picked founder lists) that this node has accepted and that still apply.
+/// Returns the operator overrides (hand-picked lists of initial members) that this node has accepted and that still
+/// apply.
 ///
 /// An override stops applying when an operator abandons its cluster, or when a later override replaces it. The later
-/// override counts once this node, or every one of its founders, has accepted it.
+/// override counts once this node, or every one of its initial members, has accepted it.
 pub(crate) fn accepted_overrides<'a>(
     state: &'a ReplicatedState,
     me: NodeId,
@@ -82,7 +84,7 @@ pub(crate) fn accepted_overrides<'a>(
         .collect()
 }
 
-/// Returns an override that this node has accepted but that is still waiting for other founders.
+/// Returns an override that this node has accepted but that is still waiting for other initial cluster members.
 pub(crate) fn pending_override<'a>(
     state: &'a ReplicatedState,
     me: NodeId,

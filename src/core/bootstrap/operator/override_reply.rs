@@ -7,34 +7,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::bootstrap::{cluster::initial_config::ClusterId, decision::reason::list_format::DisplayList};
 
-/// A founder's reply to an operator override: acceptance, or the reason for refusing.
+/// An initial cluster member's reply to an operator override: acceptance, or the reason for refusing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]
 pub enum OverrideReply {
-    /// The founder has accepted the override. This is irrevocable.
+    /// The initial cluster member has accepted the override. This is irrevocable.
     #[n(0)]
     Accepted,
-    /// Refused: the founder knows of these clusters, and the operator's override does not list them among those that it
-    /// replaces. Accepting could cause a split brain.
+    /// Refused: the initial member knows of these clusters, and the operator's override does not list them among those
+    /// that it replaces. Accepting could cause a split brain.
     #[n(1)]
     Unnamed(#[n(0)] BTreeSet<ClusterId>),
     /// Refused: this cluster is already running.
     #[n(2)]
     Established(#[n(0)] ClusterId),
-    /// Refused: the founder's server has been started or has data.
+    /// Refused: the initial cluster member's server has been started or has data.
     #[n(3)]
     Begun,
-    /// Refused: the founder no longer votes because its persistent state was copied or rolled back. See
+    /// Refused: the initial cluster member no longer votes because its persistent state was copied or rolled back. See
     /// [`UntrustedRecord`](crate::bootstrap::UntrustedRecord).
     #[n(4)]
     Doubted,
-    /// Refused: there is no gossip key, so the founder accepts only an override issued at its own agent.
+    /// Refused: there is no gossip key, so the initial cluster member accepts only an override issued at its own agent.
     #[n(5)]
     Unsaid,
 }
 
 impl fmt::Display for OverrideReply {
-    /// Writes the reply as a phrase that follows the founder's name.
+    /// Writes the reply as a phrase that follows the initial cluster member's name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Accepted => f.write_str("has accepted"),

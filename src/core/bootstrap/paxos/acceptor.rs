@@ -21,13 +21,13 @@ pub(crate) struct Participation<'a> {
     pub(crate) cluster_name: &'a ClusterName,
     /// This node's bootstrap settings, or the reason why it currently refuses all ballots.
     pub(crate) terms: Result<&'a FounderExpectation, Refusal>,
-    /// This node's id, name and addresses, as they would be listed if it became a founder.
+    /// This node's id, name and addresses, as they would be listed if it became an initial cluster member.
     pub(crate) founder: &'a Founder,
     /// This node's zone, such as a data centre.
     pub(crate) zone: Option<&'a str>,
     /// The servers that this node counts as possible Paxos participants, including itself.
     pub(crate) electorate: &'a Electorate,
-    /// Maximum number of participants; `None` if their number does not matter, as with named founders.
+    /// Maximum number of participants; `None` if their number does not matter, as with named initial cluster members.
     pub(crate) server_limit: Option<usize>,
 }
 
@@ -83,7 +83,7 @@ impl BootstrapRecord {
         )
     }
 
-    /// Returns this node's last Paxos accept, if it must still be reported in promises. The accept is void if the
+    /// Returns this node's last Paxos accept, if it must still be included in promises. The accept is void if the
     /// cluster that it voted for has since been abandoned, or if an upgrade to key-based node ids made it obsolete.
     ///
     /// Call this only while no cluster is active. It assumes that any configuration with a certificate belongs to an
@@ -102,8 +102,8 @@ impl BootstrapRecord {
     /// Returns true if a Paxos accept from before the upgrade to key-based node ids can be ignored. There are two
     /// cases. In the first, the accepted configuration is already known to have been chosen.
     ///
-    /// In the second, the founders were set with `--founders` and all have been upgraded. The old ballot can then never
-    /// complete, and any founder that had seen it succeed would have reported the cluster.
+    /// In the second, the initial members were set with `--founders` and all have been upgraded. The old ballot can
+    /// then never complete, and any initial member that had seen it succeed would have reported the cluster.
     fn is_superseded(
         &self,
         AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,

@@ -173,8 +173,8 @@ impl PaxosInstance {
         }
     }
 
-    /// Returns true if a peer's state has entries that this node lacks, including a newer version of this node's own
-    /// report.
+    /// Returns true if a peer's state has entries that this node lacks, including a newer version of the status that
+    /// this node gossips about its own server.
     pub(crate) fn would_learn(
         &self,
         theirs: &ReplicatedState,
@@ -230,21 +230,22 @@ impl PaxosInstance {
         self.record.knowledge.remove_tombstones(id);
     }
 
-    /// Applies `change` to this node's report about its local server.
+    /// Applies `change` to the status that this node gossips about its local server.
     pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
         self.record.update_report(change);
         self.drop_round_if_preempted();
     }
 
-    /// Signs and stores `report` as this node's report about its server. If the node was upgraded from the old state
-    /// format, `change` can edit the details about its old identity that the report carries.
+    /// Signs and stores the status that this node gossips about its server. If the node was upgraded from the old state
+    /// format, `change` can edit the details about its old identity that the status carries.
     pub(crate) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut MigrationOrigin)) {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
         }
     }
 
-    /// Applies `change` to the local server's start history in this cluster.
+    /// Applies `change` to the saved record of whether the local server was told to bootstrap, or has started, in this
+    /// cluster.
     pub(crate) fn update_start_history(
         &mut self,
         cluster_id: ClusterId,
@@ -263,9 +264,9 @@ impl PaxosInstance {
         }
     }
 
-    /// Accepts or refuses each operator override (a hand-picked founder list) that names this node and that it has not
-    /// accepted yet. The replies depend on the local `server`'s state, and are stored in this node's report. Returns
-    /// true if any reply has changed.
+    /// Accepts or refuses each operator override (a hand-picked list of initial members) that names this node and that
+    /// it has not accepted yet. The replies depend on the local `server`'s state, and are stored in the status that
+    /// this node gossips. Returns true if any reply has changed.
     pub(crate) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
         let offers: Vec<OverrideProposal> =
             override_proposal::list_proposals(self.replicated_state()).collect();
@@ -281,7 +282,7 @@ impl PaxosInstance {
         has_changed
     }
 
-    /// Signs and stores an operator's order, such as `forget`, issued at this node.
+    /// Signs and stores an operator's command, such as `forget`, issued at this node.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
         let Some(name) = &self.record.cluster_name else { return };
         let (key, me) = (&self.record.key, self.record.key.id());
@@ -358,7 +359,7 @@ impl PaxosInstance {
         true
     }
 
-    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed founder.
+    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed initial cluster member.
     pub(crate) fn relax(&mut self, part: &Participation<'_>) {
         self.extend_electorate_from_local(part);
         if let Some(round) = &mut self.round {

@@ -26,7 +26,7 @@ pub(crate) struct BallotPreconditions {
     /// The reasons why this node may not start a Paxos ballot yet. It may start one once this list has stayed empty for
     /// a short time (`BallotTiming::settle`).
     pub(crate) reasons: Vec<Reason>,
-    /// The servers that are currently eligible as founders, including this one.
+    /// The servers that are currently eligible as initial cluster members, including this one.
     pub(crate) eligible: BTreeSet<NodeId>,
     /// The next time at which bootstrap stops waiting for one of the unresponsive seeds, so that the preconditions must
     /// be checked again. `None` if no such timeout is running.

@@ -88,8 +88,9 @@ impl Proposer<'_> {
         Some(preconditions::too_many_servers_reason(self.inputs, round.electorate(), max, self.now))
     }
 
-    /// Starts a timeout for each founder that this node has voted for but has not recently heard from directly. When
-    /// such a timeout expires, a ballot stops requiring that founder's vote and needs only a quorum.
+    /// Starts a timeout for each initial cluster member that this node has voted for but has not recently heard from
+    /// directly. When such a timeout expires, a ballot stops requiring that initial member's vote and needs only a
+    /// quorum.
     fn track_absent_founders(&mut self) {
         let listed =
             self.paxos.record().binding_accept().into_iter().flat_map(|accepted| accepted.founding.ids());
@@ -143,8 +144,8 @@ impl Proposer<'_> {
         }
     }
 
-    /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed founder.
-    /// The caller then lets any quorum complete the ballot.
+    /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed initial
+    /// cluster member. The caller then lets any quorum complete the ballot.
     fn has_founder_timed_out(&mut self) -> bool {
         let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
             return false;
@@ -181,7 +182,7 @@ impl Proposer<'_> {
     }
 }
 
-/// Chooses the founders of a new cluster after Paxos phase 1.
+/// Chooses the initial members of a new cluster after Paxos phase 1.
 ///
 /// With `--bootstrap-expect`, they are picked from the servers that sent a promise, spread across zones and oldest
 /// first. With `--founders`, every named server is taken. If one of those sent no promise, its name and addresses come

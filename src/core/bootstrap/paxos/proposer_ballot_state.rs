@@ -24,7 +24,7 @@ pub(crate) type Promises = BTreeMap<NodeId, Promise>;
 
 /// The state of a ballot that this node is running.
 ///
-/// A *strict* ballot needs every proposed founder in both phases, so two chosen configurations can never share a
+/// A *strict* ballot needs every proposed initial member in both phases, so two chosen configurations can never share a
 /// member, however many servers exist. A *relaxed* ballot needs only a quorum, which is safe as long as any two quorums
 /// overlap.
 ///
@@ -92,12 +92,12 @@ impl PaxosRound {
         self.ballot
     }
 
-    /// Returns true if any quorum may complete the ballot, without every founder.
+    /// Returns true if any quorum may complete the ballot, without every initial cluster member.
     pub(crate) fn is_relaxed(&self) -> bool {
         self.is_relaxed
     }
 
-    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed founder.
+    /// Lets any quorum complete the ballot from now on, instead of requiring every proposed initial cluster member.
     pub(crate) fn relax(&mut self) {
         self.is_relaxed = true;
     }
@@ -171,7 +171,7 @@ impl PaxosRound {
     }
 
     /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive`, and all
-    /// required founders, alive or not.
+    /// required initial cluster members, alive or not.
     pub(crate) fn pending_acceptors(
         &self,
         expectation: &FounderExpectation,
@@ -186,8 +186,8 @@ impl PaxosRound {
         targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
     }
 
-    /// Returns the proposed founders that have not responded in the current Paxos phase. A ballot waits for all of them
-    /// until a timeout, after which any quorum is enough.
+    /// Returns the proposed initial cluster members that have not responded in the current Paxos phase. A ballot waits
+    /// for all of them until a timeout, after which any quorum is enough.
     ///
     /// The result is empty until a quorum has promised, because until then the ballot could not proceed even without
     /// them.
@@ -250,8 +250,8 @@ impl PaxosRound {
         true
     }
 
-    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the founders, unless it
-    /// is large.
+    /// Returns true if the server `id` should be sent an `Accept`. A strict ballot asks only the initial cluster
+    /// members, unless it is large.
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,

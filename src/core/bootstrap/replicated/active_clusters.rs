@@ -36,37 +36,39 @@ pub(crate) struct ActiveClusters<'a> {
     pub(crate) authority: ReportAuthority<'a>,
     /// Each active cluster, with the evidence that it exists.
     pub(crate) clusters: BTreeMap<ClusterId, ClusterEvidence<'a>>,
-    /// The combined effect of operators' orders, such as to abandon a cluster.
+    /// The combined effect of operator commands, such as to abandon a cluster.
     pub(crate) directives: DirectiveEffects,
 }
 
 /// The evidence that an active cluster exists.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClusterEvidence<'a> {
-    /// The initial configuration; `None` if the cluster is known only from reports.
+    /// The initial configuration; `None` if the cluster is known only because its servers have named it.
     pub(crate) initial_config: Option<Cow<'a, InitialConfig>>,
-    /// The nodes whose servers report the cluster.
+    /// The nodes whose servers say that they belong to the cluster.
     pub(crate) reporters: BTreeSet<NodeId>,
 }
 
 impl ReplicatedState {
-    /// Returns true if an operator has forgotten the node and it has published no report since.
+    /// Returns true if an operator has removed the node with `forget`, and it has not gossiped a new server status
+    /// since.
     pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
         let number = self.last_report_number(id);
         self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == number)
     }
 
-    /// Returns true if the node has given up its id or was removed with `forget`, so that its reports are ignored.
+    /// Returns true if the node has given up its id or was removed with `forget`, so that the server status and voter
+    /// list that it published are ignored.
     pub(crate) fn is_gone(&self, id: NodeId) -> bool {
         self.retired.contains_key(&id) || self.is_forgotten(id)
     }
 
-    /// Returns the sequence number of a node's latest report, or 0 if it has none.
+    /// Returns the sequence number of the latest server status that a node has gossiped, or 0 if it has none.
     pub(crate) fn last_report_number(&self, id: NodeId) -> u64 {
         self.reports.get(&id).map_or(0, |report| report.number)
     }
 
-    /// Returns true if the node has a report, or is listed as a founder or a voter.
+    /// Returns true if the node has gossiped a server status, or is listed as an initial cluster member or a voter.
     pub(crate) fn mentions(&self, id: NodeId) -> bool {
         let groups = self.reports.values().filter_map(|report| report.group.as_ref());
         let mut voters = groups.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
@@ -141,8 +143,8 @@ impl<'a> ActiveClusters<'a> {
     }
 
     /// Returns the nodes that no longer need to be counted as possible participants in a bootstrap vote. These are the
-    /// founders of abandoned or replaced clusters that have since been reset or removed with `forget`. Any other node
-    /// could vote again and must still be counted.
+    /// initial cluster members of abandoned or replaced clusters that have since been reset or removed with `forget`.
+    /// Any other node could vote again and must still be counted.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
         let certificates = self.authority.knowledge.foundings.values();
         let over = certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
@@ -203,7 +205,8 @@ impl<'a> ActiveClusters<'a> {
         is_named.then_some(list.group.generation)
     }
 
-    /// Returns the author and sequence number of the report from which the cluster's current voter list was taken.
+    /// Returns the author and sequence number of the gossiped server status from which the cluster's current voter list
+    /// was taken.
     pub(crate) fn voter_list_source(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<ReportRef> {
         let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
         self.authority.select_voter_list(id, initial_config, is_alive).list.map(|list| list.source)
@@ -234,8 +237,8 @@ impl<'a> ActiveClusters<'a> {
         claimants.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
     }
 
-    /// Returns the founder whose place `node` holds in the cluster. That is `node` itself if it is a founder, or a dead
-    /// founder whose server data `node` now has, for example after the agent got a new id.
+    /// Returns the initial member whose place `node` holds in the cluster. That is `node` itself if it is an initial
+    /// member, or a dead initial member whose server data `node` now has, for example after the agent got a new id.
     pub(crate) fn represented_founder(
         &self,
         id: ClusterId,
@@ -259,12 +262,12 @@ fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialC
     }
 }
 
-/// Returns true if an operator has replaced the cluster `id` with an override (a hand-picked founder list) that all the
-/// new founders have accepted. An override replaces the clusters that it names, and any cluster chosen by Paxos that no
-/// server has reported as running.
+/// Returns true if an operator has replaced the cluster `id` with an override (a hand-picked list of initial members)
+/// that all the new initial members have accepted. An override replaces the clusters that it names, and any cluster
+/// chosen by Paxos that no server has reported as running.
 ///
 /// Without gossip encryption an attacker could pose as an operator. The override then counts only if this node, or a
-/// majority of the replaced cluster's founders, has accepted it too.
+/// majority of the replaced cluster's initial members, has accepted it too.
 fn is_overridden(
     authority: ReportAuthority<'_>,
     id: ClusterId,

@@ -23,8 +23,8 @@ use crate::{
 /// A predicate that returns true if a node is alive.
 pub(crate) type IsAlive<'a> = &'a dyn Fn(NodeId) -> bool;
 
-/// A view of the replicated state that decides, from one node's perspective, whose reports about a cluster to trust,
-/// and derives the voter list from them.
+/// A view of the replicated state that decides which nodes this node trusts to list a cluster's voters, and derives the
+/// current voter list from theirs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportAuthority<'a> {
     pub(crate) knowledge: &'a ReplicatedState,
@@ -34,8 +34,8 @@ pub(crate) struct ReportAuthority<'a> {
     pub(crate) scope: DirectiveScope,
 }
 
-/// A report about a cluster from a node that is trusted to list its voters, such as a founder or a voter. Includes the
-/// report's author and sequence number.
+/// A voter list published by a node that is trusted to list the cluster's voters, such as an initial member or a voter.
+/// Includes the list's author and sequence number.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AuthoritativeReport<'a> {
     pub(crate) source: ReportRef,
@@ -45,7 +45,7 @@ pub(crate) struct AuthoritativeReport<'a> {
 /// The result of comparing the voter lists that a cluster's servers have reported.
 #[derive(Debug)]
 pub(crate) struct VoterListSelection<'a> {
-    /// The voter list in effect, if one has been reported.
+    /// The voter list in effect, if any server has published one.
     pub(crate) list: Option<AuthoritativeReport<'a>>,
     /// A conflicting voter list with the same version, if any.
     pub(crate) conflicting: Option<AuthoritativeReport<'a>>,
@@ -67,16 +67,16 @@ impl<'a> ReportAuthority<'a> {
         }
     }
 
-    /// Returns the nodes that are trusted to report a cluster's voters, or `None` if every node is.
+    /// Returns the nodes that are trusted to publish a cluster's voter list, or `None` if every node is.
     ///
-    /// For a cluster that the agents bootstrapped, trust starts with the founders. It extends to every voter that a
-    /// trusted node lists, and to any agent that has taken over a trusted node's server data. A node cannot become
-    /// trusted through its own report.
+    /// For a cluster that the agents bootstrapped, trust starts with the initial members. It extends to every voter
+    /// that a trusted node lists, and to any agent that has taken over a trusted node's server data. A node cannot
+    /// become trusted by listing itself.
     ///
     /// Without gossip encryption, two further rules apply. An agent that has taken over data is trusted only once no
     /// other trusted node is alive. In a cluster that existed before its agents, trust starts with this node, once its
     /// server has listed the voters. The same holds for a cluster bootstrapped before node ids were key-based, because
-    /// all its founders may have been replaced before they had keys.
+    /// all its initial members may have been replaced before they had keys.
     pub(crate) fn authoritative_nodes(
         self,
         id: ClusterId,
@@ -117,7 +117,7 @@ impl<'a> ReportAuthority<'a> {
         Some(if are_gone { spread(named, true) } else { named })
     }
 
-    /// Returns the reports of the nodes in `named`, or of all nodes if it is `None`.
+    /// Returns the voter lists published by the nodes in `named`, or of all nodes if it is `None`.
     fn reports_by(
         self,
         named: Option<BTreeSet<NodeId>>,
@@ -126,8 +126,8 @@ impl<'a> ReportAuthority<'a> {
         self.knowledge.reports.iter().filter(move |(reporter, _)| is_named(reporter))
     }
 
-    /// Returns the reports about a cluster from the nodes that are trusted to list its voters, such as its founders and
-    /// voters.
+    /// Returns the voter lists that trusted nodes, such as the cluster's initial members and voters, have published for
+    /// it.
     pub(crate) fn authoritative_reports(
         self,
         id: ClusterId,
@@ -145,8 +145,8 @@ impl<'a> ReportAuthority<'a> {
         of_it.collect()
     }
 
-    /// Returns the reports from which a cluster's voter list may be taken: those of trusted nodes, such as founders and
-    /// voters. Reports are left out if their author was reset or removed with `forget`, or if an operator has set the
+    /// Returns the candidates for a cluster's voter list: those published by trusted nodes, such as initial members and
+    /// voters. Lists are left out if their author was reset or removed with `forget`, or if an operator has set the
     /// voters by hand since.
     fn valid_reports(
         self,
@@ -177,7 +177,7 @@ impl<'a> ReportAuthority<'a> {
         others.map(|(other, _)| *other)
     }
 
-    /// Determines a cluster's current voters by picking the highest-versioned list that a trusted node has reported. A
+    /// Determines a cluster's current voters by picking the highest-versioned list that a trusted node has published. A
     /// list is skipped if a majority of its own voters contradict it, because it then cannot have been committed.
     pub(crate) fn select_voter_list(
         self,
@@ -216,9 +216,10 @@ impl<'a> ReportAuthority<'a> {
         successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
-    /// Returns the reports used to find this cluster's highest counter values, such as member numbers and voter list
-    /// versions. Reports of departed nodes are included, so that a value is never reused. Without gossip encryption
-    /// only trusted nodes are included, so that an attacker cannot exhaust a counter by reporting a huge value.
+    /// Returns the gossiped server statuses used to find this cluster's highest counter values, such as member numbers
+    /// and voter list versions. Those of departed nodes are included, so that a value is never reused. Without gossip
+    /// encryption only trusted nodes are included, so that an attacker cannot exhaust a counter by reporting a huge
+    /// value.
     fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
         let named = if self.scope == DirectiveScope::Here { named() } else { None };
@@ -259,8 +260,8 @@ impl<'a> ReportAuthority<'a> {
         own.map(|group| group.index.value).max().unwrap_or(0) + 1
     }
 
-    /// Returns true if this node is trusted to report the cluster's voters, for example because it is a founder or a
-    /// voter.
+    /// Returns true if this node is trusted to publish the cluster's voter list, for example because it is an initial
+    /// member or a voter.
     pub(crate) fn may_report(self, id: ClusterId, is_alive: IsAlive<'_>) -> bool {
         self.authoritative_nodes(id, self.initial_config(id).as_deref(), is_alive)
             .is_none_or(|named| named.contains(&self.me))
@@ -268,9 +269,9 @@ impl<'a> ReportAuthority<'a> {
 }
 
 impl AuthoritativeReport<'_> {
-    /// Returns true if this report's voter list is contradicted by a majority of the voters in it. A voter contradicts
-    /// the list if it is alive and, after seeing this report, still reports a different list with a lower version. A
-    /// committed list would be known to a majority of its voters, so this one was never committed.
+    /// Returns true if a published voter list is contradicted by a majority of the voters in it. A voter contradicts
+    /// the list if it is alive and, after seeing it, still publishes a different list with a lower version. A committed
+    /// list would be known to a majority of its voters, so this one was never committed.
     fn is_refuted(
         &self,
         reports: &[AuthoritativeReport<'_>],

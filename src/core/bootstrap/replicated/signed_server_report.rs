@@ -16,28 +16,29 @@ use crate::{
     signing::{Domain, Statement},
 };
 
-/// Upper bound on sequence numbers in a report, so that no message can exhaust their range.
+/// Upper bound on sequence numbers in a gossiped server status, so that no message can exhaust their range.
 const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
-/// Maximum number of replies to operator overrides (hand-picked founder lists) in one report. Each override is stored
-/// as an initial configuration, so this equals the limit on those.
+/// Maximum number of replies to operator overrides (hand-picked lists of initial members) that one node gossips. Each
+/// override is stored as an initial configuration, so this equals the limit on those.
 const MAX_OVERRIDE_REPLIES: usize = 16;
 /// Maximum number of voters in a list.
 const MAX_VOTERS: usize = 64;
 
-/// An agent's replicated report about its local server. It replaces all of that agent's earlier reports.
+/// The status that an agent gossips about its local server: its id, its data, and its cluster's voter list. Each
+/// version replaces that agent's earlier ones.
 #[derive(
     Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Report {
-    /// Sequence number among this agent's reports. The highest one wins.
+    /// Sequence number, which increases each time the agent changes this status. The highest one wins.
     #[n(0)]
     pub number: u64,
     /// The data that the local server holds, if it has any.
     #[n(1)]
     pub holds: Option<ServerDataClaim>,
-    /// The running cluster that the local server has reported.
+    /// The id and voter list of the running cluster that the local server belongs to.
     #[n(2)]
     pub group: Option<GroupReport>,
     /// This agent's replies to operator overrides.
@@ -70,7 +71,7 @@ impl ServerDataClaim {
     }
 }
 
-/// The replicated form of a server's report that its cluster is running, with the voter list.
+/// The id and voter list of a server's running cluster, in the form in which agents gossip them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -84,12 +85,12 @@ pub struct GroupReport {
     /// The voters, without duplicates; empty if the server did not list them.
     #[n(2)]
     pub voters: Vec<Voter>,
-    /// Identifies the peer's report from which this agent took its voter list at the time of this report. If the local
-    /// server lists older voters despite that, it is evidence that the peer's list was never committed.
+    /// Identifies the peer's voter list that this agent was using when it published this one. If the local server lists
+    /// older voters despite that, it is evidence that the peer's list was never committed.
     #[n(3)]
     pub heard: Option<ReportRef>,
-    /// Identifies the last time that an operator set the voters by hand, as far as the reporter knows. Reports from
-    /// before the latest such command are ignored.
+    /// Identifies the last time that an operator set the voters by hand, as far as the publishing agent knows. Lists
+    /// from before the latest such command are ignored.
     #[n(4)]
     #[serde(default)]
     pub generation: VoterListGeneration,
@@ -143,17 +144,17 @@ pub struct ListIndex {
     pub value: u64,
 }
 
-/// A reference to one report, by its author and sequence number.
+/// Identifies one version of an agent's gossiped server status, by its author and sequence number.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct ReportRef {
-    /// The agent that published the report.
+    /// The agent that published the server status.
     #[cbor(n(0), with = "cbor::node_id")]
     pub reporter: NodeId,
-    /// The report's sequence number.
+    /// The sequence number of that server status.
     #[n(1)]
     pub number: u64,
 }
@@ -163,7 +164,8 @@ impl Statement for Report {
 }
 
 impl Report {
-    /// Returns true if the report's sizes and counters are within the limits that every honest agent observes.
+    /// Returns true if the sizes and counters in this gossiped server status are within the limits that every honest
+    /// agent observes.
     pub(crate) fn is_within_limits(&self) -> bool {
         let fits = |group: &GroupReport| {
             let own = group.index.is_given || group.index.value < SEQUENCE_NUMBER_LIMIT;
@@ -177,8 +179,8 @@ impl Report {
             && self.group.as_ref().is_none_or(fits)
     }
 
-    /// Returns the ids of the clusters that this report mentions: the one whose data the server holds, and the one that
-    /// it reports as running.
+    /// Returns the ids of the clusters that this server status mentions: the one whose data the server holds, and the
+    /// one that it is running in.
     pub(crate) fn claimed_clusters(&self) -> impl Iterator<Item = ClusterId> {
         let held = self.holds.as_ref().map(|holding| holding.cluster_id);
         let group = self.group.as_ref().map(|group| group.cluster_id);

@@ -25,11 +25,11 @@ use crate::{
 
 /// Maximum number of initial configurations stored. Normally there is only one.
 pub(crate) const MAX_INITIAL_CONFIGS: usize = 16;
-/// Maximum number of agents whose reports are stored, far above the number of voters in a cluster.
+/// Maximum number of agents whose gossiped server status is stored, far above the number of voters in a cluster.
 const MAX_REPORTS: usize = 256;
 /// Maximum number of retired node ids stored.
 const MAX_RETIRED: usize = 1_024;
-/// Maximum number of operators' orders (such as `forget`) stored.
+/// Maximum number of operator commands (such as `forget`) stored.
 const MAX_DIRECTIVES: usize = 1_024;
 
 /// The replicated state about all clusters with one name.
@@ -38,11 +38,11 @@ const MAX_DIRECTIVES: usize = 1_024;
 pub struct ReplicatedState {
     /// The certified initial configurations, as a grow-only set.
     pub foundings: BTreeMap<ClusterId, Certificate>,
-    /// Each agent's latest report about its local server.
+    /// The latest status that each agent has gossiped about its local server, including its voter list.
     pub reports: BTreeMap<NodeId, Signed<Report>>,
     /// Node ids that their owners have retired with `bootstrap reset`.
     pub retired: BTreeMap<NodeId, Signed<Retirement>>,
-    /// The signed orders that operators have issued, such as to forget a node or abandon a cluster.
+    /// The signed commands that operators have issued, such as to forget a node or abandon a cluster.
     pub words: BTreeMap<DirectiveId, Signed<Directive>>,
 }
 
@@ -62,20 +62,20 @@ impl Statement for Retirement {
     const DOMAIN: Domain = Domain::Retirement;
 }
 
-/// Where operators' orders (such as `forget`) apply, which depends on whether gossip is encrypted.
+/// Where operator commands (such as `forget`) apply, which depends on whether gossip is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DirectiveScope {
-    /// No gossip key: an operator's order applies only at the agent where it was issued, because any host could send
+    /// No gossip key: an operator's command applies only at the agent where it was issued, because any host could send
     /// one.
     #[default]
     Here,
-    /// With a gossip key: operators' orders apply at every agent, because only key holders can send them.
+    /// With a gossip key: operator commands apply at every agent, because only key holders can send them.
     Everywhere,
 }
 
 impl ReplicatedState {
-    /// Merges a peer's replicated state into this one, and returns true if anything changed. The report and retirement
-    /// of this node (`me`) are never taken from a peer.
+    /// Merges a peer's replicated state into this one, and returns true if anything changed. This node's (`me`) own
+    /// server status, and the record that it gave up its id, are never taken from a peer.
     pub(crate) fn merge(
         &mut self,
         theirs: &Self,
@@ -119,8 +119,8 @@ impl ReplicatedState {
         !self.foundings.contains_key(&id) && self.foundings.len() < MAX_INITIAL_CONFIGS
     }
 
-    /// Returns true if this report is newer than the stored one, or is the agent's first and the size limit allows
-    /// storing it.
+    /// Returns true if an agent's gossiped server status is newer than the stored one, or is the agent's first and the
+    /// size limit allows storing it.
     pub(crate) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
         let has_room = || self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter);
         self.reports.get(&reporter).map_or_else(has_room, |known| number > known.number)
@@ -131,13 +131,14 @@ impl ReplicatedState {
         !self.retired.contains_key(&id) && (self.retired.len() < MAX_RETIRED || self.is_founder_or_voter(id))
     }
 
-    /// Returns true if this operator's order is new and the size limit allows storing it.
+    /// Returns true if this operator's command is new and the size limit allows storing it.
     pub(crate) fn wants_directive(&self, id: DirectiveId) -> bool {
         !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
     }
 
-    /// Returns true if the node is a founder, or if a founder's report lists it as a voter. Entries from such nodes are
-    /// stored even when the replicated state is full, so that other peers cannot crowd them out.
+    /// Returns true if the node is an initial cluster member, or if an initial member has published it as a voter.
+    /// Entries from such nodes are stored even when the replicated state is full, so that other peers cannot crowd them
+    /// out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
         let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
         let mut founders = self.foundings.values().flat_map(|certificate| certificate.ids());
@@ -151,8 +152,8 @@ impl ReplicatedState {
         self.reports.iter().filter(|(_, report)| report_fields::is_replicated(report))
     }
 
-    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator
-    /// directives are excluded if they apply only locally.
+    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator commands
+    /// are excluded if they apply only locally.
     pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
         let directive_ids = self.words.keys().filter(|_| scope == DirectiveScope::Everywhere);
         let mut hash = Sha256::new();
@@ -173,7 +174,8 @@ impl ReplicatedState {
     }
 }
 
-/// Encoded as a map of four lists: 0 initial configurations, 1 reports, 2 retirements, 3 operator directives.
+/// Encoded as a map of four lists: 0 initial configurations, 1 server statuses, 2 retired node ids, 3 operator
+/// commands.
 impl<C> Encode<C> for ReplicatedState {
     fn encode<W: minicbor::encode::Write>(
         &self,

@@ -9,8 +9,8 @@ use crate::bootstrap::{
     server_report::ServerReport,
 };
 
-/// Fills in a missing cluster id in the local server's report. If the server had no data, was told to join a cluster,
-/// and now reports data, that data is taken to belong to the joined cluster.
+/// Fills in a missing cluster id in the data status that the local server sent. If the server had no data, was told to
+/// join a cluster, and now reports data, that data is taken to belong to the joined cluster.
 pub(crate) fn infer_cluster_id(
     mut report: ServerReport,
     inputs: &DecisionInputs,
@@ -26,11 +26,11 @@ pub(crate) fn infer_cluster_id(
     report
 }
 
-/// Copies what the local server last reported about its data (its cluster and progress counter) into the agent's
-/// persistent state. Returns true if the report that this agent publishes to peers has changed.
+/// Copies the local server's latest data status (its cluster and progress counter) into the agent's persistent state.
+/// Returns true if the status that this agent publishes to peers has changed.
 ///
 /// `is_guarded` is true while peers have yet to confirm that the data was not rolled back. The published progress is
-/// then left alone, because a new report could overwrite the peers' evidence of a rollback.
+/// then left alone, because a new status could overwrite the peers' evidence of a rollback.
 pub(crate) fn record_server_data(
     paxos: &mut PaxosInstance,
     inputs: &mut DecisionInputs,

@@ -43,15 +43,16 @@ pub struct BootstrapRecord {
     pub promised: Option<Ballot>,
     /// The initial configuration that this node last accepted.
     pub accepted: Option<AcceptedProposal>,
-    /// The replicated state about clusters with this name. Each entry is signed by its author.
+    /// This node's copy of the bootstrap state that agents replicate: initial configurations, voter lists and operator
+    /// commands. Each entry is signed by its author.
     pub knowledge: ReplicatedState,
     /// What this agent remembers about starting its local server. It is used to tell a new server from one that has
     /// lost its data.
     pub notes: Option<StartHistory>,
     /// State set aside from earlier runs with a different `--cluster` name.
     pub shelved: BTreeMap<ClusterName, PerClusterNameState>,
-    /// Whether operators' orders, such as `forget`, apply only locally or cluster-wide. This comes from the
-    /// configuration and is not saved.
+    /// Whether operator commands such as `forget` apply only at the agent that received them, or at all agents. This
+    /// comes from the configuration and is not saved.
     #[serde(skip)]
     pub words: DirectiveScope,
 }
@@ -64,15 +65,15 @@ pub struct PerClusterNameState {
     pub promised: Option<Ballot>,
     /// See [`BootstrapRecord::accepted`].
     pub accepted: Option<AcceptedProposal>,
-    /// See [`BootstrapRecord::knowledge`].
+    /// This node's copy of the bootstrap state that agents replicate; see [`BootstrapRecord::knowledge`].
     pub knowledge: ReplicatedState,
     /// See [`BootstrapRecord::notes`].
     pub notes: Option<StartHistory>,
 }
 
 impl PerClusterNameState {
-    /// Returns true if the node `me` has not voted, has no start history, has reported nothing, and is not listed as a
-    /// founder or voter.
+    /// Returns true if the node `me` has not voted, has let no server start, has gossiped no server status, and is
+    /// not listed as an initial cluster member or voter.
     fn has_no_trace_of(&self, me: NodeId) -> bool {
         let Self { promised, accepted, knowledge: state, notes: history } = self;
         let is_silent = state.reports.get(&me).is_none_or(|report| {
@@ -88,12 +89,12 @@ impl PerClusterNameState {
     }
 }
 
-/// The content of a node's state file: its epoch, identity and votes. Losing the file creates a new node; copying it
-/// creates two nodes with the same id.
+/// The content of a node's state file: its latest start timestamp, identity and votes. Losing the file creates a new
+/// node; copying it creates two nodes with the same id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeRecord {
-    /// The epoch (a number that grows with each start) of the agent's latest start.
+    /// The timestamp of the agent's latest start, which increases with each restart.
     pub epoch: Epoch,
     /// The node's key and bootstrap state.
     pub founding: BootstrapRecord,
@@ -112,7 +113,7 @@ pub struct AcceptedProposal {
 }
 
 impl BootstrapRecord {
-    /// Creates the empty record of a new node.
+    /// Creates the initial persistent state of a new node, with no votes and no cluster.
     pub fn blank(key: NodeKey) -> Self {
         Self {
             key,
@@ -143,7 +144,7 @@ impl BootstrapRecord {
 
     /// Returns a copy of this state with a new key, and therefore a new node id, keeping what was learned from peers.
     /// Returns `None` if the old id cannot be dropped safely: the node has voted, has reported something, or is listed
-    /// as a founder or voter.
+    /// as an initial cluster member or voter.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
         let shelf = PerClusterNameState {
@@ -175,7 +176,7 @@ impl BootstrapRecord {
 
     /// Switches the record to the cluster name `name`: sets aside the state of the previous name and restores any that
     /// was kept for this one. State that has no name yet is assigned to `name`. `scope` sets whether other nodes'
-    /// operator directives are trusted.
+    /// operator commands are trusted.
     #[must_use]
     pub(crate) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
         self.words = scope;
@@ -205,15 +206,15 @@ impl BootstrapRecord {
         self.notes.as_ref().filter(|history| history.cluster_id == cluster_id)
     }
 
-    /// Returns the local server's start history in this cluster for updating, creating it if needed. Any history for
-    /// another cluster is discarded.
+    /// Returns the saved record of whether the local server was told to bootstrap, or has started, in this cluster for
+    /// updating, creating it if needed. Any history for another cluster is discarded.
     pub(crate) fn start_history_mut(&mut self, cluster_id: ClusterId) -> &mut StartHistory {
         self.notes.take_if(|history| history.cluster_id != cluster_id);
         self.notes.get_or_insert_with(|| StartHistory::new(cluster_id))
     }
 
-    /// Returns a view of the replicated state that decides whose reports this node trusts, and derives voter lists from
-    /// them.
+    /// Returns a view of the replicated state that decides which nodes are trusted to list a cluster's voters, and
+    /// derives the current voter list from theirs.
     pub(crate) fn authority(&self) -> ReportAuthority<'_> {
         ReportAuthority { knowledge: &self.knowledge, me: self.node_id(), scope: self.words }
     }
@@ -280,13 +281,13 @@ impl BootstrapRecord {
         self.accepted.as_ref().map(|accepted| accepted.founding.id())
     }
 
-    /// Returns true if any cluster is active.
+    /// Returns true if this node knows a cluster that has not been abandoned or replaced.
     pub(crate) fn knows_cluster(&self) -> bool {
         !self.active_clusters().clusters.is_empty()
     }
 
-    /// Returns the cluster that the local server was started in or has reported. Returns `None` if an operator has
-    /// replaced that cluster with a new one that this node and all the new founders have accepted.
+    /// Returns the cluster that the local server was started in or says that it belongs to. Returns `None` if an
+    /// operator has replaced that cluster with a new one that this node and all the new initial members have accepted.
     fn local_server_cluster(&self) -> Option<ClusterId> {
         let recorded = self
             .notes
@@ -303,14 +304,15 @@ impl BootstrapRecord {
         (!self.knowledge.foundings.values().any(|certificate| ends(certificate))).then_some(held)
     }
 
-    /// Returns the highest progress counter known for a server in this cluster, from the local start history or any
-    /// agent's report.
+    /// Returns the highest progress counter known for a server in this cluster, from the local start history or what
+    /// any agent has gossiped about it.
     pub(crate) fn highest_progress(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
         let recorded = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
         recorded.max(self.authority().highest_progress(server_id, cluster_id))
     }
 
-    /// Returns an operator override that this node has accepted but that is still waiting for other founders.
+    /// Returns an operator override that this node has accepted but that is still waiting for other initial cluster
+    /// members.
     pub(crate) fn pending_override(&self) -> Option<&InitialConfig> {
         override_proposal::pending_override(
             &self.knowledge,
@@ -319,20 +321,20 @@ impl BootstrapRecord {
         )
     }
 
-    /// Returns this node's own report about its local server.
+    /// Returns the status that this node gossips about its local server.
     pub(crate) fn own_report(&self) -> Option<&Report> {
         self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
     }
 
-    /// Returns true if `report`, which this node once signed and a peer sent back, proves that the local state was
-    /// rolled back. That is the case if it differs from the stored report and its sequence number is at least as high.
-    /// Equal numbers count because a rolled-back agent reuses them.
+    /// Returns true if a server status that this node once gossiped, and that a peer has sent back, proves that the
+    /// local state was rolled back. That is the case if it differs from the stored status and its sequence number is at
+    /// least as high. Equal numbers count because a rolled-back agent reuses them.
     pub(crate) fn is_behind_own_report(&self, report: &Report) -> bool {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
-    /// Repairs this agent's state after a rollback, using a peer's copy (`remembered`) of what this agent once reported
-    /// about its server's data. Returns what to report from now on. The result keeps the higher of the two progress
+    /// Repairs this agent's state after a rollback, using a peer's copy (`remembered`) of what this agent once gossiped
+    /// about its server's data. Returns what to gossip from now on. The result keeps the higher of the two progress
     /// counters, so that a second rollback to the same snapshot is detected too.
     pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
         let history = self.start_history_mut(remembered.cluster_id);
@@ -351,8 +353,8 @@ impl BootstrapRecord {
         own.filter(is_ahead).unwrap_or(remembered).clone()
     }
 
-    /// Applies `change` to this node's report. If the content changes, increments the sequence number and signs the
-    /// report again.
+    /// Applies `change` to the status that this node gossips about its server. If the content changes, increments the
+    /// sequence number and signs it again.
     pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
         let Some(name) = self.cluster_name.clone() else { return };
         let before = self.own_report().cloned().unwrap_or_default();
@@ -364,8 +366,8 @@ impl BootstrapRecord {
         }
     }
 
-    /// Signs and stores this node's report about its server. If the node was upgraded from the old state format, the
-    /// details about its old identity are copied from the previous report and edited with `change`.
+    /// Signs and stores the status that this node gossips about its server. If the node was upgraded from the old state
+    /// format, the details about its old identity are copied from the previous status and edited with `change`.
     pub(crate) fn store_report(
         &mut self,
         name: &ClusterName,

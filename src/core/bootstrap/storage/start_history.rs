@@ -22,7 +22,7 @@ pub struct StartHistory {
     pub cluster_id: ClusterId,
     /// Which local server, if any, this agent has told to initialise the cluster.
     pub told: BootstrapRecipient,
-    /// True once the server has been started or has reported data.
+    /// True once the server has been started or has told the agent that it has data.
     pub begun: bool,
     /// The highest member number under which a local server has been started, if members are numbered.
     #[serde(default)]
@@ -66,7 +66,7 @@ pub enum BootstrapRecipient {
 
 impl BootstrapRecipient {
     /// Returns the value that records a `bootstrap` decision given to a caller of unknown identity: the request had no
-    /// server id, and no server had reported one before.
+    /// server id, and no server had sent one before.
     pub(crate) fn anonymous() -> Self {
         Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
     }

@@ -11,14 +11,16 @@ use crate::{
     node::NodeId,
 };
 
-/// Number of nodes that must be known to suspect a member before further such reports are no longer gossiped. It is one
-/// more than `CONFIRMATIONS`, because a node cannot confirm its own suspicion.
+/// Number of nodes that must be known to suspect a member before further suspicions of it are no longer gossiped. It is
+/// one more than `CONFIRMATIONS`, because a node cannot confirm its own suspicion.
 const MAX_FORWARDED: usize = CONFIRMATIONS + 1;
-/// Maximum number of suspicion reports stored about one member, so that a hostile node cannot grow the table without
-/// limit. It allows `MAX_FORWARDED` reports for each of the two kinds of evidence: no response, and connection refused.
+/// Maximum number of other nodes' suspicions stored about one member, so that a hostile node cannot grow the table
+/// without limit. It allows `MAX_FORWARDED` of them for each of the two kinds of evidence: no response, and connection
+/// refused.
 const MAX_ACCUSERS: usize = 2 * MAX_FORWARDED;
 
-/// Received accusations (reports that a node suspects a member), indexed by suspect and then by accuser.
+/// The suspicions that other nodes have gossiped, indexed by the suspected member and then by the node that suspects
+/// it.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     by_accused: BTreeMap<NodeId, BTreeMap<NodeId, Accusation>>,
@@ -30,7 +32,7 @@ impl Confirmations {
         all.filter(move |accusation| accusation.accused == *accused && accusation.incarnation >= incarnation)
     }
 
-    /// Returns the evidence reported by each node that suspects `accused` at `incarnation` or later. Reports from
+    /// Returns the evidence reported by each node that suspects `accused` at `incarnation` or later. Suspicions from
     /// before the member's last restart or rejoin are ignored.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
         self.of(accused, incarnation).map(|accusation| accusation.evidence).collect()
@@ -43,8 +45,8 @@ impl Confirmations {
         self.of(&accusation.accused, accusation.incarnation).filter(is_as_strong).count() >= MAX_FORWARDED
     }
 
-    /// Stores another node's report that it suspects a member. Only one report is kept per reporting node and member:
-    /// the one with the highest incarnation and, among those, the strongest evidence.
+    /// Records that another node suspects a member. Only one suspicion is kept per suspecting node and member: the one
+    /// with the highest incarnation and, among those, the strongest evidence.
     pub(super) fn insert(&mut self, accusation: Accusation) {
         let weight = |accusation: &Accusation| (accusation.incarnation, accusation.evidence);
         let accusers = self.by_accused.entry(accusation.accused.id).or_default();

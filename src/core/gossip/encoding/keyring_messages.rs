@@ -61,9 +61,9 @@ pub(crate) struct KeyReply {
 /// A parsed keyring request.
 #[derive(Debug)]
 pub(crate) enum KeyringOperation {
-    /// Report the keyring's state.
+    /// Respond with the keyring's state.
     State,
-    /// Apply this change and report the keyring's state.
+    /// Apply this change and respond with the keyring's state.
     Change(KeyChange),
 }
 

@@ -41,7 +41,7 @@ struct EncodedMetadata {
     config_index: Option<u64>,
     #[n(7)]
     established: Option<bool>,
-    /// True if the node's server has data, false if it has none, and `None` if that is not reported.
+    /// True if the node's server has data, false if it has none, and `None` if the server has not said.
     #[n(8)]
     holds_data: Option<bool>,
     #[n(9)]

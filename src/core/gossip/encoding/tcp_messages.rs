@@ -224,8 +224,8 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    /// Removes the entries whose epoch (start timestamp) fails `is_plausible`. Returns `None` if the sender's own epoch
-    /// fails.
+    /// Removes the entries whose node start timestamp fails `is_plausible`. Returns `None` if the sender's own
+    /// timestamp fails.
     pub(crate) fn retain_plausible(mut self, is_plausible: impl Fn(Epoch) -> bool) -> Option<Self> {
         self.members.retain(|member| is_plausible(member.peer.epoch()));
         self.left.retain(|leave| is_plausible(leave.peer().epoch()));

@@ -11,7 +11,7 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(366 * 86_400);
 /// other nodes' epochs.
 const MIN_VALID_CLOCK: Epoch = Epoch(1_767_225_600_000);
 
-/// An estimate of wall-clock time, from this node's startup epoch and the monotonic clock.
+/// An estimate of wall-clock time, from this node's start timestamp and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EpochLimit {
     start: Epoch,
@@ -19,12 +19,12 @@ pub(crate) struct EpochLimit {
 }
 
 impl EpochLimit {
-    /// Creates the estimate for a node that started at instant `at` with epoch `start`.
+    /// Creates the estimate for a node that started at instant `at` with the Unix timestamp `start`.
     pub(crate) fn new(start: Epoch, at: Instant) -> Self {
         Self { start, at }
     }
 
-    /// Returns the estimated Unix time: the startup epoch plus the time elapsed since startup.
+    /// Returns the estimated Unix time: this node's start timestamp plus the time elapsed since startup.
     pub(crate) fn unix_time(&self, now: Instant) -> Duration {
         Duration::from_millis(self.start.0).saturating_add(now.saturating_duration_since(self.at))
     }

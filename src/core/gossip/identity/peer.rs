@@ -58,7 +58,7 @@ impl Peer {
         SocketAddr::new(self.slot.ip, u16::from_be_bytes(self.slot.port))
     }
 
-    /// Returns the peer's epoch, which increases each time the node starts.
+    /// Returns the peer's start timestamp, which increases each time the node restarts.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.order() >> 16)
     }
@@ -127,7 +127,8 @@ impl From<bytes::TryGetError> for PeerError {
     }
 }
 
-/// Encoded length of an epoch. Epochs are Unix milliseconds in 48 bits, which lasts until the year 10889.
+/// Encoded length of a node's start timestamp. It is in Unix milliseconds and has 48 bits, which lasts until the year
+/// 10889.
 const EPOCH_BYTES: usize = 6;
 
 /// Length in bytes of a socket address in signed content.

@@ -59,7 +59,7 @@ pub struct UnverifiedProof {
 pub(crate) const DIGEST_LEN: usize = 32;
 
 impl UnverifiedProof {
-    /// Returns the signed bytes: port, IP, epoch, version, instance id and metadata digest.
+    /// Returns the signed bytes: port, IP, start timestamp, version, instance id and metadata digest.
     fn signed_bytes(&self) -> Vec<u8> {
         let Stamp { epoch, version } = self.stamp;
         let numbers = [&epoch.0.to_be_bytes()[..], &version.to_be_bytes(), &self.instance.to_be_bytes()];
@@ -148,7 +148,7 @@ impl Record {
             .into())
     }
 
-    /// Returns the signed proof of the owner's epoch (start timestamp) and address.
+    /// Returns the signed statement with which the node that owns this metadata proves its start timestamp and address.
     pub fn life(&self) -> &GenerationProof {
         &self.life
     }

@@ -34,7 +34,7 @@ pub(crate) enum Rumour {
     Announced(Peer, Box<GenerationProof>),
     /// A signed leave message.
     Left(Box<LeaveMessage>),
-    /// A report that one node suspects another.
+    /// One node suspects that another has failed.
     Accused(Accusation),
     /// A notice that one side of a healed partition is rejoining the other.
     Healed {
@@ -52,7 +52,7 @@ pub(crate) enum Rumour {
         /// Incarnation at which the member is suspected.
         incarnation: u16,
     },
-    /// A relay's report that the indirect probe with this sequence number got no ack. Not forwarded.
+    /// A relay's response that the indirect probe with this sequence number got no ack. Not forwarded.
     Nack(u8),
     /// The sender's network coordinate. Not forwarded.
     Coordinate(Peer, Coordinate),
@@ -67,7 +67,7 @@ pub(crate) enum Evidence {
     Refused,
 }
 
-/// A report that the node `from` suspects the member `accused`.
+/// A gossip message saying that the node `from` suspects that the member `accused` has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Accusation {
     pub(crate) from: NodeId,

@@ -10,7 +10,7 @@ pub(crate) fn local_role(group: &Group) -> schema::LocalClusterRole {
     schema::LocalClusterRole { founder: group.me.founder, voter: group.me.voter, ordinal: group.me.ordinal }
 }
 
-/// Converts the founders to their API form, sorted by member number.
+/// Converts the initial cluster members to their API form, sorted by member number.
 pub(crate) fn founders(group: &Group) -> Vec<schema::Founder> {
     let founders = (1..).zip(&group.founders).map(|(ordinal, founder)| schema::Founder {
         ordinal,

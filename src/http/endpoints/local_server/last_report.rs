@@ -13,7 +13,7 @@ use crate::{
 /// bootstrap state machine uses the same limit.
 const HEARTBEAT_TTL: Duration = Duration::from_secs(30);
 
-/// The local server's last report that arrived over HTTP.
+/// The id and data status that the local server last sent with `PUT /v1/server`.
 #[derive(Debug, Default)]
 pub(crate) struct LastReport(watch::Sender<Option<ReceivedServerReport>>);
 
@@ -26,8 +26,8 @@ struct ReceivedServerReport {
 }
 
 impl LastReport {
-    /// Remembers a report that the local server sent over HTTP. Call this before passing the report to the state
-    /// machine. Otherwise a concurrent request could see the new report in the agent's state while the old one is still
+    /// Remembers the data status that the local server sent over HTTP. Call this before passing it to the state
+    /// machine. Otherwise a concurrent request could see the new status in the agent's state while the old one is still
     /// stored here.
     pub(crate) fn set(&self, report: &ServerReport, is_launcher: bool) {
         #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
@@ -36,8 +36,8 @@ impl LastReport {
         self.0.send_replace(Some(ReceivedServerReport { server_id, once: report.once, is_launcher, at }));
     }
 
-    /// Returns true if the latest report about the local server came from a launcher such as `exec`. A launcher tells
-    /// the agent explicitly when it starts the server, so the agent need not treat an anonymous `GET /v1/bootstrap` as
+    /// Returns true if the local server's latest data status came from a launcher such as `exec`. A launcher tells the
+    /// agent explicitly when it starts the server, so the agent need not treat an anonymous `GET /v1/bootstrap` as
     /// coming from a starting server.
     pub(crate) fn is_from_launcher(&self, snapshot: &Snapshot) -> bool {
         self.is_current_and(snapshot, |last| last.once && last.is_launcher)
@@ -53,8 +53,8 @@ impl LastReport {
             && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= HEARTBEAT_TTL)
     }
 
-    /// Returns true if the last server report received over HTTP is still the agent's current one, and passes `test`.
-    /// It is no longer current if a report from elsewhere, such as a driver or a library call, has replaced it.
+    /// Returns true if the last server data status received over HTTP is still the agent's current one, and passes
+    /// `test`. It is no longer current if a status from elsewhere, such as a driver or a library call, has replaced it.
     fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&ReceivedServerReport) -> bool) -> bool {
         let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
             return false;

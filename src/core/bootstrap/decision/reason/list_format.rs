@@ -7,12 +7,12 @@ use crate::{
     node::{NodeId, NodeName},
 };
 
-/// A server that expects a different number of founders from this one.
+/// A server that expects a different number of initial cluster members from this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherExpect {
     /// Name of the server.
     pub name: NodeName,
-    /// Number of founders that it expects.
+    /// Number of initial cluster members that it expects.
     pub expect: u16,
 }
 
@@ -102,7 +102,7 @@ impl fmt::Display for ElectorateSummary {
     }
 }
 
-/// A list of founder ids, displayed in the format that `--founders` accepts.
+/// A list of initial cluster member ids, displayed in the format that `--founders` accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Founders(pub Vec<NodeId>);
 
