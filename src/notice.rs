@@ -79,7 +79,7 @@ impl StringEnum for EventName {
             Self::VoterFailed => "A voter is unavailable, but the cluster still has quorum",
             Self::QuorumLost => "The cluster lost quorum",
             Self::QuorumBack => "The cluster regained quorum",
-            Self::Decision => "The decision for the local server changed",
+            Self::Decision => "The bootstrap decision for the local server changed",
             Self::Conflict => "Split brain or a duplicate node id was detected",
             Self::ProviderFailed => "A seed provider keeps failing",
             Self::ProviderBack => "A failed seed provider recovered",

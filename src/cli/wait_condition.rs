@@ -131,9 +131,10 @@ impl Condition {
                 let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
                 let (met, unmet) = match self {
                     Self::Vote => (votes, "the local server is not a voter yet: see `chronik-agent voters`"),
-                    Self::Established => {
-                        (bootstrap.established, "no server has reported yet that the cluster has formed")
-                    }
+                    Self::Established => (
+                        bootstrap.established,
+                        "no server has told its agent yet that the cluster has formed",
+                    ),
                     Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => (!waits, ""),
                 };
                 (!met).then(|| if waits { bootstrap.why() } else { unmet.to_owned() })

@@ -141,10 +141,14 @@ impl Quorum {
         } else if let Decision::Conflict(conflict) = &bootstrap.decision {
             let clusters: Vec<_> = conflict.clusters.iter().map(ToString::to_string).collect();
             quorum.status = QuorumStatus::Conflict;
-            quorum.reasons = vec![format!(
-                "clusters {} have the same cluster name: run `chronik-agent bootstrap` for details",
-                clusters.join(" and ")
-            )];
+            quorum.reasons = if clusters.len() > 1 {
+                vec![format!(
+                    "split brain: clusters {} have the same cluster name: run `chronik-agent bootstrap` for details",
+                    clusters.join(" and ")
+                )]
+            } else {
+                conflict.reasons.iter().map(ToString::to_string).collect()
+            };
         }
         quorum
     }
@@ -203,7 +207,10 @@ impl Quorum {
             QuorumStatus::Lost
         };
         if voters == 0 {
-            reasons.push("the cluster's voters are unknown: its server has not reported them".to_owned());
+            reasons.push(
+                "the cluster's voters are unknown: no server has sent its voter list to an agent yet"
+                    .to_owned(),
+            );
         }
         let servers = membership.active_servers().filter(|member| !is_silent(member)).count();
         Self {

@@ -78,20 +78,21 @@ fn cluster_routes() -> Vec<Route> {
             .long_poll(),
         put(
             "/v1/bootstrap/established",
-            "the server reports that its cluster exists and lists the voters; the highest index wins",
+            "tell the agent that the cluster has formed, and send its voter list; the list with the highest \
+             `config_index` wins",
             bootstrap::established,
         )
         .request_body::<api::bootstrap::EstablishedRequest>()
         .response_body::<api::bootstrap::Bootstrap>(),
         delete(
             "/v1/bootstrap/established",
-            "the server retracts its report that the cluster exists",
+            "withdraw the cluster id and voter list that this agent published",
             bootstrap::retract,
         )
         .response_body::<api::bootstrap::Bootstrap>(),
         post(
             "/v1/bootstrap/override",
-            "force a bootstrap with the given founders, overriding the agent's decision",
+            "force a bootstrap with the given initial cluster members, overriding the agent's decision",
             bootstrap::override_founders,
         )
         .request_body::<api::bootstrap::OverrideRequest>()
@@ -205,7 +206,7 @@ fn local_server_routes() -> Vec<Route> {
     vec![
         put(
             "/v1/server",
-            "the server reports its id and whether it has data; sent every 10 s as a heartbeat",
+            "tell the agent the local server's id and whether it has data; sent every 10 s as a heartbeat",
             local_server::put,
         )
         .query_params(&["launcher"])

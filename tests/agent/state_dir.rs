@@ -170,7 +170,8 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let conflict = |agent: &AgentProcess, other: &str| {
         let quorum = agent.get("/v1/quorum").json();
         let reason = format!(
-            "the agent at {other} has this node's id: a state directory was copied; stop one of the two agents and delete its state directory"
+            "the agent at {other} has this node's id: a state directory was copied; stop one of the two agents and \
+             move its state directory aside"
         );
         let so = quorum["status"] == "conflict" && quorum["reasons"][0] == reason;
         so.then_some(()).ok_or_else(|| quorum.to_string())

@@ -388,15 +388,16 @@ fn operator_can_override_and_reset() {
     let cluster = answers[0]["cluster_id"].as_str().unwrap();
     let refused = agents[0].post("/v1/bootstrap/override", &json!({"founders": [id(0)]}).to_string());
     let expected = format!(
-        "cluster {cluster} is established here: an override would create a second cluster (split brain); \
-         if its data is lost anyway, pass --i-will-lose-data"
+        "cluster {cluster} has already formed: an override would create a second cluster (split brain); if its data is \
+         lost anyway, pass --i-will-lose-data"
     );
     assert_eq!(refused.problem(), (409, expected));
     let refused = agents[0].post("/v1/bootstrap/reset", "{}");
-    let expected = format!("cluster {cluster} is established: forgetting it needs \"i_will_lose_data\":true");
+    let expected =
+        format!("cluster {cluster} has already formed: forgetting it needs \"i_will_lose_data\":true");
     assert_eq!(refused.problem(), (409, expected));
     let CliOutput { code, stderr: error, .. } = run(["bootstrap", "reset", &agents[0].http_flag(), "--yes"]);
-    assert!(code == 1 && error.contains("is established"), "{error}");
+    assert!(code == 1 && error.contains("has already formed"), "{error}");
 
     let old = agents[0].get("/v1/self").json()["id"].clone();
     let CliOutput { code, stdout: out, stderr: error } =
@@ -435,7 +436,7 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
     let CliOutput { code, stdout: out, stderr: error } =
         run(["bootstrap", "adopt", "--voter", &me, "--yes", &agents[0].http_flag()]);
     assert!(code == 0 && out.contains(&format!("cluster {cluster} is adopted")), "{out}{error}");
-    assert!(error.contains("replacing all earlier reports of its voters"), "{error}");
+    assert!(error.contains("replacing the voter list that the agents have now"), "{error}");
     agents.iter().for_each(|agent| counts(agent, 1));
     assert_eq!(agents[2].put("/v1/bootstrap/established", &voters(&[1, 2, 3], 95)).status(), 200);
     agents.iter().for_each(|agent| counts(agent, 1));
@@ -508,7 +509,7 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
     assert_eq!((answer.get("founders"), answer.get("voters")), (None, None));
     assert!(answer["reasons"][0]["message"].as_str().unwrap().contains("node-1, node-2, node-3"), "{answer}");
     let CliOutput { code: exit, stderr: error, .. } = run(["wait", "--for", "bootstrap", &fresh.http_flag()]);
-    assert!(exit == 1 && error.starts_with("conflict: cluster "), "{error}");
+    assert!(exit == 1 && error.starts_with("conflict: split brain: cluster "), "{error}");
     let kept = ours["cluster_id"].as_str().unwrap();
     let CliOutput { code: exit, stdout: out, stderr: error } =
         run(["bootstrap", "resolve", "--keep", kept, "--yes", &fresh.http_flag()]);

@@ -127,7 +127,7 @@ def test_reverted_agent_asks_its_server_to_report(new_cluster):
 
     revert_without_network(reverted)
     reverted.network(up=True)
-    eventually(lambda: "report it with PUT /v1/server" in str(decision(reverted)["reasons"]))
+    eventually(lambda: "its data status with PUT /v1/server" in str(decision(reverted)["reasons"]))
     attest(reverted, has_state=True, starts=20)
     wait_for("bootstrap", reverted)
 

@@ -206,7 +206,7 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
     writeln!(
         output.out,
-        "cluster {cluster_id} is established; the decision for the local server is {}",
+        "cluster {cluster_id} is recorded as formed; the bootstrap decision for the local server is {}",
         response.decision
     )?;
     for voter in response.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
@@ -232,8 +232,8 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     if let Some(id) = args.cluster {
         writeln!(
             output.err,
-            "This retires cluster {id}: no server will be directed to it any more, and its servers will wait until \
-             their data directories are emptied."
+            "This retires cluster {id}: no server will be directed to it any more, and its servers will wait until you \
+             move their data directories aside."
         )?;
     } else {
         let cluster =
@@ -241,8 +241,8 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         writeln!(
             output.err,
             "This agent knows {cluster}. It will discard that state and all its bootstrap votes, and start over as a \
-             new node with a new id. The server's data is not changed; a server that still has it reports \
-             its cluster again."
+             new node with a new id. The server's data is not changed; if the server still has data, the agent learns \
+             the cluster from it again."
         )?;
     }
     if !ask_confirmation(args.yes, output)? {
@@ -267,7 +267,8 @@ async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let response: Bootstrap = client.delete("/v1/bootstrap/established").await?;
     writeln!(
         output.out,
-        "this node's report that the cluster exists is retracted; the decision for the local server is {}",
+        "the cluster id and voter list that this node published are retracted; the bootstrap decision for the local \
+         server is {}",
         response.decision
     )?;
     Ok(Outcome::Done)
@@ -277,8 +278,8 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Cluster {} is kept, and all other clusters with the same name are retired: their servers will wait until \
-         their data directories are emptied, and then join it.",
+        "Cluster {} is kept, and all other clusters with the same name are retired: their servers will wait until you \
+         move their data directories aside, and then join it.",
         args.keep
     )?;
     if !ask_confirmation(args.yes, output)? {
@@ -316,7 +317,7 @@ async fn send_directive(
     let response: Bootstrap = client.post(path, request).await?;
     writeln!(
         output.out,
-        "{done}{}; the decision for the local server is {}",
+        "{done}{}; the bootstrap decision for the local server is {}",
         describe_directive_scope(client).await?,
         response.decision
     )?;

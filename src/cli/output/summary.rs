@@ -36,7 +36,8 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
         QuorumStatus::Lost => {
             let hosts: Vec<&str> = missing.iter().map(|missing| missing.name.as_str()).collect();
             let hosts = hosts.join(", ");
-            let has_agent = |missing: &UnavailableVoter| missing.status.is_some_and(|status| status.is_active());
+            let has_agent =
+                |missing: &UnavailableVoter| missing.status.is_some_and(|status| status.is_active());
             let remedy = if missing.iter().all(has_agent) {
                 format!("Start the server on {hosts}, or restart it if it is already running.")
             } else {
@@ -45,17 +46,16 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
             format!("NO QUORUM: {count}.{gone} {remedy}")
         }
         QuorumStatus::Forming if !missing.is_empty() => {
-            format!("The cluster is bootstrapped, and its servers are starting: {}.", quorum.reasons.join("; "))
+            format!(
+                "The cluster is bootstrapped, and its servers are starting: {}.",
+                quorum.reasons.join("; ")
+            )
         }
         QuorumStatus::Forming => {
             "There is no cluster yet, and no quorum: `chronik-agent bootstrap` shows what it is waiting for."
                 .to_owned()
         }
-        QuorumStatus::Conflict => {
-            "NO QUORUM: the agent cannot tell which cluster is the right one. `chronik-agent bootstrap` shows what to \
-             do."
-                .to_owned()
-        }
+        QuorumStatus::Conflict => format!("NO QUORUM: {}.", quorum.reasons.join("; ")),
     }
 }
 
@@ -99,13 +99,16 @@ pub(crate) fn bootstrap(response: &Bootstrap) -> String {
     let voters = response.voters.as_ref().map_or(0, Vec::len);
     let message = match response.decision {
         DecisionName::Wait => format!("The server must wait: {}.", response.why()),
-        DecisionName::Conflict => format!("Nothing is decided: {}.", response.why()),
+        DecisionName::Conflict => {
+            format!("The server must not start because of a conflict: {}.", response.why())
+        }
         DecisionName::Bootstrap => {
             let founders = response.founders.as_ref().map_or(0, Vec::len);
             let ordinal = response.me.and_then(|me| me.ordinal).unwrap_or_default();
             format!(
                 "Bootstrap cluster{cluster}: initialise this server as number {ordinal} of exactly these {founders} \
-                 founders, then report it with `chronik-agent bootstrap complete`."
+                 initial members, then tell the agent that the cluster has formed with `chronik-agent bootstrap \
+                 complete`."
             )
         }
         DecisionName::Resume => {
@@ -167,6 +170,9 @@ mod tests {
             message.ends_with(" Start the server on n2, or restart it if it is already running."),
             "{message}"
         );
+        let reasons = vec!["the agent at 10.0.0.2:7946 has this node's id".to_owned()];
+        let conflict = Quorum { status: QuorumStatus::Conflict, reasons, missing: vec![], ..lost };
+        assert_eq!(quorum(&conflict), "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id.");
         let back = Quorum { status: QuorumStatus::Quorate, voters_alive: 3, missing: vec![], ..lost };
         assert_eq!(quorum(&back), "There is a quorum: all 3 voters are alive, and 2 are needed.");
     }

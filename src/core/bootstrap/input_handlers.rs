@@ -296,7 +296,8 @@ impl Bootstrap {
         if has_expired {
             self.cancel_recovery(request, "the request has expired");
         } else {
-            tracing::info!(cluster = %request.cluster_id, "continuing the recovery that was requested before the restart");
+            tracing::info!(cluster = %request.cluster_id, "continuing the recovery from quorum loss that was requested \
+                 before the restart");
             let held_until = Some(now + self.inputs.config().timing.patience);
             self.inputs.set_recovery(Some(PendingRecovery { request, held_until }));
         }
@@ -325,7 +326,7 @@ impl Bootstrap {
         if is_superseded || !request.is_current(record) {
             self.inputs.set_recovery(None);
         } else if request.has_majority_returned(record) {
-            self.cancel_recovery(request, "another voter has reported a leader since the request");
+            self.cancel_recovery(request, "another voter has had a leader since the recovery was requested");
         } else {
             let held_until = held_until.filter(|until| now < *until);
             self.timers.wake_at(held_until);
@@ -338,9 +339,10 @@ impl Bootstrap {
         let is_held = self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some());
         if is_held && self.outcome.decision.group().is_some() {
             let reason = Reason::NotAdmitted {
-                why: "a recovery was requested before this agent restarted, and the majority may have returned since"
+                why: "recovery from quorum loss was requested before this agent restarted, and a majority of the \
+                     voters may have returned since"
                     .into(),
-                remedy: "nothing to do, the other agents are being consulted".into(),
+                remedy: "nothing to do, the other agents are being asked whether the cluster has a leader".into(),
             };
             self.outcome.decision = Decision::Wait { reasons: vec![reason] };
             self.outcome.warnings.clear();
@@ -352,7 +354,7 @@ impl Bootstrap {
         tracing::warn!(
             cluster = %request.cluster_id, cause, requested_at_index = request.reported_index,
             index = recovery::reported_index(self.paxos.record(), request.cluster_id),
-            "the recovery is cancelled, and the previous voters are kept"
+            "the recovery is cancelled, and the voters from before the quorum loss are kept"
         );
         self.inputs.set_recovery(None);
         self.paxos.update_report(|own| own.group = None);

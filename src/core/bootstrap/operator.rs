@@ -32,14 +32,14 @@ use override_reply::OverrideReply;
 pub enum OverrideRefused {
     /// A cluster is already running.
     #[error(
-        "cluster {0} is established here: an override would create a second cluster (split brain); if its data is \
-         lost anyway, pass --i-will-lose-data"
+        "cluster {0} has already formed: an override would create a second cluster (split brain); if its data is lost \
+         anyway, pass --i-will-lose-data"
     )]
     Established(ClusterId),
     /// The local server has been started or has data.
     #[error(
         "the local server has been started in cluster {0}, or holds data: an override would create a second cluster \
-         (split brain); empty its data directory, and pass --i-will-lose-data"
+         (split brain); move its data directory aside, and pass --i-will-lose-data"
     )]
     Begun(ClusterId),
     /// A named initial cluster member is unknown.
@@ -58,8 +58,8 @@ pub enum OverrideRefused {
     Doubted,
     /// The override names no server that is allowed to bootstrap a cluster.
     #[error(
-        "cannot override: no named server may bootstrap a cluster; name at least one founder that runs with --bootstrap-expect \
-         and without --join-only or --cluster-id"
+        "cannot override: no named server may bootstrap a cluster; name at least one server that runs with \
+         --bootstrap-expect and without --join-only or --cluster-id"
     )]
     Nobody,
     /// This agent's persistent state cannot be read, trusted or written.
@@ -103,7 +103,7 @@ pub enum DataLoss {
 
 /// The error for a `bootstrap reset` without `--i-will-lose-data` that would abandon a cluster that has already formed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cluster {0} is established: forgetting it needs --i-will-lose-data")]
+#[error("cluster {0} has already formed: forgetting it needs --i-will-lose-data")]
 pub struct ResetRefused(pub ClusterId);
 
 /// The local server's current state, which an initial cluster member checks before accepting an override.

@@ -100,8 +100,8 @@ impl fmt::Display for VoterRef {
 pub enum ReportRefused {
     /// The voter list belongs to a different cluster from this agent's.
     #[error(
-        "the server reports cluster {reported}, but this agent belongs to cluster {known}: report {known}, or give \
-         this server an empty data directory"
+        "the server claims to be in cluster {reported}, but this agent belongs to cluster {known}: use the cluster id \
+         {known}, or move this server's data directory aside"
     )]
     OtherCluster {
         /// The cluster that the server named.
@@ -111,19 +111,19 @@ pub enum ReportRefused {
     },
     /// No cluster is known, and the local server has not reported having data.
     #[error(
-        "no cluster is known here, and no server with data has reported its state: to adopt cluster {0}, report it \
-         again with \"adopt\":true"
+        "no cluster is known here, and the local server has not told this agent that it has data: to adopt cluster \
+         {0}, repeat the request with \"adopt\":true"
     )]
     Unknown(ClusterId),
     /// This agent is not trusted to publish the cluster's voter list, because its server is neither an initial member
     /// nor a voter.
     #[error(
-        "this agent's server is not a founder or voter of cluster {0}, so it cannot report the voters: send the \
-         report to one of the agents that `chronik-agent bootstrap` lists"
+        "this agent's server is neither an initial member nor a voter of cluster {0}, so it cannot set the voter list: \
+         send the list to one of the agents that `chronik-agent bootstrap` lists"
     )]
     NotNamed(ClusterId),
     /// The voter list refers to a member number that no initial cluster member or voter has.
-    #[error("the cluster has no founder or voter {0}: name it by id or endpoint")]
+    #[error("the cluster has no initial member or voter with number {0}: name it by id or endpoint")]
     NoSuchOrdinal(u16),
     /// Two references resolve to the same voter.
     #[error("voters {first} and {second} are the same server: name each voter once")]

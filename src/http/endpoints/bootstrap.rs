@@ -157,7 +157,7 @@ pub(crate) async fn reset(
         // Phrase the fix in terms of the JSON field rather than the CLI flag.
         Err(HandleError::Refused(ResetRefused(id))) => {
             let remedy = "forgetting it needs \"i_will_lose_data\":true";
-            Err(Problem::conflict(&format!("cluster {id} is established: {remedy}")))
+            Err(Problem::conflict(&format!("cluster {id} has already formed: {remedy}")))
         }
         Err(error) => Err(error.into()),
     }

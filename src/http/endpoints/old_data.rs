@@ -63,7 +63,11 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
         ([Reason::ServerBehind { known, .. }], Some(cluster)) => {
             (OldData::RolledBack { reached: driver.kind().facts().data.map(|_| *known) }, cluster)
         }
-        _ => return Err("the server is neither removed nor rolled back".to_owned()),
+        _ => {
+            return Err(
+                "the server was not removed from the cluster, and its data is not from a backup".to_owned()
+            );
+        }
     };
     let obstacles = [
         (config.encrypt_key_file.is_none(), "the agent has no --encrypt-key-file"),
@@ -73,7 +77,7 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
         (removal_record::is_in_effect(config), "the server was removed on request while it was running"),
         (
             api.handle.server_health.borrow().state != LocalServerState::Down,
-            "a server may still be running on it",
+            "a server may still be using that data",
         ),
     ];
     obstacles

@@ -112,7 +112,8 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
         ));
     }
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
-    let cluster = cluster.ok_or("no cluster is established here: see `chronik-agent bootstrap`")?;
+    let cluster =
+        cluster.ok_or("this agent knows no cluster that has formed: see `chronik-agent bootstrap`")?;
     if let Some(problem) = describe_unknown_state(api, seen) {
         return Err(format!("cannot tell whether the quorum is lost: {problem}"));
     }
@@ -131,8 +132,8 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
     };
     if let Some(other) = cluster.voters.iter().find(runs) {
         return Err(format!(
-            "the agent of {other} is alive and does not report its server as down: stop that server first, or it \
-             would keep running with the old membership"
+            "the agent of {other} is alive and its server may still be running: stop that server first, or it would \
+             keep running with the old membership"
         ));
     }
     if request.i_will_lose_data {
@@ -208,7 +209,8 @@ fn find_leader_agent(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String),
     leader.ok_or_else(|| {
         let server = &seen.server;
         let detail = describe_unknown_state(api, seen).unwrap_or_else(|| format!(
-            "{server} reports no leader that has an agent: start a majority of the voters, each with its agent"
+            "{server} knows no leader, or the leader has no agent: start a majority of the voters, each with its \
+             agent"
         ));
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     })

@@ -59,7 +59,7 @@ pub enum StateError {
     /// The file is corrupt, or is not one of the agent's state files.
     #[error(
         "{} is unreadable ({problem}); restoring an older copy would undo bootstrap votes: run `chronik-agent \
-         bootstrap reset`, or remove the whole directory, to start as a new node",
+         bootstrap reset`, or move the whole directory aside, to start as a new node",
         .path.display()
     )]
     Damaged {

@@ -30,7 +30,7 @@ impl StateDir {
         if let Err(error) = atomic_file::replace(&backup, &bytes, FILE_MODE) {
             return Err(StateError::Io {
                 path: backup,
-                action: "back up the record before migrating it",
+                action: "back up the state file before migrating it",
                 error,
             });
         }

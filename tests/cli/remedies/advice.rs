@@ -302,14 +302,14 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("too many key changes at once: try again", None),
         // The server's report.
         (
-            "report {known}, or give this server an",
+            "use the cluster id {known}, or move",
             Request(
                 r#"PUT /v1/bootstrap/established {"cluster_id":"ID"}"#,
                 r#"PUT /v1/bootstrap/established {"cluster_id":"CLUSTER"}"#,
             ),
         ),
         (
-            "has no founder or voter {0}: name it by id",
+            "has no initial member or voter with number {0}: name it by id",
             Request(
                 r#"PUT /v1/bootstrap/established {"cluster_id":"CLUSTER","voters":[{"ordinal":9}]}"#,
                 r#"PUT /v1/bootstrap/established {"cluster_id":"CLUSTER","voters":[{"id":"ME"}]}"#,
@@ -339,7 +339,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ),
         // Operator directives.
         ("run the same command on its own agent", Test("operator_can_override_and_reset")),
-        ("empty its data directory, and pass --i-will", Test("operator_can_override_and_reset")),
+        ("move its data directory aside, and pass --i-will", Test("operator_can_override_and_reset")),
         ("cannot be read, trusted or written: run the override", None),
         (
             "{0} is alive, so it cannot be declared gone",
@@ -370,11 +370,11 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("too many membership change requests are queued", None),
         ("{change}: {error}; retry in a moment", None),
         ("did not respond within {} s: retry", None),
-        ("reports no leader that has an agent: start", recovered()),
+        ("or the leader has no agent: start", recovered()),
         ("as a single-node cluster: use the server's", None),
         ("this agent is not ready: retry", None),
         ("this is the agent of {}: run the command on", recovered()),
-        ("does not report its server as down", recovered()),
+        ("and its server may still be running", recovered()),
         (
             "stop it before adopting cluster",
             Test("test_one_restored_server_does_not_displace_a_running_cluster"),

@@ -51,11 +51,11 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("line {0} is not a valid key: write", keys()),
         ("there is no key in it", keys()),
         ("no node runs at {}", Test("first_founder_lost_before_start_is_excluded")),
-        ("report it with `chronik-agent bootstrap complete`", Test("operator_can_override_and_reset")),
+        ("with `chronik-agent bootstrap complete`", Test("operator_can_override_and_reset")),
         ("no cluster is known here: bootstrap one first", words()),
         ("a UUID as `chronik-agent bootstrap` prints it", words()),
         ("unknown command `{0}`", Test("unknown_command_error_points_to_command_list")),
-        ("so it cannot report the voters", Test("operator_voter_list_supersedes_all_earlier_reports")),
+        ("so it cannot set the voter list", Test("operator_voter_list_supersedes_all_earlier_reports")),
         (
             "if that peer is gone or unrelated",
             Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
@@ -79,7 +79,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "the limit on stored overrides has been reached",
             Test("overrides_beyond_limit_are_refused_until_reset"),
         ),
-        ("no cluster is established here: see", recovered()),
+        ("knows no cluster that has formed: see", recovered()),
         ("is the leader, so quorum is not lost", recovered()),
         ("keep the most up-to-date server", recovered()),
         ("now, and stop it first if it is running", recovered()),
@@ -117,7 +117,6 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("compare the key ids in `chronik-agent info` on both", Informational),
         ("and give every agent --encrypt-key-file", Informational),
         ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Informational),
-        ("`chronik-agent bootstrap` shows what to do", Informational),
         ("the server does not respond: see", Informational),
         (
             "remove the setting; if the majority is lost",
@@ -135,7 +134,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "the system account must list the agent's user",
             Test("manually_started_nats_is_fixed_by_starting_with_exec"),
         ),
-        ("or report it with PUT /v1/server", Test("test_reverted_agent_asks_its_server_to_report")),
+        (
+            "or send its data status with PUT /v1/server",
+            Test("test_reverted_agent_asks_its_server_to_report"),
+        ),
         ("the key change did not finish within {} s: check with", Informational),
         (
             "run `chronik-agent voters replace {name}` on {host}",

@@ -401,8 +401,8 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     let waits = exec(&format!("echo 3 >> {wal}"));
     assert!(waits.code == 3 && waits.stderr.contains("it is from a backup"), "{waits:?}");
     let text = message(&agents[1], "server_state_old");
-    assert!(text.contains("empty its data directory"), "{text}");
-    fs::remove_dir_all(&data).unwrap();
+    assert!(text.contains("move its data directory aside"), "{text}");
+    fs::rename(&data, data.with_extension("old")).unwrap();
     run_suggested_command(&agents[1], &text, None);
     let at = agents[1].http_flag();
     poll_until(Duration::from_secs(30), || {
@@ -518,8 +518,8 @@ fn server_disagrees_ends_with_the_right_report() {
     let other = json!("11111111-2222-3333-4444-555555555555");
     let (status, problem) = report(&agents[1], &other, 9, &[1]);
     assert_eq!(status, 409);
-    assert!(problem["detail"].as_str().unwrap().contains("report "), "{problem}");
-    assert!(message(&agents[1], "server_disagrees").contains("correct what it reports"));
+    assert!(problem["detail"].as_str().unwrap().contains("use the cluster id "), "{problem}");
+    assert!(message(&agents[1], "server_disagrees").contains("correct the cluster id"));
     assert_eq!(report(&agents[1], &answer["cluster_id"], 1, &[1, 2, 3]).0, 200);
     assert_eq!(await_decision(&agents[1], "resume")["reasons"], json!([]));
     assert_eq!(
@@ -544,7 +544,10 @@ fn members_differ_ends_with_the_wrong_report() {
         message.contains("only in the server's list: node-1; only in the agent's list: none"),
         "{message}"
     );
-    assert!(message.ends_with("`chronik-agent bootstrap retract` on the node that made it"), "{message}");
+    assert!(
+        message.ends_with("`chronik-agent bootstrap retract` on the node that published it"),
+        "{message}"
+    );
     assert_eq!(run(["bootstrap", "retract", &other.http_flag()]).code, 0);
     let answer = wait_until(&asked, PEEK_DECISION_PATH, |answer| answer["reasons"] == json!([]));
     assert_eq!((&answer["config_index"], &answer["voters"].as_array().map(Vec::len)), (&json!(7), &Some(2)));
@@ -559,7 +562,7 @@ fn removed_voter_ends_with_an_empty_directory() {
     attest(removed, "s2", Some(cluster));
     let other = agents.iter().find(|agent| agent.http != removed.http).unwrap();
     assert_eq!(report(other, cluster, 5, &[1, 3]).0, 200);
-    assert!(message(removed, "removed_voter").contains("empty its data directory"));
+    assert!(message(removed, "removed_voter").contains("move its data directory aside"));
     attest(removed, "s2-new", None);
     await_decision(removed, "join");
 }
@@ -624,7 +627,7 @@ fn cluster_given_up_ends_with_an_empty_directory() {
     let of_both = message(&agents[6], "two_clusters");
     run_suggested_command(&agents[6], &of_both, Some(("ID", kept.as_str().unwrap())));
     let given_up = message(&agents[3], "cluster_given_up");
-    assert!(given_up.contains("empty its data directory and report that it has no data"), "{given_up}");
+    assert!(given_up.contains("move its data directory aside"), "{given_up}");
     attest(&agents[3], "new", None);
     assert_eq!(await_decision(&agents[3], "join")["cluster_id"], kept);
 }

@@ -69,8 +69,8 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         )?,
         Some(id) => writeln!(
             output.err,
-            "This registers the servers on {} as the voters of cluster {id}, replacing all earlier reports of its \
-             voters.",
+            "This registers the servers on {} as the voters of cluster {id}, replacing the voter list that the agents \
+             have now.",
             names.join(", ")
         )?,
     }
@@ -89,7 +89,7 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
     writeln!(
         output.out,
-        "cluster {cluster_id} is adopted; the decision for the local server is {}",
+        "cluster {cluster_id} is adopted; the bootstrap decision for the local server is {}",
         response.decision
     )?;
     Ok(Outcome::Done)

@@ -49,9 +49,9 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     let replaced = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
     writeln!(
         output.err,
-        "This bootstraps a new cluster{replaced}: its founders are {}. It takes effect once each of them has accepted \
-         it; a server that was started in another cluster stays in that cluster until its data directory \
-         is emptied.",
+        "This bootstraps a new cluster{replaced}: its initial members are {}. It takes effect once each of them has \
+         accepted it; a server that was started in another cluster stays in that cluster until you move its data \
+         directory aside.",
         founders.join(", ")
     )?;
     if !ask_confirmation(args.yes, output)? {
@@ -66,7 +66,7 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     print_missing_founders(&response, output)?;
     writeln!(
         output.err,
-        "Repeating the override also retires the clusters known to these founders, and bootstraps a new cluster{}.",
+        "Repeating the override also retires the clusters known to these servers, and bootstraps a new cluster{}.",
         describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
     if args.yes {
@@ -124,8 +124,8 @@ fn report_override_result(response: &OverrideResponse, output: &mut Output<'_>) 
     }
     writeln!(
         output.err,
-        "cluster {id} will be bootstrapped once these founders accept it too; until then, the others wait: check \
-         these founders, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
+        "cluster {id} will be bootstrapped once these initial members accept it too; until then, the others wait: \
+         check their agents, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
     )?;
     let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
     Ok(if is_refused { Outcome::Failed } else { Outcome::TimedOut })

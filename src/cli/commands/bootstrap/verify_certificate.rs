@@ -132,7 +132,7 @@ fn print_verification(
     if untrusted > 0 {
         writeln!(
             output.err,
-            "{untrusted} of the certificate's signers and founders are not among the ids that you gave"
+            "{untrusted} of the certificate's signers and initial cluster members are not among the ids that you gave"
         )?;
     }
     Ok(untrusted)

@@ -34,7 +34,7 @@ pub struct NamedFounders(BTreeSet<NodeId>);
 
 /// The error for a list of initial cluster members that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a list of founders must name at least one server and at most {MOST_FOUNDERS}")]
+#[error("a list of initial cluster members must name at least one server and at most {MOST_FOUNDERS}")]
 pub struct InvalidFounderCount;
 
 impl TryFrom<BTreeSet<NodeId>> for NamedFounders {
@@ -140,7 +140,10 @@ impl<C> Encode<C> for FounderExpectation {
 impl<'b, C> Decode<'b, C> for FounderExpectation {
     fn decode(d: &mut Decoder<'b>, context: &mut C) -> Result<Self, decode::Error> {
         if d.map()? != Some(1) {
-            return Err(decode::Error::message("bootstrap settings must be a count or a list of founders"));
+            return Err(decode::Error::message(
+                "bootstrap settings must be a count or a list of initial cluster \
+                 members",
+            ));
         }
         match d.u8()? {
             0 => Ok(Self::Count(d.decode_with(context)?)),

@@ -97,11 +97,11 @@ impl DecisionContext<'_> {
     ///
     /// The candidates are tried in this order, and only if their initial configuration is known:
     ///
-    /// 1. A cluster created by an operator override that this node has accepted. 2. A cluster that the local server
-    /// holds data of, was told to bootstrap, or has reported. 3. A running cluster that has this node as an initial
-    /// member.
+    /// 1. A cluster created by an operator override that this node has accepted.
+    /// 2. A cluster that the local server holds data of, was told to bootstrap, or says that it belongs to.
+    /// 3. A running cluster that has this node as an initial member.
     ///
-    /// If none matches, the result is the cluster that the local server has reported.
+    /// If none matches, the result is the cluster that the local server says that it belongs to.
     fn local_server_cluster(&self) -> Option<ClusterId> {
         let Self { saved, inputs, active } = self;
         let held = inputs.server().filter(|server| server.has_state).and_then(|server| server.cluster_id);

@@ -74,7 +74,7 @@ reasons! {
         /// Servers that expect another number.
         others: DisplayList<OtherExpect>,
     } = "expect_mismatch",
-        "{expect} founders are expected here, but {others}",
+        "this server expects {expect} initial cluster members, but {others}",
         "set the same --bootstrap-expect everywhere";
 
     /// This node has already voted for a set of initial cluster members, but `--bootstrap-expect` or `--founders` has
@@ -85,8 +85,8 @@ reasons! {
         /// Number of initial cluster members expected now.
         expect: usize,
     } = "expect_mismatch",
-        "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it \
-         now expects {expect} (or different founders)",
+        "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it now \
+         expects {expect} (or different servers)",
         "restore the earlier setting, or discard that configuration with `chronik-agent bootstrap reset`";
 
     /// An initial configuration names this server as an initial member, but this node did not accept it and its
@@ -95,10 +95,10 @@ reasons! {
         /// The cluster.
         cluster_id: ClusterId,
     } = "expect_mismatch",
-        "cluster {cluster_id} names this server as a founder, but this server has not accepted its configuration and expects \
-         different founders",
-        "set --bootstrap-expect or --founders here to match its other founders; if that cluster is not in use, run \
-         `chronik-agent bootstrap reset --cluster {cluster_id}`";
+        "cluster {cluster_id} lists this server as an initial member, but this server never agreed to that and expects \
+         different initial members",
+        "set --bootstrap-expect or --founders here to match that cluster's other initial members; if that cluster is \
+         not in use, run `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
     /// So many of the known servers cannot vote here that they could bootstrap a second cluster.
     TooManyServers {
@@ -119,7 +119,7 @@ reasons! {
         /// Servers whose setting differs from this node's.
         others: DisplayList<NodeName>,
     } = "expect_mismatch",
-        "some servers name the founders with --founders and others use --bootstrap-expect: the setting on \
+        "some servers name the initial members with --founders and others use --bootstrap-expect: the setting on \
          {others} differs from this server's",
         "set the same --founders everywhere, or the same --bootstrap-expect";
 
@@ -145,7 +145,7 @@ reasons! {
 
     /// A ballot is about to start.
     AboutToAgree = "agreeing",
-        "the servers are about to agree on the founders",
+        "the servers are about to agree on the cluster's initial members",
         "nothing to do";
 
     /// A ballot is under way, and every server that it asked has answered.
@@ -153,7 +153,7 @@ reasons! {
         /// Highest Paxos ballot that this node has promised.
         ballot: Ballot,
     } = "agreeing",
-        "the servers are agreeing on the founders in ballot {ballot}",
+        "the servers are agreeing on the cluster's initial members in Paxos ballot {ballot}",
         "nothing to do";
 
     /// This node's ballot is in progress, and some servers have not answered.
@@ -163,7 +163,7 @@ reasons! {
         /// Servers that have not answered.
         missing: DisplayList<NodeId>,
     } = "agreeing",
-        "the servers are agreeing on the founders in ballot {ballot}",
+        "the servers are agreeing on the cluster's initial members in Paxos ballot {ballot}",
         "if this persists, check {missing}, which have not answered";
 
     /// A peer advertises a cluster, and this node is still fetching its details.
@@ -215,8 +215,9 @@ reasons! {
     } = "server_state_lost",
         "the local server has no data, but a server was previously started with this agent in cluster {cluster_id}; \
          its data is lost or in another directory",
-        "start it with its data, or have the other voters replace it (if their agents have --server, run \
-         `chronik-agent voters replace` with its name); never initialise it again";
+        "start it with its data if that still exists, and never initialise it again; with a gossip key and --server on \
+         the agents, it rejoins automatically as a new member while a majority of the voters is up; otherwise have the \
+         other voters replace it (with --server, run `chronik-agent voters replace` with its name)";
 
     /// The local server has no data although it may have been started before, so it may have lost writes. It must not
     /// initialise again until all other initial cluster members are confirmed to have no data, because they could
@@ -226,7 +227,7 @@ reasons! {
         cluster_id: ClusterId,
         /// Initial cluster members whose servers are not confirmed to have no data.
         unseen: DisplayList<String>,
-        /// The initial members in the initial configuration.
+        /// The servers listed in the initial configuration.
         founders: Founders,
     } = "server_state_lost",
         "the local server has no data, but this agent previously told a server to initialise cluster {cluster_id}; \
@@ -239,30 +240,30 @@ reasons! {
     FounderMoved {
         /// Endpoints that have changed or been removed.
         endpoints: DisplayList<EndpointName>,
-        /// The initial members in the initial configuration.
+        /// The servers listed in the initial configuration.
         founders: Founders,
     } = "founder_moved",
-        "this server's addresses have changed since it was chosen as a founder: {endpoints}",
+        "this server's addresses have changed since it was chosen as an initial cluster member: {endpoints}",
         "advertise the previous addresses again, or agree on the current ones with `chronik-agent bootstrap override \
-         --founders {founders}`, as long as no founder's server has been started";
+         --founders {founders}`, as long as none of those servers has been started";
 
     /// Another initial cluster member is checking that no initial member has data, and the local server must not start
     /// meanwhile.
     OthersLook = "settling",
-        "another founder is checking that no server has data, and this server must not start meanwhile",
+        "another initial cluster member is checking that no server has data, and this server must not start meanwhile",
         "nothing to do";
 
     /// The local server has not reported whether it has data, so a lost disk would go undetected.
     ServerUnknown = "server_unknown",
-        "the server has not reported whether it holds data, so a lost disk would go undetected",
-        "start it through `chronik-agent exec --attest DIR`, or report its state with PUT /v1/server before \
-         requesting a decision";
+        "the server has not told its agent whether it holds data, so a lost disk would go undetected",
+        "start it through `chronik-agent exec --attest DIR`, which checks the data directory DIR, or send its data \
+         status with PUT /v1/server before requesting a bootstrap decision";
 
     /// The local server has data but has not reported which cluster it belongs to.
     ServerHoldsData = "server_holds_data",
-        "the server holds data but has not reported which cluster it belongs to",
-        "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise report the data's cluster_id \
-         with PUT /v1/server, or move the data away so that the server joins as a new member";
+        "the server holds data but has not told its agent which cluster the data belongs to",
+        "if the agents know no cluster, run `chronik-agent bootstrap adopt` on one of them; otherwise send the data's \
+         cluster_id with PUT /v1/server, or move the data aside so that the server joins as a new member";
 
     /// This agent knows of the cluster only because other nodes announced it, and none of those nodes is alive to
     /// confirm it.
@@ -272,7 +273,7 @@ reasons! {
         /// The nodes that announced that the cluster exists.
         by: DisplayList<String>,
     } = "claim_unconfirmed",
-        "{by} reported that cluster {cluster_id} exists, but none of these nodes is alive",
+        "{by} announced that cluster {cluster_id} exists, but none of these nodes is alive",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
          id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
@@ -285,7 +286,7 @@ reasons! {
     } = "server_disagrees",
         "the server belongs to cluster {server}, but this agent belongs to cluster {known}",
         "if all servers were restored from a snapshot, run `chronik-agent bootstrap adopt` on one of them; otherwise \
-         move this server's data aside, or correct what it reports";
+         move this server's data aside, or correct the cluster id that it sends to its agent";
 
     /// The server's data has a lower start counter than was recorded earlier, so it was restored from a backup.
     ServerStateOld {
@@ -296,9 +297,9 @@ reasons! {
     } = "server_state_old",
         "the server's data has start counter {shows}, but {known} was recorded earlier: it is from a backup, and \
          lacks the writes acknowledged since",
-        "empty its data directory, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have the \
-         other voters replace this server with the new one; if all servers were restored at once, delete \
-         .chronik-server-starts in each data directory";
+        "move its data directory aside, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have \
+         the other voters replace this server with the new one; if all servers were restored at once, keep their data \
+         and delete the counter file .chronik-server-starts in each data directory";
 
     /// The local server's data is older than was recorded earlier, so it was restored from a backup. Used when the
     /// agents manage the cluster's membership and can therefore replace this server.
@@ -310,9 +311,10 @@ reasons! {
     } = "server_state_old",
         "the server's data ends at log index or start counter {shows}, but had reached {known} before: it is from a \
          backup, and lacks the writes acknowledged since",
-        "empty its data directory, and have the other voters replace it (run `chronik-agent voters replace` with its \
-         name); if all servers were restored at once, recover from one of them with `chronik-agent voters recover`, \
-         or delete .chronik-server-starts in each data directory that has it";
+        "with a gossip key, `chronik-agent exec` moves the data aside and the server rejoins as a new member; if it \
+         does not, move the data directory aside yourself and run `chronik-agent voters replace` with the server's \
+         name; if all servers were restored at once, keep their data and recover from one of them with `chronik-agent \
+         voters recover`, or delete the counter file .chronik-server-starts in each data directory that has it";
 
     /// The local server has data but was removed from the voters.
     RemovedVoter {
@@ -320,7 +322,8 @@ reasons! {
         cluster_id: ClusterId,
     } = "removed_voter",
         "the server holds data of cluster {cluster_id} but was removed from its voters",
-        "empty its data directory, then it joins as a new member";
+        "with a gossip key and --server, `chronik-agent exec` moves the data aside and the server joins as a new \
+         member, unless it was removed while running; otherwise move its data directory aside yourself";
 
     /// A joining server must wait because a voter is gone and has not been replaced yet.
     VoterToReplace {
@@ -337,7 +340,8 @@ reasons! {
         voter: String,
     } = "voter_down",
         "voter {voter} is down, and no other server is promoted to voter meanwhile",
-        "start {voter}, or replace it with `chronik-agent voters replace {voter}`";
+        "start {voter}; with a gossip key, it is replaced automatically if it stays down and a caught-up learner can \
+         take its place; to replace it now, run `chronik-agent voters replace {voter}`";
 
     /// The cluster already has the configured number of voters.
     EnoughVoters {
@@ -364,7 +368,7 @@ reasons! {
     /// The local server is waiting to be added to the cluster, but has heard nothing from the leader's agent, which
     /// adds new members.
     NobodyAdmits = "not_admitted",
-        "the server is not among the members yet, and the leader's agent has not reported why",
+        "the server is not among the members yet, and the leader's agent has not said why",
         "start a majority of the voters, each with --server set on its agent; if their agents do not use --server, \
          admit this server with its own tool and start this agent without --server";
 
@@ -384,7 +388,7 @@ reasons! {
         by: String,
     } = "server_id_taken",
         "{by} is already the agent of server {server_id}",
-        "stop one of the two servers, or give this one an empty data directory: a copy of a server's data cannot be \
+        "stop one of the two servers, or move this one's data directory aside: a copy of a server's data cannot be \
          used as a second voter";
 
     /// Servers have reported different voter lists with the same version.
@@ -394,8 +398,9 @@ reasons! {
         /// The other of the two conflicting voter lists.
         other: DisplayList<Voter>,
     } = "voters_differ",
-        "servers report different voters for the same configuration version: {one}, and {other}",
-        "have one of them report the cluster's current voters";
+        "servers have different voter lists for the same configuration version: {one}, and {other}",
+        "send the cluster's current voter list from one of them, with `chronik-agent bootstrap complete` or PUT \
+         /v1/bootstrap/established";
 
     /// The local server's own voter list differs from the list that the agents use.
     MembersDiffer {
@@ -406,8 +411,8 @@ reasons! {
     } = "members_differ",
         "the server's own list of voters differs from the list that this agent uses (only in the server's list: \
          {server}; only in the agent's list: {counting})",
-        "if this persists, restart the server, which has missed a change; if the agent's list is wrong, withdraw that \
-         report with `chronik-agent bootstrap retract` on the node that made it";
+        "if this persists, restart the server, which has missed a change; if the agent's list is wrong, withdraw it \
+         with `chronik-agent bootstrap retract` on the node that published it";
 
     /// Operators have issued concurrent orders to keep or abandon a cluster that contradict each other.
     OperatorsDisagree {
@@ -423,7 +428,8 @@ reasons! {
         cluster_id: ClusterId,
     } = "cluster_given_up",
         "an operator has abandoned cluster {cluster_id}, which this server belongs to",
-        "empty its data directory and report that it has no data, then it joins the cluster that was kept";
+        "move its data directory aside and start it through `chronik-agent exec` (or tell the agent with PUT \
+         /v1/server that it has no data); it then joins the cluster that was kept";
 
     /// This node has accepted an operator override and is waiting for its other initial cluster members to accept it.
     OverridePending {
@@ -434,15 +440,15 @@ reasons! {
         /// Initial cluster members that have accepted the override.
         others: Founders,
     } = "override_pending",
-        "this server has accepted an operator's override to bootstrap cluster {cluster_id}, but other founders have \
-         not: {missing}",
-        "start those that have not answered, and fix what the others report; or continue with only those that have \
-         accepted, with `chronik-agent bootstrap override --founders {others}`, or cancel the override with \
-         `chronik-agent bootstrap reset --cluster {cluster_id}`";
+        "this server has accepted an operator's override to bootstrap cluster {cluster_id}, but other initial members \
+         of that cluster have not: {missing}",
+        "start those that have not answered, and fix the reasons that the others give for refusing; or continue with \
+         only those that have accepted, with `chronik-agent bootstrap override --founders {others}`, or cancel the \
+         override with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
     /// The local server's decision is withheld until it has been written to disk.
     Saving = "saving",
-        "the decision is being written to disk",
+        "the bootstrap decision is being written to disk",
         "nothing to do";
 
     /// Another process has or had a copy of this node's state file before bootstrap completed, so this node no longer
@@ -464,7 +470,7 @@ reasons! {
         addr: SocketAddr,
     } = "duplicate_id",
         "the agent at {addr} has this node's id",
-        "a state directory was copied; stop one of the two agents and delete its state directory";
+        "a state directory was copied; stop one of the two agents and move its state directory aside";
 
     /// Split brain: two clusters have the same name.
     TwoClusters {
@@ -477,9 +483,9 @@ reasons! {
         /// The nodes that bootstrapped the other cluster of the same name, or whose servers belong to it.
         behind_rival: DisplayList<String>,
     } = "two_clusters",
-        "cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",
-        "choose the cluster to keep with `chronik-agent bootstrap resolve --keep ID`; withdraw a wrong report with \
-         `chronik-agent bootstrap retract` on the node that made it";
+        "split brain: cluster {ours} ({behind_ours}) and cluster {rival} ({behind_rival}) have the same name",
+        "choose the cluster to keep with `chronik-agent bootstrap resolve --keep ID`; if a node announced one of these \
+         clusters by mistake, run `chronik-agent bootstrap retract` on that node";
 }
 
 impl fmt::Display for Reason {

@@ -159,9 +159,10 @@ impl RollbackGuard {
         if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
             return Some(Reason::NotAdmitted {
                 why:
-                    "this agent's state was rolled back, and the local server has not reported its data since"
+                    "this agent's state was rolled back, and the local server has not told it since whether it has \
+                     data"
                         .into(),
-                remedy: "start the server through `chronik-agent exec`, or report it with PUT /v1/server"
+                remedy: "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server"
                     .into(),
             });
         }

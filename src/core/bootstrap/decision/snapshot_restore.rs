@@ -20,8 +20,8 @@ fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
 pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> Option<Reason> {
     is_freshly_restored(cluster, inputs).then(|| Reason::NotAdmitted {
         why: "the server's data was restored from a snapshot, and lacks the writes acknowledged since".into(),
-        remedy: "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster still \
-                 runs, move this data aside and replace the server"
+        remedy: "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster \
+             still runs, move this data aside so that the server can rejoin as a new member"
             .into(),
     })
 }

@@ -42,7 +42,7 @@ impl fmt::Display for OverrideReply {
                 let clusters = DisplayList(clusters.iter().copied().collect());
                 write!(f, "knows cluster {clusters}, which this override does not replace")
             }
-            Self::Established(cluster) => write!(f, "knows that cluster {cluster} is already established"),
+            Self::Established(cluster) => write!(f, "knows that cluster {cluster} has already formed"),
             Self::Doubted => f.write_str("cannot vote until it is reset"),
             Self::Unsaid => f.write_str(
                 "does not accept operator commands from other agents without --encrypt-key-file: run the same command \
