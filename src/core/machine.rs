@@ -77,7 +77,7 @@ pub struct Machine {
     /// Nodes that operators have removed with `forget` and that gossip has already been asked to drop.
     forgotten: BTreeMap<NodeId, LastNodeGeneration>,
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
-    council: MembershipRpc,
+    rpc: MembershipRpc,
     /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
 }
@@ -120,7 +120,7 @@ impl Machine {
             quorum,
             founding,
             forgotten: BTreeMap::new(),
-            council: rpc,
+            rpc,
             events: VecDeque::new(),
         };
         machine.finish_input(now);
@@ -172,8 +172,8 @@ impl Machine {
             self.bootstrap.handle_timeout(now);
             self.refresh_tracker.mark_outdated();
         }
-        if self.council.poll_timeout().is_some_and(|due| due <= now) {
-            self.council.handle_timeout(now);
+        if self.rpc.poll_timeout().is_some_and(|due| due <= now) {
+            self.rpc.handle_timeout(now);
         }
     }
 
@@ -300,7 +300,7 @@ impl Machine {
 
     /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let others = [self.bootstrap.poll_timeout(), self.council.poll_timeout()];
+        let others = [self.bootstrap.poll_timeout(), self.rpc.poll_timeout()];
         others.into_iter().chain([self.gossip.poll_timeout()]).flatten().min()
     }
 
@@ -311,7 +311,7 @@ impl Machine {
             self.handle_gossip_event(event, now);
         }
         self.sync_membership();
-        while let Some((to, message)) = self.council.poll_talk() {
+        while let Some((to, message)) = self.rpc.poll_talk() {
             self.gossip.send_founding(to, message, now);
         }
         if self.gossip.take_protocol_news()
@@ -398,7 +398,7 @@ impl Machine {
 
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
         let known = (&self.gossip, &self.membership, &self.bootstrap);
-        match rpc_dispatch::handle_rpc_message(&mut self.council, known, (from, bytes), now) {
+        match rpc_dispatch::handle_rpc_message(&mut self.rpc, known, (from, bytes), now) {
             RpcDispatch::Here => {}
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
@@ -411,7 +411,7 @@ impl Machine {
     /// Returns the state machine for requests between agents, such as forwarding a membership change to the leader's
     /// agent.
     pub fn council(&mut self) -> &mut MembershipRpc {
-        &mut self.council
+        &mut self.rpc
     }
 
     /// Returns the current membership view.

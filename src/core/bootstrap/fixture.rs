@@ -68,10 +68,7 @@ pub(super) fn certify(initial_config: &InitialConfig) -> Certificate {
 
 /// Returns the active clusters in this replicated state, as server 0 sees them with a gossip key.
 pub(super) fn active_clusters_of(state: &ReplicatedState) -> ActiveClusters<'_> {
-    ActiveClusters::compute(
-        ReportAuthority { knowledge: state, me: id(0), scope: DirectiveScope::Everywhere },
-        None,
-    )
+    ActiveClusters::compute(ReportAuthority { state, me: id(0), scope: DirectiveScope::Everywhere }, None)
 }
 
 /// Returns the cluster name that all test servers use.

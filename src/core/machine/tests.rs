@@ -405,27 +405,27 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     machine.bootstrap.established(&report, now).unwrap();
     save(&mut machine, now);
     let take = |machine: &mut Machine, from, bytes: &[u8]| {
-        let Machine { council: rpc, gossip, membership, bootstrap, .. } = machine;
+        let Machine { rpc, gossip, membership, bootstrap, .. } = machine;
         assert_eq!(
             rpc_dispatch::handle_rpc_message(rpc, (gossip, membership, bootstrap), (from, bytes), now),
             RpcDispatch::Here
         );
     };
-    other.council.survey([id(0)].into(), &[id(0), id(1), id(2)].into(), now);
-    let (_, request) = other.council.poll_talk().unwrap();
+    other.rpc.survey([id(0)].into(), &[id(0), id(1), id(2)].into(), now);
+    let (_, request) = other.rpc.poll_talk().unwrap();
     take(&mut machine, id(1), &request);
-    let (_, response) = machine.council.poll_talk().unwrap();
+    let (_, response) = machine.rpc.poll_talk().unwrap();
     take(&mut other, id(0), &response);
-    let Some(membership_rpc::Event::Surveyed(_, reports)) = other.council.poll_event() else {
+    let Some(membership_rpc::Event::Surveyed(_, reports)) = other.rpc.poll_event() else {
         panic!("the survey did not finish")
     };
     let account = &reports[&id(0)];
     assert_eq!([0, 1, 2].map(|number| account.has_away(id(number))), [false, false, true]);
     assert_eq!(account.ways.iter().map(|way| way.to).collect::<Vec<_>>(), [id(1)]);
     for (from, is_accepted) in [(1, true), (2, false)] {
-        other.council.wish(id(0), membership_rpc::ChangeOperation::Remove, "c".to_owned(), None);
-        let (_, request) = other.council.poll_talk().unwrap();
+        other.rpc.wish(id(0), membership_rpc::ChangeOperation::Remove, "c".to_owned(), None);
+        let (_, request) = other.rpc.poll_talk().unwrap();
         take(&mut machine, id(from), &request);
-        assert_eq!(machine.council.poll_event().is_some(), is_accepted);
+        assert_eq!(machine.rpc.poll_event().is_some(), is_accepted);
     }
 }

@@ -22,15 +22,15 @@ use crate::{
 /// to the old ids that upgraded nodes have published.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FormerIds<'a> {
-    pub knowledge: &'a ReplicatedState,
+    pub state: &'a ReplicatedState,
     pub me: NodeId,
-    pub words: DirectiveScope,
+    pub scope: DirectiveScope,
 }
 
 impl<'a> FormerIds<'a> {
     /// Returns this node's former id and other migration details, if it was migrated.
     pub(crate) fn own(self) -> Option<MigrationOrigin> {
-        MigrationOrigin::of(self.knowledge.reports.get(&self.me)?)
+        MigrationOrigin::of(self.state.reports.get(&self.me)?)
     }
 
     /// Returns the id that a node had before it was upgraded to a key-based id. If `id` is already such an old id, it
@@ -39,20 +39,17 @@ impl<'a> FormerIds<'a> {
     /// Without gossip encryption any host can claim an old id, so the result is `None` once an operator has run
     /// `forget` on that old id.
     pub(crate) fn former(self, id: NodeId) -> Option<NodeId> {
-        let former = if id.is_legacy() {
-            id
-        } else {
-            MigrationOrigin::of(self.knowledge.reports.get(&id)?)?.former_id
-        };
+        let former =
+            if id.is_legacy() { id } else { MigrationOrigin::of(self.state.reports.get(&id)?)?.former_id };
         let is_withdrawn =
-            self.words == DirectiveScope::Here && id != self.me && self.knowledge.is_forgotten(former);
+            self.scope == DirectiveScope::Here && id != self.me && self.state.is_forgotten(former);
         (!is_withdrawn).then_some(former)
     }
 
     /// Returns the nodes that claim to have had the id `former` before their upgrade to key-based ids. There are
     /// several if a state directory was copied, or was restored and upgraded again.
     pub(crate) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
-        self.knowledge.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
+        self.state.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
     }
 
     /// Translates a node id from before the upgrade to key-based ids into that node's current id. `id` is returned
@@ -67,7 +64,7 @@ impl<'a> FormerIds<'a> {
             return self.me;
         }
         if claimants.len() > 1 {
-            claimants.retain(|id| !self.knowledge.is_gone(*id));
+            claimants.retain(|id| !self.state.is_gone(*id));
         }
         if let [only] = claimants[..] { only } else { id }
     }
@@ -104,7 +101,7 @@ impl<'a> FormerIds<'a> {
     /// ids translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
     /// effect even after the node that published it is gone.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
-        let ReplicatedState { reports, foundings: certified, .. } = self.knowledge;
+        let ReplicatedState { reports, foundings: certified, .. } = self.state;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);
         for report in reports.get(&self.me).into_iter().chain(reports.values()) {
             let id = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id);

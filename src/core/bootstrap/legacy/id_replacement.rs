@@ -118,7 +118,7 @@ pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
 }
 
 fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
-    let others = ids.knowledge.reports.iter().filter(|(reporter, _)| **reporter != ids.me);
+    let others = ids.state.reports.iter().filter(|(reporter, _)| **reporter != ids.me);
     let mut lists = others.filter_map(|(_, report)| report.group.as_ref());
     lists.any(|other| other.cluster_id == group.cluster_id && !other.voters.is_empty())
 }

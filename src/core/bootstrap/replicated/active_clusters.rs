@@ -109,7 +109,7 @@ impl<'a> ActiveClusters<'a> {
     /// override. `held` is the cluster that the local server belongs to. No override removes that one here; the caller
     /// passes `None` once this node has accepted its replacement.
     pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
-        let state = authority.knowledge;
+        let state = authority.state;
         let effects = DirectiveEffects::compute(&state.words);
         let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
         let complete = |certificate: &&Certificate| override_proposal::is_complete(state, certificate);
@@ -146,10 +146,10 @@ impl<'a> ActiveClusters<'a> {
     /// initial cluster members of abandoned or replaced clusters that have since been reset or removed with `forget`.
     /// Any other node could vote again and must still be counted.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
-        let certificates = self.authority.knowledge.foundings.values();
+        let certificates = self.authority.state.foundings.values();
         let over = certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
         over.flat_map(|certificate| certificate.ids())
-            .filter(|id| self.authority.knowledge.is_gone(*id))
+            .filter(|id| self.authority.state.is_gone(*id))
             .collect()
     }
 
@@ -218,7 +218,7 @@ impl<'a> ActiveClusters<'a> {
     /// cluster's voters, then this node. If there is still a tie and gossip is not encrypted, the server is omitted,
     /// because a claim could be forged.
     pub(crate) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
-        let ReportAuthority { knowledge: state, me, scope } = self.authority;
+        let ReportAuthority { state, me, scope } = self.authority;
         let initial_config = self.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
         let named = self.authority.authoritative_nodes(id, initial_config, is_alive).unwrap_or_default();
         let mut claimants: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
@@ -255,7 +255,7 @@ impl<'a> ActiveClusters<'a> {
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
     let named = authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
     let lists = named.iter().filter(|report| !report.group.voters.is_empty());
-    let is_gone = |id: NodeId| authority.knowledge.is_gone(authority.former_ids().successor(id));
+    let is_gone = |id: NodeId| authority.state.is_gone(authority.former_ids().successor(id));
     match lists.max_by_key(|report| (report.group.generation, report.group.index)) {
         Some(last) => last.group.voters.iter().all(|voter| voter.id.is_some_and(is_gone)),
         None => initial_config.ids().all(is_gone),
@@ -278,7 +278,7 @@ fn is_overridden(
         agreed.is_some() && !authority.select_voter_list(id, initial_config, &|_| true).established
     };
     let has_accepted =
-        |other: &InitialConfig, node| override_proposal::has_accepted(authority.knowledge, other, node);
+        |other: &InitialConfig, node| override_proposal::has_accepted(authority.state, other, node);
     let have_left = |other: &InitialConfig| {
         let left =
             initial_config.into_iter().flat_map(InitialConfig::ids).filter(|id| has_accepted(other, *id));
@@ -289,9 +289,9 @@ fn is_overridden(
     };
     let is_stronger = |other: &InitialConfig| {
         let is_other =
-            other.id() != id && counts(other) && override_proposal::is_complete(authority.knowledge, other);
+            other.id() != id && counts(other) && override_proposal::is_complete(authority.state, other);
         let operator = other.operator().filter(|_| is_other);
         operator.is_some_and(|operator| operator.overrides.contains(&id) || is_weaker())
     };
-    authority.knowledge.foundings.values().any(|other| is_stronger(other))
+    authority.state.foundings.values().any(|other| is_stronger(other))
 }

@@ -27,7 +27,7 @@ pub(crate) type IsAlive<'a> = &'a dyn Fn(NodeId) -> bool;
 /// current voter list from theirs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportAuthority<'a> {
-    pub(crate) knowledge: &'a ReplicatedState,
+    pub(crate) state: &'a ReplicatedState,
     /// This node's id.
     pub(crate) me: NodeId,
     /// The trust mode. `Here` means that there is no gossip key, so reports may come from untrusted peers.
@@ -55,13 +55,13 @@ pub(crate) struct VoterListSelection<'a> {
 
 impl<'a> ReportAuthority<'a> {
     pub(crate) fn former_ids(self) -> FormerIds<'a> {
-        FormerIds { knowledge: self.knowledge, me: self.me, words: self.scope }
+        FormerIds { state: self.state, me: self.me, scope: self.scope }
     }
 
     /// Returns a cluster's initial configuration, either from its certificate or as carried over from an old agent
     /// version that had no certificates.
     fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
-        match self.knowledge.foundings.get(&id) {
+        match self.state.foundings.get(&id) {
             Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
             None => self.former_ids().uncertified_configs().remove(&id).map(Cow::Owned),
         }
@@ -84,7 +84,7 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> Option<BTreeSet<NodeId>> {
         let lists = |reporter: &NodeId| {
-            let group = self.knowledge.reports.get(reporter).and_then(|report| report.group.as_ref());
+            let group = self.state.reports.get(reporter).and_then(|report| report.group.as_ref());
             group.filter(|group| group.cluster_id == id).into_iter().flat_map(|group| &group.voters)
         };
         let first: BTreeSet<NodeId> = match initial_config {
@@ -101,7 +101,7 @@ impl<'a> ReportAuthority<'a> {
             let listed: BTreeSet<NodeId> =
                 named.iter().flat_map(lists).filter_map(|voter| voter.id).collect();
             // Iterating over reporters bounds the work, however many former ids the lists contain.
-            let (ids, reporters) = (self.former_ids(), self.knowledge.reports.keys());
+            let (ids, reporters) = (self.former_ids(), self.state.reports.keys());
             let formers = reporters.filter_map(|id| ids.former(*id)).filter(|former| listed.contains(former));
             let voters = formers.map(|former| ids.successor(former)).chain(listed.iter().copied());
             let seats =
@@ -123,7 +123,7 @@ impl<'a> ReportAuthority<'a> {
         named: Option<BTreeSet<NodeId>>,
     ) -> impl Iterator<Item = (&'a NodeId, &'a Signed<Report>)> {
         let is_named = move |id: &NodeId| named.as_ref().is_none_or(|named| named.contains(id));
-        self.knowledge.reports.iter().filter(move |(reporter, _)| is_named(reporter))
+        self.state.reports.iter().filter(move |(reporter, _)| is_named(reporter))
     }
 
     /// Returns the voter lists that trusted nodes, such as the cluster's initial members and voters, have published for
@@ -155,7 +155,7 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> Vec<AuthoritativeReport<'a>> {
         let mut reports = self.authoritative_reports(id, initial_config, is_alive);
-        reports.retain(|report| !self.knowledge.is_gone(report.source.reporter));
+        reports.retain(|report| !self.state.is_gone(report.source.reporter));
         let newest = reports.iter().map(|report| report.group.generation.number).max();
         reports.retain(|report| Some(report.group.generation.number) == newest);
         reports
@@ -164,7 +164,7 @@ impl<'a> ReportAuthority<'a> {
     /// Returns the other agents that appear to run the same server as `node`. Either they report the same server id in
     /// this cluster, or they claim the same node id from before the upgrade to key-based ids.
     fn agents_of_same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
-        let reports = &self.knowledge.reports;
+        let reports = &self.state.reports;
         let holding =
             move |report: &Report| report.holds.clone().filter(|holding| holding.cluster_id == cluster_id);
         let held = reports.get(&node).and_then(|report| holding(report));

@@ -216,7 +216,7 @@ impl BootstrapRecord {
     /// Returns a view of the replicated state that decides which nodes are trusted to list a cluster's voters, and
     /// derives the current voter list from theirs.
     pub(crate) fn authority(&self) -> ReportAuthority<'_> {
-        ReportAuthority { knowledge: &self.knowledge, me: self.node_id(), scope: self.words }
+        ReportAuthority { state: &self.knowledge, me: self.node_id(), scope: self.words }
     }
 
     /// Computes the clusters that are active from this node's perspective.

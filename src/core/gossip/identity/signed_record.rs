@@ -27,7 +27,7 @@ pub struct Stamp {
 /// has a valid signature, so no node can forge another node's identity.
 #[derive(Debug, Clone)]
 pub struct Record {
-    life: GenerationProof,
+    generation: GenerationProof,
     bytes: Vec<u8>,
     metadata: Arc<Metadata>,
     agent_version: Option<Arc<str>>,
@@ -123,7 +123,7 @@ impl Record {
             UnverifiedProof { digest: Sha256::digest(bytes).into(), ..claimed },
         )?;
         let (metadata, agent_version) = decode_with_version(bytes)?;
-        Ok(Self { life: generation, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
+        Ok(Self { generation, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
     }
 
     /// Encodes and signs a node's own metadata record.
@@ -144,23 +144,23 @@ impl Record {
         let unsigned = UnverifiedProof { owner: key.id(), addr, stamp, instance, digest, seal };
         let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
         let generation = GenerationProof(UnverifiedProof { seal, ..unsigned });
-        Ok(Self { life: generation, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }
+        Ok(Self { generation, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }
             .into())
     }
 
     /// Returns the signed statement with which the node that owns this metadata proves its start timestamp and address.
     pub fn life(&self) -> &GenerationProof {
-        &self.life
+        &self.generation
     }
 
     /// Returns the node that the record describes.
     pub fn owner(&self) -> NodeId {
-        self.life.owner()
+        self.generation.owner()
     }
 
     /// Returns the metadata record's epoch (the agent's start timestamp) and version.
     pub fn stamp(&self) -> Stamp {
-        self.life.stamp()
+        self.generation.stamp()
     }
 
     /// Returns the decoded metadata.
