@@ -36,7 +36,9 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
             "No server cluster is configured; the agent provides discovery only.".to_owned()
         }
         Phase::Forming if voters.is_empty() => "No cluster has been bootstrapped yet.".to_owned(),
-        Phase::Forming => "The founders are agreed; waiting for their servers to start.".to_owned(),
+        Phase::Forming => {
+            "The cluster's initial members are agreed; waiting for their servers to start.".to_owned()
+        }
         Phase::Quorate if tolerated == 0 => format!("{count}. One more failure stops the cluster."),
         Phase::Quorate => format!("{count}. The cluster can tolerate {}.", plural(tolerated, "failure")),
         Phase::NoQuorum if snapshot.quorum.stale => format!("No quorum is visible from this host: {count}."),

@@ -97,8 +97,8 @@ impl Etcd {
                 }
                 // Only refusing would block all other changes, because address updates go first.
                 self.submit(REMOVE, &request(member, vec![])?).await?;
-                let problem = "removed the learner, because this etcd version cannot change its address without marking it \
-                               as a voter; empty its data directory to let it rejoin";
+                let problem = "removed the learner, because this etcd version cannot change its address without \
+                     marking it as a voter; move its data directory aside to let it rejoin";
                 tracing::warn!(member, address, problem, "cannot change the address of a learner");
                 Err(self.refusal(problem))
             }

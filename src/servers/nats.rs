@@ -60,7 +60,7 @@ const STEP_DOWN: &str = "$JS.API.META.LEADER.STEPDOWN";
 const MOVE: &str = "$JS.API.ACCOUNT.STREAM.MOVE";
 
 const DISABLED: &str = "JetStream is disabled, or the server was removed from its cluster; check its log. To rejoin a \
-                        removed server, stop it and empty its data directory";
+     removed server, stop it and move its data directory aside";
 const NO_LEADER: &str =
     "JetStream has no leader; start a majority of the servers, and check the server's log";
 const NOT_LISTED: &str = "the leader has not added this server yet; if this persists, check the server's log";

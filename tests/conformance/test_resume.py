@@ -129,13 +129,13 @@ def test_restored_snapshot_runs_after_one_adopt(new_cluster):
         eventually(lambda reason=reason: all(host.reasons() == [reason] for host in cluster.hosts))
         for host in cluster.hosts:
             status = host.run("chronik-agent status").text
-            assert "bootstrap adopt" in status and "empty" not in status, status
+            assert "bootstrap adopt" in status and "directory aside" not in status, status
         cluster.hosts[0].check("chronik-agent bootstrap adopt --yes")
         cluster.wait_for_voters()
         writer.verify()
         cluster.start_writer().verify()
     for host in cluster.hosts:
-        assert "empty its data directory" not in host.log("server") + host.log("agent")
+        assert "data directory aside" not in host.log("server") + host.log("agent")
 
 
 @pytest.mark.nightly

@@ -217,7 +217,8 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     writeln!(
         output.err,
         "The server of {} becomes the only member, with its current data; any writes that it has not received are \
-         lost. Every other server is marked as removed, and joins as a new member once its data directory is empty.",
+         lost. Every other server is marked as removed, and joins as a new member once its data is moved aside, which \
+         `exec` does if there is a gossip key.",
         args.keep
     )?;
     if !ask_confirmation(args.yes, output)? {

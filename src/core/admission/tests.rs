@@ -496,7 +496,9 @@ fn refusal_states_cause_and_fix() {
     );
     assert!(refused(|agent| agent.is_leaving = true).contains("d is leaving permanently"));
     assert!(refused(|agent| agent.is_proven = false).contains("has not proven"));
-    assert!(refused(|agent| agent.server = AgentServerState::Begun).contains("empty its data directory"));
+    assert!(
+        refused(|agent| agent.server = AgentServerState::Begun).contains("move its data directory aside")
+    );
     let mut learner = look(ETCD, 3, 0);
     add(&mut learner, 3, false, ObservedHealth::CaughtUp);
     assert!(

@@ -129,7 +129,7 @@ impl MembershipWaitReason {
             Self::EnoughVoters { voters, most: max } => format!("the cluster already has {voters} voters, and the target \
                 is {max}"),
             Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
-            Self::ServerUnknown => "the server has not reported whether it holds data".to_owned(),
+            Self::ServerUnknown => "the server has not told its agent whether it holds data".to_owned(),
             Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
             Self::NotProven => "its agent has not proven that it has the gossip key".to_owned(),
             Self::QuorumLost { up, voters } => {
@@ -182,10 +182,11 @@ impl MembershipWaitReason {
                 format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
             }
             Self::EnoughVoters { .. } => "nothing to do; --voters sets the target number of voters".to_owned(),
-            Self::RemovedVoter => "empty its data directory, then it joins as a new member".to_owned(),
+            Self::RemovedVoter => "move its data directory aside, unless `exec` does so automatically; it then joins \
+                 as a new member".to_owned(),
             Self::ServerUnknown => {
-                "start it through `chronik-agent exec`, or report its state with PUT /v1/server before requesting a \
-                 decision"
+                "start it through `chronik-agent exec`, or send its data status with PUT /v1/server before requesting \
+                 a bootstrap decision"
                     .to_owned()
             }
             Self::NoGroupKey => {

@@ -86,7 +86,7 @@ fn check_identity(context: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> 
     match entries.map(|entry| entry.path()).find(|dir| dir.join("msg_stores").is_dir()) {
         Some(other) => Err(config_error(
             format!("{name}, but the data in {} belongs to another node name", other.display()),
-            &format!("{fix}, or empty the data directory if that data is not needed"),
+            &format!("{fix}, or move the data directory aside if that data is not needed"),
         )),
         None => Ok(()),
     }

@@ -96,7 +96,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             added(),
         ),
         ("the name is too long for a node name", added()),
-        ("start it through `chronik-agent exec`, or report its state", added()),
+        (
+            "start it through `chronik-agent exec`, or send its data status with PUT /v1/server before",
+            added(),
+        ),
         ("or remove it with `chronik-agent voters remove {member}`", judged()),
         ("no agent {0} is known here", judged()),
         ("is not in the cluster's member list: see", judged()),
