@@ -103,7 +103,7 @@ def test_recovery_is_cancelled_when_the_majority_returns(new_cluster, kind):
     assert "the recovery is cancelled" in survivor.log("agent")
 
 
-def restore(cluster, hosts):
+def restore(cluster, hosts, token="etcd-cluster"):
     """Replaces the data of `hosts` with a snapshot of the running cluster, and starts them through `exec`."""
     snapshot = cluster.dir / "snapshot"
     cluster.kind.etcdctl(hosts[0], f"snapshot save {snapshot}")
@@ -114,7 +114,7 @@ def restore(cluster, hosts):
         shutil.rmtree(host.path(cluster.kind.data_dir))
         host.check(
             f"$(command -v etcdutl || command -v etcdctl) snapshot restore {snapshot} --name {host.name} "
-            f"--data-dir {cluster.kind.data_dir} --initial-cluster {peers} "
+            f"--data-dir {cluster.kind.data_dir} --initial-cluster {peers} --initial-cluster-token {token} "
             f"--initial-advertise-peer-urls http://{host.ip}:2380"
         )
         host.start()

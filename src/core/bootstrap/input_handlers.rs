@@ -15,6 +15,7 @@ use super::{
         instruction::Decision,
         reason::Reason,
         recovery::{self, PendingRecovery, RecoveryRequest},
+        snapshot_restore,
     },
     incompatible_peers::ProtocolCheckResults,
     legacy::id_replacement,
@@ -98,7 +99,20 @@ impl Bootstrap {
         }
         let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
         self.inputs.set_server(report);
+        self.end_restore_confirmation();
         self.finish_input(now);
+    }
+
+    /// Ends an operator's confirmation of restored data if the local server has just reported that it runs.
+    fn end_restore_confirmation(&mut self) {
+        let Some(cluster) = &self.outcome.cluster else { return };
+        let record = self.paxos.record();
+        if let Some(group) = snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
+            && !self.rollback_guard.is_waiting(cluster, record, &self.inputs)
+        {
+            self.paxos.update_report(|own| own.group = Some(group));
+            self.broadcast_state();
+        }
     }
 
     /// Records the local server's id and whether it has data, like [`Self::server_attests`].
@@ -134,7 +148,11 @@ impl Bootstrap {
         if let Some(known) = self.cluster().map(|cluster| cluster.id).filter(|id| is_restored && *id != kept)
         {
             report.resolve(&Cluster::reported(kept), &self.inputs.known_nodes())?;
-            self.paxos.issue_directive(DirectiveAction::Keep { kept, given_up: [known].into() }, by);
+            // This directive overrules earlier ones, so it must repeat what they gave up.
+            let earlier = self.paxos.record().active_clusters().directives;
+            let ended = earlier.retired_clusters.difference(&earlier.disputed_clusters).copied();
+            let given_up = ended.chain([known]).filter(|id| *id != kept).collect();
+            self.paxos.issue_directive(DirectiveAction::Keep { kept, given_up }, by);
         }
         self.established(report, now)
     }

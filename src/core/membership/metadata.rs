@@ -51,6 +51,13 @@ pub struct BootstrapSummary {
     pub has_voted: bool,
 }
 
+impl BootstrapSummary {
+    /// Returns true if the node's server is up, and the node does not belong to the cluster `id`.
+    pub fn runs_server_outside(&self, id: ClusterId) -> bool {
+        self.server_up == Some(true) && self.cluster_id != Some(id)
+    }
+}
+
 impl Default for BootstrapSummary {
     /// Returns the bootstrap summary assumed for a node that has not published one. It says that the node has voted on
     /// the initial cluster, because overlooking a vote would be unsafe.

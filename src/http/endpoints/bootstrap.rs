@@ -61,13 +61,16 @@ pub(crate) async fn established(
     Ok(current_decision_response(&api))
 }
 
-/// Refuses to adopt another cluster in place of the known one while a voter of the known one is running.
+/// Refuses to adopt another cluster in place of the known one while a voter of the known one is running. A voter that
+/// has already adopted that cluster does not count: without a gossip key, the hosts adopt it one after another.
 fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<(), Problem> {
     let replaced =
         snapshot.founding.cluster.as_ref().filter(|known| report.adopt && known.id != report.cluster_id);
     let Some(known) = replaced else { return Ok(()) };
     let mut others = snapshot.membership.active().filter(|member| member.id != snapshot.about.id);
-    match others.find(|member| known.has_voter(member.id) && member.founding.server_up == Some(true)) {
+    match others
+        .find(|member| known.has_voter(member.id) && member.founding.runs_server_outside(report.cluster_id))
+    {
         Some(running) => Err(Problem::conflict(&format!(
             "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
             running.name, known.id, report.cluster_id

@@ -44,7 +44,15 @@ pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let is_comparable = || {
         let published = record.published_ids(&active);
         let are_all_derived = !published.is_empty() && published.iter().all(|(derived, id)| derived == id);
+        // Without a gossip key, only this agent's own history can be trusted to show that.
+        let has_run_as_derived = record.notes.as_ref().is_some_and(|history| {
+            let last = history.last_start.as_ref();
+            let id = last
+                .and_then(|last| ClusterId::of_server_data(&inputs.config().cluster_name, &last.server_id));
+            id == Some(history.cluster_id) && active.clusters.contains_key(&history.cluster_id)
+        });
         active.clusters.contains_key(&derived)
+            || has_run_as_derived
             || record.words == DirectiveScope::Everywhere && are_all_derived
     };
     match original {

@@ -4,7 +4,11 @@
 //! so the servers wait until an operator confirms it with `bootstrap adopt`.
 
 use super::{data_identity, inputs::DecisionInputs, reason::Reason};
-use crate::bootstrap::{cluster::Cluster, storage::record::BootstrapRecord};
+use crate::bootstrap::{
+    cluster::Cluster,
+    replicated::signed_server_report::{GroupReport, ListIndex, VoterListGeneration},
+    storage::record::BootstrapRecord,
+};
 
 /// Returns true if the local server's log has only the entries that a restore writes, one for each member. A member
 /// that has ever had a leader has more.
@@ -29,16 +33,41 @@ pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> 
 /// Returns true if the local server's data is freshly restored, and an operator has named it as a voter since it last
 /// ran.
 pub(crate) fn is_confirmed(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
-    let own =
-        record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == cluster.id);
-    let is_named_anew = || {
-        let current =
-            record.active_clusters().generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id));
-        // A running etcd always supplies an index, so an own list without one is the operator's.
-        current.is_some_and(|current| {
-            current.number > 0
-                && own.is_some_and(|own| own.generation.number < current.number || !own.index.is_given)
-        })
-    };
-    is_freshly_restored(cluster, inputs) && is_named_anew()
+    is_freshly_restored(cluster, inputs) && open_confirmation(cluster, record, inputs).is_some()
+}
+
+/// Returns the voter list that this agent must publish so that an operator's confirmation does not also cover a later
+/// restore. Call this only when the local server has just reported.
+///
+/// A driver reports the voters again only if they differ from the operator's list. If they do not, the heartbeat of a
+/// server that has had a leader stands in for that report.
+pub(crate) fn report_ending_confirmation(
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<GroupReport> {
+    let index = inputs.server().filter(|server| !server.once)?.starts?;
+    let has_run = data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
+    if !has_run || inputs.recovery().is_some() || inputs.fault().is_some() {
+        return None;
+    }
+    let (own, generation) = open_confirmation(cluster, record, inputs)?;
+    let index = ListIndex { is_given: true, value: index };
+    let report = GroupReport { voters: cluster.voters.clone(), generation, index, ..own.clone() };
+    report.has_same_voters(own).then_some(report)
+}
+
+/// Returns this agent's voter list and the generation of the operator's, if the operator has named the local server as
+/// a voter since it last ran.
+fn open_confirmation<'a>(
+    cluster: &Cluster,
+    record: &'a BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<(&'a GroupReport, VoterListGeneration)> {
+    let own = record.own_report()?.group.as_ref().filter(|own| own.cluster_id == cluster.id)?;
+    let current =
+        record.active_clusters().generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;
+    // A running etcd always supplies an index, so an own list without one is the operator's.
+    let is_open = current.number > 0 && (own.generation.number < current.number || !own.index.is_given);
+    is_open.then_some((own, current))
 }
