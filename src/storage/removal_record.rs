@@ -46,3 +46,31 @@ pub(crate) fn clear(config: &Config) {
         tracing::debug!(%error, "cannot delete the record of the local server's removal");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::config::{ConfigBuilder, Host};
+
+    #[test]
+    fn released_record_keeps_server_out_until_voters_is_raised() {
+        let fixtures =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/d1215ab");
+        for (case, voters, stays_out) in [
+            ("removed", None, true),
+            ("removed", Some(5), true),
+            ("removed-with-voters", None, true),
+            ("removed-with-voters", Some(3), true),
+            ("removed-with-voters", Some(5), false),
+        ] {
+            let settings = ConfigBuilder { state_dir: Some(fixtures.join(case)), ..ConfigBuilder::default() };
+            let mut config =
+                Config::new(settings, &Host { name: "box".to_owned(), ..Host::default() }).unwrap();
+            config.draft.voters = voters.map(|count: u16| count.try_into().unwrap());
+            assert!(exists(&config), "{case}");
+            assert_eq!(is_in_effect(&config), stays_out, "{case} with --voters {voters:?}");
+        }
+    }
+}

@@ -83,4 +83,29 @@ mod tests {
         assert_eq!(load(&dir, at(150)), None);
         fs::remove_dir_all(path).unwrap();
     }
+
+    #[test]
+    fn released_request_loads_and_is_written_back_unchanged() {
+        let fixture = "/tests/golden/state/auxiliary-files/d1215ab/recovering/recovery.json";
+        let released = fs::read(env!("CARGO_MANIFEST_DIR").to_owned() + fixture).unwrap();
+        let path =
+            std::env::temp_dir().join(format!("chronik-agent-released-recovery-{}", std::process::id()));
+        let dir = StateDir::open(&path).unwrap();
+        fs::write(path.join("recovery.json"), &released).unwrap();
+        let request = json!({
+            "node_id": "37425e7e-8a38-8f1e-bca6-e9c7fb67fdb0",
+            "cluster_id": "9fc1c6f9-f167-f14e-5874-80de15122b52",
+            "generation": 1,
+            "report_number": 7,
+            "reported_index": 9,
+        });
+        let request: RecoveryRequest = serde_json::from_value(request).unwrap();
+        let requested_at = SystemTime::UNIX_EPOCH + Duration::new(1_798_252_374, 847_771_307);
+        assert_eq!(load(&dir, requested_at), Some((request, false)));
+        assert_eq!(load(&dir, requested_at + 2 * LIFETIME), Some((request, true)));
+        store(&dir, None, requested_at).unwrap();
+        store(&dir, Some(request), requested_at).unwrap();
+        assert_eq!(fs::read(path.join("recovery.json")).unwrap(), released);
+        fs::remove_dir_all(path).unwrap();
+    }
 }

@@ -100,6 +100,20 @@ fn move_that_is_interrupted_at_any_step_is_completed() {
     }
 }
 
+/// The journal has absolute paths, so the test puts its own directory in place of `/var/lib`.
+#[test]
+fn move_that_a_release_began_is_completed() {
+    let fixture = "/tests/golden/state/auxiliary-files/d1215ab/moving/moving.json";
+    let released = fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + fixture).unwrap();
+    let disk = Disk::new("released", &["etcd/member/db", "fast/wal/0.wal"]);
+    let copies = ["etcd", "fast"].map(|dir| format!("{dir}/.chronik-old-data/2026-12-26T02:32:50Z"));
+    copies.iter().for_each(|copy| fs::create_dir_all(disk.0.join(copy)).unwrap());
+    let journal = released.replace("/var/lib", disk.0.to_str().unwrap());
+    fs::write(disk.0.join("etcd/.chronik-old-data/moving.json"), journal).unwrap();
+    assert!(finish_move(&disk.0.join("etcd")).unwrap());
+    assert_eq!(disk.files(), [format!("{}/member/db", copies[0]), format!("{}/wal/0.wal", copies[1])]);
+}
+
 #[test]
 fn interrupted_move_is_not_completed_while_log_volume_is_missing() {
     let disk = Disk::new("missing", &["data/member/db", "fast/wal/0.wal"]);
