@@ -118,12 +118,28 @@ impl NemesisRun<'_> {
             .collect()
     }
 
+    /// Checks that the agents are right to wait. With K node ids and N founders, a ballot needs max(N, K - N + 1) votes,
+    /// or all K to complete an interrupted ballot.
     fn check_not_bootstrapped(&self, status: &[&PolledStatus]) -> Vec<String> {
-        if self.record().ids().len() < 2 * self.schedule.expect {
+        let (ids, founders) = (self.record().ids().len(), self.schedule.expect);
+        if ids < 2 * founders {
             return vec!["no cluster was bootstrapped".to_owned()];
         }
-        let is_waiting =
-            |status: &&PolledStatus| status.decision == "wait" && status.has_reason("too_many_servers");
+        let has_quorum = status.len() > ids - founders;
+        if has_quorum {
+            // Only an agent that has accepted a configuration has a limit as low as 2N - 1 here.
+            let limit = format!("among more than {}:", 2 * founders - 1);
+            let mut reasons = status.iter().flat_map(|status| &status.reasons);
+            if !reasons.any(|(code, message)| code == "too_many_servers" && message.contains(&limit)) {
+                return vec![format!(
+                    "no cluster was bootstrapped, though {} of {ids} node ids can vote",
+                    status.len()
+                )];
+            }
+        }
+        let is_waiting = |status: &&PolledStatus| {
+            status.decision == "wait" && (has_quorum || status.has_reason("too_many_servers"))
+        };
         let host = status.iter().position(|status| !is_waiting(status));
         host.map(|host| format!("host {host}: expected wait, too_many_servers")).into_iter().collect()
     }
