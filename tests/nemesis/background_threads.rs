@@ -3,6 +3,7 @@
 use std::{
     sync::mpsc::{self, Sender, SyncSender},
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use crate::{
@@ -12,6 +13,20 @@ use crate::{
     writes::{self, AcknowledgedWrite},
 };
 
+/// The intervals at which each agent is polled and each server is written to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    poll: Duration,
+    write: Duration,
+}
+
+impl Pace {
+    pub(crate) const FAST: Self =
+        Self { poll: Duration::from_millis(150), write: Duration::from_millis(100) };
+    /// For runs that mostly wait for timers, so that many can share a core.
+    pub(crate) const SLOW: Self = Self { poll: Duration::from_secs(2), write: Duration::from_secs(1) };
+}
+
 /// Threads that poll and write until they are told to stop.
 pub(crate) struct BackgroundThreads {
     pollers: Vec<(Sender<()>, JoinHandle<()>)>,
@@ -19,16 +34,16 @@ pub(crate) struct BackgroundThreads {
 }
 
 impl BackgroundThreads {
-    pub(crate) fn start(run: &NemesisRun<'_>, events: &SyncSender<HistoryEvent>) -> Self {
+    pub(crate) fn start(run: &NemesisRun<'_>, events: &SyncSender<HistoryEvent>, pace: Pace) -> Self {
         let begin = run.begin;
         let watch = |node: &NemesisHost| {
             let ((stop, stopped), events) = (mpsc::channel(), events.clone());
             let (host, socket) = (node.host, node.socket());
-            (stop, thread::spawn(move || watch(host, &socket, begin, &stopped, &events)))
+            (stop, thread::spawn(move || watch(host, &socket, begin, pace.poll, &stopped, &events)))
         };
         let write = |node: &NemesisHost| {
             let ((stop, stopped), host) = (mpsc::channel(), node.host);
-            (stop, thread::spawn(move || writes::write(host, begin, &stopped)))
+            (stop, thread::spawn(move || writes::write(host, begin, pace.write, &stopped)))
         };
         Self {
             pollers: run.nodes.iter().map(watch).collect(),

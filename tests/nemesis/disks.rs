@@ -13,6 +13,8 @@ use crate::{fault_schedule::FaultTarget, history::StartCounter};
 const AGENT_SIZE: &str = "4m";
 /// Size of a server's disk: etcd preallocates 128 MB for its log.
 const SERVER_SIZE: &str = "220m";
+/// Size of a server's disk with room to move old data aside several times.
+const ROOMY_SERVER_SIZE: &str = "1g";
 
 /// Name of the marker file in a state directory that was copied from another host.
 const COPY_MARKER: &str = "copy-of-another";
@@ -52,8 +54,9 @@ pub(crate) enum DiskFaultKind {
 }
 
 impl HostDisks {
-    pub(crate) fn mount(root: &Path) -> Self {
-        for (name, size) in [("agent", AGENT_SIZE), ("server", SERVER_SIZE)] {
+    pub(crate) fn mount(root: &Path, keeps_old_data: bool) -> Self {
+        let server_size = if keeps_old_data { ROOMY_SERVER_SIZE } else { SERVER_SIZE };
+        for (name, size) in [("agent", AGENT_SIZE), ("server", server_size)] {
             let dir = root.join(name);
             fs::create_dir_all(&dir).unwrap();
             let mut mount = Command::new("mount");

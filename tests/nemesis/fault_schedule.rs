@@ -20,12 +20,22 @@ pub(crate) struct FaultSchedule {
     pub(crate) expect: usize,
     /// True if the agents share a gossip encryption key.
     pub(crate) keyed: bool,
-    /// True if the agents have drivers, and change the membership themselves.
-    pub(crate) has_drivers: bool,
+    pub(crate) mode: AgentMode,
     /// Millisecond at which each host starts.
     pub(crate) starts: Vec<u64>,
     /// The faults, sorted by start time.
     pub(crate) steps: Vec<ScheduledFault>,
+}
+
+/// How the agents manage the membership of etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AgentMode {
+    /// They only bootstrap the cluster.
+    NoDriver,
+    /// They have a driver, fast timers and a short `--replace-failed`, and an operator helps them.
+    Assisted,
+    /// They have a driver, `--voters` and default timers, and there is no operator.
+    Unattended,
 }
 
 /// A fault and its time.
@@ -130,7 +140,12 @@ impl FaultSchedule {
             steps.push(ScheduledFault { at_ms, for_ms: 0, fault: NemesisFault::Report { host } });
         }
         steps.sort_by_key(|step| step.at_ms);
-        Self { seed, hosts, expect, keyed, has_drivers: false, starts, steps }
+        Self { seed, hosts, expect, keyed, mode: AgentMode::NoDriver, starts, steps }
+    }
+
+    /// True if the agents change the membership themselves.
+    pub(crate) fn has_drivers(&self) -> bool {
+        self.mode != AgentMode::NoDriver
     }
 
     /// True if this host's server is ever stopped, or its disk filled.

@@ -12,9 +12,6 @@ use serde_json::Value;
 
 use crate::{http::request_agent, support::wait::now};
 
-/// Interval between polls of one agent.
-const POLL_INTERVAL: Duration = Duration::from_millis(150);
-
 /// Something that was seen or done, and when.
 #[derive(Debug, Clone)]
 pub(crate) struct HistoryEvent {
@@ -178,12 +175,13 @@ pub(crate) fn watch(
     host: usize,
     socket: &Path,
     begin: Instant,
+    interval: Duration,
     stop: &Receiver<()>,
     events: &SyncSender<HistoryEvent>,
 ) {
     // Report even an initial lack of response: the agent's last recorded response may be from before it exited.
     let mut last = None;
-    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let what = poll_agent(socket)
             .map_or(HistoryEventKind::Unresponsive, |status| HistoryEventKind::Status(Box::new(status)));
         if last.as_ref() != Some(&what) {

@@ -13,12 +13,12 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     disks::HostDisks,
-    fault_schedule::{AlternateFlags, FaultSchedule, FaultTarget},
+    fault_schedule::{AgentMode, AlternateFlags, FaultSchedule, FaultTarget},
     history::{HistoryEventKind, ServerStartRecord},
     network::{BridgeNetwork, addr},
+    support::environment,
 };
 
-pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_chronik-agent");
 /// Pause before a process that ended is started again.
 const RESTART_DELAY_MS: u64 = 1_000;
 /// Timeout for a graceful shutdown: three times what the agent promises, to allow for a busy machine.
@@ -64,25 +64,30 @@ impl NemesisHost {
         let root = place.join(format!("h{host}"));
         fs::create_dir_all(&root).unwrap();
         // Hosts that join later are not seeds, or too many servers would count towards bootstrap.
-        let seeds = if program.has_drivers { program.expect } else { program.hosts };
+        let seeds = if program.has_drivers() { program.expect } else { program.hosts };
         let seeds: Vec<String> = (0..seeds).map(|other| addr(other).to_string()).collect();
         let mut flags = vec![
             format!("--node-name=h{host}"),
             format!("--bind={}", addr(host)),
             format!("--http=unix:{}", root.join("agent.sock").display()),
-            "--profile=local".to_owned(),
             format!("--join={}", seeds.join(",")),
         ];
-        if program.has_drivers {
+        if program.has_drivers() {
             flags.push(format!("--server=etcd=http://{}", Self::client_addr(host)));
-            flags.push(format!("--replace-failed={REPLACED_AFTER}"));
         } else {
             flags.push("--endpoint=peer=:2380".to_owned());
         }
+        flags.extend(match program.mode {
+            AgentMode::NoDriver => vec!["--profile=local".to_owned()],
+            AgentMode::Assisted => {
+                vec!["--profile=local".to_owned(), format!("--replace-failed={REPLACED_AFTER}")]
+            }
+            AgentMode::Unattended => vec![format!("--voters={}", program.expect)],
+        });
         if program.keyed {
             flags.push(format!("--encrypt-key-file={}", place.join("keys").display()));
         }
-        let disks = HostDisks::mount(&root);
+        let disks = HostDisks::mount(&root, program.has_drivers());
         flags.push(format!("--state-dir={}", disks.state().display()));
         let node = Self {
             host,
@@ -92,7 +97,7 @@ impl NemesisHost {
             expect: program.expect,
             other_flags: None,
             shifts_clock: program.shifts_clock(host),
-            has_driver: program.has_drivers,
+            has_driver: program.has_drivers(),
             agent: SupervisedProcess::new(program.starts[host]),
             server: SupervisedProcess::new(program.starts[host]),
             starts_read: 0,
@@ -109,6 +114,10 @@ impl NemesisHost {
     /// The address at which etcd answers clients.
     pub(crate) fn client_addr(host: usize) -> SocketAddr {
         (addr(host), 2379).into()
+    }
+
+    pub(crate) fn peer_url(host: usize) -> String {
+        format!("http://{}:2380", addr(host))
     }
 
     pub(crate) fn set_clock(&self, seconds: i64) {
@@ -169,7 +178,7 @@ impl NemesisHost {
             command.args(["FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "DONT_FAKE_MONOTONIC=1"]);
         }
         let log = fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-        command.arg(AGENT).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        command.arg(agent_binary()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         command
     }
 
@@ -177,7 +186,7 @@ impl NemesisHost {
         let mut command = Command::new(&self.command_prefix[0]);
         let (data, addr) = (self.disks.data().display().to_string(), addr(self.host));
         let log = fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-        command.args(&self.command_prefix[1..]).arg(AGENT);
+        command.args(&self.command_prefix[1..]).arg(agent_binary());
         command.args(["exec", "--http", &format!("unix:{}", self.socket().display())]);
         if self.has_driver {
             command.args(["--", "etcd"]);
@@ -188,7 +197,7 @@ impl NemesisHost {
                 .arg(self.root.with_file_name("etcd"));
         }
         command.args(["--data-dir", &data]);
-        command.args(["--listen-peer-urls", &format!("http://{addr}:2380")]);
+        command.args(["--listen-peer-urls", &Self::peer_url(self.host)]);
         command.args(["--listen-client-urls", &format!("http://{addr}:2379")]);
         command.args(["--advertise-client-urls", &format!("http://{addr}:2379")]);
         command.env("NEMESIS_DATA", &data).env("NEMESIS_STARTS", self.root.join("starts"));
@@ -320,6 +329,11 @@ impl Drop for SupervisedProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Returns the path of the agent under test: `CHRONIK_AGENT`, or the binary that Cargo has built.
+pub(crate) fn agent_binary() -> String {
+    environment::text("CHRONIK_AGENT").unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").to_owned())
 }
 
 /// Returns the path of libfaketime, if installed, which shifts one process's wall clock. A time namespace only shifts

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     disks::{DiskFault, DiskFaultKind},
     expected_state::ObservedInitialConfig,
-    fault_schedule::{FaultSchedule, FaultTarget, NemesisFault},
+    fault_schedule::{AgentMode, FaultSchedule, FaultTarget, NemesisFault},
     history::{HistoryEvent, HistoryEventKind, PolledStatus, ServerStartRecord, StartCounter},
     writes::AcknowledgedWrite,
 };
@@ -59,9 +59,14 @@ impl NemesisRecord<'_> {
         self.responses().map(|(_, polled)| &polled.id).collect()
     }
 
-    /// Returns true if the run broke the assumption that rules out split brain: at most 2N - 1 servers, each with one
-    /// durable state file. State that was rolled back or duplicated may have cast votes that it does not record.
+    /// Returns true if the run broke an assumption that rules out split brain. State that was rolled back or duplicated
+    /// may have cast votes that it does not record. With more than 2N - 1 node ids, a ballot must count all participants
+    /// of any other, but it cannot count an id that was wiped before it became known.
     pub(crate) fn may_split_brain(&self) -> bool {
+        // These runs have no faults before the bootstrap, and a majority keeps its data afterwards.
+        if self.schedule.mode == AgentMode::Unattended {
+            return false;
+        }
         let votes_may_be_lost = self
             .disk_faults
             .iter()

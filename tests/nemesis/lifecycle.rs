@@ -15,10 +15,10 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use serde_json::Value;
 
 use crate::{
-    background_threads::BackgroundThreads,
-    fault_schedule::{FaultSchedule, FaultTarget, NemesisFault, ScheduledFault, random_fault},
+    background_threads::{BackgroundThreads, Pace},
+    fault_schedule::{AgentMode, FaultSchedule, FaultTarget, NemesisFault, ScheduledFault, random_fault},
     history::{HistoryEvent, poll_agent},
-    host::{AGENT, NemesisHost},
+    host::{NemesisHost, agent_binary},
     http::{request_agent, request_etcd},
     run::NemesisRun,
     support::wait::now,
@@ -78,7 +78,7 @@ impl LifecycleScenario {
             hosts: HOSTS,
             expect: FOUNDERS,
             keyed: true,
-            has_drivers: true,
+            mode: AgentMode::Assisted,
             starts,
             steps: vec![],
             seed,
@@ -170,7 +170,7 @@ struct LifecycleCluster<'a> {
 impl LifecycleCluster<'_> {
     /// Runs one phase, and returns the violations at its end.
     fn run_phase(&mut self, phase: &LifecyclePhase, events: &SyncSender<HistoryEvent>) -> Vec<String> {
-        let threads = BackgroundThreads::start(&self.run, events);
+        let threads = BackgroundThreads::start(&self.run, events, Pace::FAST);
         self.run.note(0, format!("{:?}, with live hosts {:?}", phase.change, self.live_hosts));
         let back = self.apply_change(phase.change);
         self.run.execute_steps(&phase.steps, self.run.at());
@@ -271,7 +271,7 @@ impl LifecycleCluster<'_> {
 
     /// Builds a CLI command that talks to this host's agent.
     fn command(&self, host: usize, words: &[&str]) -> Command {
-        let mut command = Command::new(AGENT);
+        let mut command = Command::new(agent_binary());
         command.args(words).arg("--http").arg(format!("unix:{}", self.run.nodes[host].socket().display()));
         command.stdin(Stdio::null());
         command
@@ -363,18 +363,7 @@ impl LifecycleCluster<'_> {
             }
             match read {
                 Ok((cluster, keys)) => {
-                    let lost: Vec<&AcknowledgedWrite> = self
-                        .writes
-                        .iter()
-                        .filter(|write| write.cluster != cluster || !keys.contains(&write.key))
-                        .collect();
-                    if let Some(first) = lost.first() {
-                        findings.push(format!(
-                            "host {host} lacks {} of {} acknowledged writes, the first of them {first:?}",
-                            lost.len(),
-                            self.writes.len()
-                        ));
-                    }
+                    findings.extend(writes::find_lost(host, &self.writes, &cluster, &keys))
                 }
                 Err(error) => findings.push(format!("the etcd of host {host} does not answer: {error}")),
             }

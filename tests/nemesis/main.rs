@@ -28,6 +28,8 @@ mod network;
 mod operators;
 mod run;
 mod settle;
+mod unattended;
+mod unattended_scenario;
 mod writes;
 
 use std::{
@@ -43,6 +45,7 @@ use std::{
 use fault_schedule::FaultSchedule;
 use lifecycle::LifecycleScenario;
 use support::wait::now;
+use unattended_scenario::UnattendedScenario;
 
 /// Seeds of the programs in every test run. Each has found a bug: a wrong report that outlived its retraction, a server
 /// killed between its start and its first write, and an agent that reported its graceful shutdown as a bug.
@@ -52,10 +55,14 @@ const NIGHTLY_SEEDS: Range<u64> = 0..200;
 /// Seeds of the lifecycle scenarios in every test run, and of the nightly ones.
 const SHORT_LIFECYCLE_SEEDS: [u64; 1] = [1];
 const NIGHTLY_LIFECYCLE_SEEDS: Range<u64> = 0..100;
+/// Seeds of the nightly unattended scenarios.
+const NIGHTLY_UNATTENDED_SEEDS: Range<u64> = 0..200;
 /// Timeout for one program, including settling and checks.
 const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for one lifecycle scenario.
 const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(420);
+/// Timeout for one unattended scenario, which may wait ten minutes for a repair.
+const UNATTENDED_TIMEOUT: Duration = Duration::from_secs(1_500);
 /// The environment variable that passes the seed to a program's process.
 const SEED_VAR: &str = "NEMESIS_WORLD";
 /// The environment variable that passes the working directory to a program's process. Disks mounted there vanish with
@@ -90,6 +97,13 @@ fn nightly_lifecycle_scenarios_pass() {
     run_all("nightly_lifecycle_scenarios_pass", (run_lifecycle, LIFECYCLE_TIMEOUT), seeds);
 }
 
+#[test]
+#[ignore = "two hours: tests/nightly unattended"]
+fn nightly_unattended_scenarios_pass() {
+    let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
+    run_all("nightly_unattended_scenarios_pass", (run_unattended, UNATTENDED_TIMEOUT), seeds);
+}
+
 /// A function that runs one seed in its own directory, and its timeout.
 type SeedRunner = (fn(u64, &Path), Duration);
 
@@ -99,6 +113,10 @@ fn run_schedule(seed: u64, place: &Path) {
 
 fn run_lifecycle(seed: u64, place: &Path) {
     lifecycle::run_scenario(&LifecycleScenario::from_seed(seed), place);
+}
+
+fn run_unattended(seed: u64, place: &Path) {
+    unattended::run_scenario(&UnattendedScenario::from_seed(seed), place);
 }
 
 /// Runs these seeds in child processes, `NEMESIS_JOBS` at a time. In a child process, runs that child's seed.
@@ -165,7 +183,7 @@ fn writes_in(message: &str) -> u64 {
 }
 
 fn rerun_command(test: &str, seed: u64) -> String {
-    let all = if test.contains("lifecycle") { "nightly_lifecycle" } else { "nightly_fault" };
+    let all = format!("nightly_{}", test.split('_').nth(1).unwrap());
     format!(
         "NEMESIS_SEEDS={seed}..{} cargo test --no-default-features --test nemesis -- {all} --ignored --nocapture",
         seed + 1

@@ -13,7 +13,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
     attacker::BridgeAttacker,
-    background_threads::BackgroundThreads,
+    background_threads::{BackgroundThreads, Pace},
     disks::{DiskFault, DiskFaultKind},
     fault_schedule::{FaultSchedule, FaultTarget, NemesisFault, ScheduledFault},
     history::{HistoryEvent, HistoryEventKind, PolledStatus, millis_since, poll_agent},
@@ -66,7 +66,7 @@ pub(crate) fn run(program: &FaultSchedule, place: &Path) {
     print!("{program}");
     let (events, incoming) = mpsc::sync_channel(10_000);
     let mut run = NemesisRun::new(program, place, incoming);
-    let threads = BackgroundThreads::start(&run, &events);
+    let threads = BackgroundThreads::start(&run, &events, Pace::FAST);
     run.execute_steps(&program.steps, 0);
     let mut findings = run.settle();
     let writes = threads.stop();
@@ -150,17 +150,14 @@ impl<'a> NemesisRun<'a> {
     pub(crate) fn supervise(&mut self) {
         self.attacker.capture();
         let at = self.at();
-        for event in self.incoming.try_iter() {
-            if let HistoryEventKind::Status(status) = &event.kind {
-                self.last_status[event.host] = Some((**status).clone());
-            }
-            self.events.push(event);
+        while let Ok(event) = self.incoming.try_recv() {
+            self.observe(event);
         }
         for host in 0..self.nodes.len() {
             let is_empty = !self.nodes[host].disks.holds_data();
             // A server that is told to join starts once it is added to the cluster, which no operator does here.
             let joins = self.last_status[host].as_ref().is_some_and(|status| status.decision == "join");
-            let seen = self.nodes[host].supervise(at, self.schedule.has_drivers || !(is_empty && joins));
+            let seen = self.nodes[host].supervise(at, self.schedule.has_drivers() || !(is_empty && joins));
             for mut what in seen {
                 if let HistoryEventKind::Started(start) = &mut what {
                     let is_lately = |blank_at: &Option<u64>| {
@@ -174,6 +171,20 @@ impl<'a> NemesisRun<'a> {
                 self.empty_at[host] = Some(at);
             }
         }
+    }
+
+    /// Waits until a poller reports a change, or for `timeout`.
+    pub(crate) fn wait_for_event(&mut self, timeout: Duration) {
+        if let Ok(event) = self.incoming.recv_timeout(timeout) {
+            self.observe(event);
+        }
+    }
+
+    fn observe(&mut self, event: HistoryEvent) {
+        if let HistoryEventKind::Status(status) = &event.kind {
+            self.last_status[event.host] = Some((**status).clone());
+        }
+        self.events.push(event);
     }
 
     /// Carries out all steps, each at its time since `from`, until the last has ended.
@@ -223,7 +234,7 @@ impl<'a> NemesisRun<'a> {
         }
     }
 
-    fn begin_step(&mut self, number: usize, step: &ScheduledFault) {
+    pub(crate) fn begin_step(&mut self, number: usize, step: &ScheduledFault) {
         let at = self.at();
         let mut message = String::new();
         match &step.fault {
@@ -282,7 +293,7 @@ impl<'a> NemesisRun<'a> {
         self.note(host_of(&step.fault), format!("step {number} begins: {:?} {message}", step.fault));
     }
 
-    fn end_step(&mut self, number: usize, step: &ScheduledFault) {
+    pub(crate) fn end_step(&mut self, number: usize, step: &ScheduledFault) {
         let at = self.at();
         let mut message = String::new();
         match &step.fault {

@@ -10,8 +10,6 @@ use serde_json::{Value, json};
 
 use crate::{history::millis_since, host::NemesisHost, http::request_etcd};
 
-/// Pause between two writes of one client.
-const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// A write that etcd has acknowledged.
@@ -26,9 +24,14 @@ pub(crate) struct AcknowledgedWrite {
 }
 
 /// Writes through one server until told to stop; returns what was acknowledged.
-pub(crate) fn write(host: usize, begin: Instant, stop: &Receiver<()>) -> Vec<AcknowledgedWrite> {
+pub(crate) fn write(
+    host: usize,
+    begin: Instant,
+    interval: Duration,
+    stop: &Receiver<()>,
+) -> Vec<AcknowledgedWrite> {
     let mut written = Vec::new();
-    while stop.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let key = format!("w/{host}/{}", millis_since(begin));
         let body = json!({ "key": base64(&key), "value": base64(&key) });
         if let Ok((200, answer)) =
@@ -51,6 +54,19 @@ pub(crate) fn read(host: usize) -> Result<(String, BTreeSet<String>), String> {
     let pairs = answer["kvs"].as_array().cloned().unwrap_or_default();
     let keys = pairs.iter().map(|pair| decode_base64(&pair["key"])).collect();
     Ok((answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned(), keys))
+}
+
+/// Describes the acknowledged writes that a host lacks, if any. `cluster` and `keys` were read from that host.
+pub(crate) fn find_lost(
+    host: usize,
+    writes: &[AcknowledgedWrite],
+    cluster: &str,
+    keys: &BTreeSet<String>,
+) -> Option<String> {
+    let lost: Vec<_> =
+        writes.iter().filter(|write| write.cluster != cluster || !keys.contains(&write.key)).collect();
+    let (first, lost, all) = (lost.first()?, lost.len(), writes.len());
+    Some(format!("host {host} lacks {lost} of {all} acknowledged writes, the first of them {first:?}"))
 }
 
 fn base64(text: &str) -> String {
@@ -83,6 +99,18 @@ fn decode_base64(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_missing_writes_and_writes_of_another_cluster() {
+        let write =
+            |key: &str| AcknowledgedWrite { at: 1, host: 0, key: key.to_owned(), cluster: "1".to_owned() };
+        let keys = BTreeSet::from(["a".to_owned()]);
+        assert_eq!(find_lost(2, &[write("a")], "1", &keys), None);
+        assert!(
+            find_lost(2, &[write("a"), write("b")], "1", &keys).unwrap().starts_with("host 2 lacks 1 of 2 ")
+        );
+        assert!(find_lost(2, &[write("a")], "2", &keys).unwrap().starts_with("host 2 lacks 1 of 1 "));
+    }
 
     #[test]
     fn base64_matches_etcd_encoding() {
