@@ -140,6 +140,10 @@ fn known_agent<'a>(
     if let Some(id) = agent_by_ordinal(member, snapshot) {
         return members.get(&id);
     }
+    if member.is_up != Some(true) && agent_by_name(kind, response, member, snapshot).is_some() {
+        // The member's agent has been forgotten. Another server at its address would have another name.
+        return None;
+    }
     // An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
     // not take that member's place, or it would vote without the member's log.
     let cluster = snapshot.founding.cluster.as_ref();
@@ -167,6 +171,16 @@ fn agent_by_data(
     response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
 }
 
+/// Returns the agent that holds this member's data, if the member is named after that data and not after its address.
+fn agent_by_name(
+    kind: Kind,
+    response: &ServerPollResult,
+    member: &ServerMember,
+    snapshot: &Snapshot,
+) -> Option<NodeId> {
+    agent_by_data(kind, response, member, snapshot).filter(|_| kind.facts().is_named_by_exec)
+}
+
 /// Looks up this member's address in the agent's own record of the voters, and returns the node id stored with it. That
 /// node may no longer exist.
 pub(super) fn agent_by_recorded_address(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
@@ -185,25 +199,31 @@ fn voter(number: u16, snapshot: &Snapshot) -> Option<&Voter> {
     snapshot.founding.cluster.as_ref()?.voters.iter().find(|voter| voter.ordinal == Some(number))
 }
 
-/// Fills in the addresses of members that the server lists only by number, using their agents' announced endpoints.
+/// Fills in the addresses of members that the server lists without one, from the endpoints that their agents announce
+/// or last announced. Chronik lists members only by number, and NATS has no address for a member that is down. Without
+/// the address, a new agent on that member's host would not be recognised as its replacement.
 pub(super) fn with_addresses(
     kind: Kind,
-    response: ServerPollResult,
+    mut response: ServerPollResult,
     snapshot: &Snapshot,
 ) -> ServerPollResult {
-    let address = |number: u16| {
-        let voter = voter(number, snapshot)?;
-        let agent = voter.id.and_then(|id| snapshot.membership.members.get(&id));
-        let endpoints = agent.map_or(&voter.endpoints, |agent| &agent.endpoints);
+    let address = |member: &ServerMember| {
+        let recorded = member.number.and_then(|number| voter(number, snapshot));
+        let id = recorded.map_or_else(|| agent_by_name(kind, &response, member, snapshot), |voter| voter.id);
+        let recorded = recorded.or_else(|| {
+            let id = id?;
+            snapshot.founding.cluster.as_ref()?.voters.iter().find(|voter| voter.id == Some(id))
+        });
+        let announced = id.and_then(|id| snapshot.membership.members.get(&id)).map(|agent| &agent.endpoints);
+        let endpoints = announced.or(recorded.map(|voter| &voter.endpoints))?;
         kind.facts().endpoints.first()?.of(endpoints).map(|(_, address)| address.to_owned())
     };
-    let member = |member: ServerMember| match member.number {
-        Some(number) if member.addresses.is_empty() => {
-            ServerMember { addresses: address(number).into_iter().collect(), ..member }
-        }
-        _ => member,
-    };
-    ServerPollResult { members: response.members.into_iter().map(member).collect(), ..response }
+    let missing = response.members.iter().map(|it| it.addresses.is_empty().then(|| address(it)).flatten());
+    let missing: Vec<_> = missing.collect();
+    for (member, address) in response.members.iter_mut().zip(missing) {
+        member.addresses.extend(address);
+    }
+    response
 }
 
 fn voter_ref(
