@@ -47,6 +47,11 @@ const ELECTION_PORT_TIMEOUT: Duration = Duration::from_millis(300);
 const POLL_TIMEOUT: Duration = SERVER_POLL_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Polling interval while a new leader takes over; equal to the wait at the end of a ZooKeeper election.
 const HANDOVER_POLL: Duration = Duration::from_millis(200);
+/// Pause before each attempt to complete a staged promotion. The learner reconnects as a follower after one election.
+const STAGED_INTERVAL: Duration = Duration::from_millis(750);
+/// Number of those attempts that fit into `CHANGE_TIMEOUT`.
+const STAGED_ATTEMPTS: usize = 4;
+const CHANGED: &str = "the configuration has changed since it was read";
 /// The four-letter command that returns the server's mode and version. It is the only one allowed by default.
 const STATUS: &str = "srvr";
 /// The four-letter command that returns the server's id and the members.
@@ -189,7 +194,7 @@ impl ZooKeeper {
         let refused = |problem: &str| self.client.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
         let version = version.unwrap_or(membership.version);
         if membership.version != version {
-            return Err(refused("the configuration has changed since it was read"));
+            return Err(refused(CHANGED));
         }
         let listed = |member: &str| {
             let server = member.parse().ok().and_then(|id| membership.server(id)).cloned();
@@ -204,7 +209,13 @@ impl ZooKeeper {
                     .map_err(|it| refused(&it))?;
                 (Some(joiner), None)
             }
-            MemberChange::Promote { member } => (Some(Server { votes: true, ..listed(member)? }), None),
+            MemberChange::Promote { member } => {
+                let learner = Server { votes: true, ..listed(member)? };
+                if let Some(members) = membership.staged_promotion(&learner) {
+                    return self.promote_in_stages(&learner, members, version).await;
+                }
+                (Some(learner), None)
+            }
             MemberChange::Swap { leaving, member } => {
                 (Some(Server { votes: true, ..listed(member)? }), Some(listed(leaving)?.id))
             }
@@ -216,7 +227,7 @@ impl ZooKeeper {
         let change = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
             leaving: leaving.map(|id| id.to_string()),
-            members: joining.as_ref().and_then(|joining| membership.full_replacement(joining, leaving)),
+            members: membership.full_replacement(joining.as_ref(), leaving),
             version,
         };
         let result = reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
@@ -227,6 +238,35 @@ impl ZooKeeper {
         {
             self.await_handover(&membership).await;
             return Ok(());
+        }
+        result
+    }
+
+    /// Promotes a learner beside a single voter. `staged` is the configuration that makes it a follower without weight,
+    /// and `version` that of the current one. If it needs longer to resynchronise, a later promotion completes this.
+    async fn promote_in_stages(
+        &self,
+        learner: &Server,
+        staged: String,
+        version: u64,
+    ) -> Result<(), ServerRequestError> {
+        let password = self.password()?;
+        let replace = async |members, version| {
+            let change = Reconfiguration { members, version, ..Reconfiguration::default() };
+            reconfig::reconfigure(&self.client, password.as_deref(), &change).await
+        };
+        replace(Some(staged), version).await?;
+        let membership = configuration(&self.client).await?;
+        if membership.staged != Some(learner.id) {
+            return Err(self.client.fault(CONFIGURATION, Fault::refused(CHANGED)));
+        }
+        let mut result = Ok(());
+        for _ in 0..STAGED_ATTEMPTS {
+            sleep(STAGED_INTERVAL).await;
+            result = replace(membership.full_replacement(Some(learner), None), membership.version).await;
+            if result.is_ok() {
+                break;
+            }
         }
         result
     }

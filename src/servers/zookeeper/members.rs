@@ -19,6 +19,9 @@ pub(super) const ELECTION: DefaultEndpoint =
 pub(super) const CLIENT: DefaultEndpoint = DefaultEndpoint { names: &["client", "zk-client"], port: 2181 };
 const OBSERVER: &str = "observer";
 const PARTICIPANT: &str = "participant";
+/// The quorum group of a [staged promotion](ZooKeeperMembership::staged_promotion). Its unusual id distinguishes it from
+/// an operator's hierarchical quorum.
+const STAGING_GROUP: &str = "group.7946";
 
 /// The membership information in the reply to `conf`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +35,10 @@ pub(super) struct ZooKeeperMembership {
     client_port: Option<u16>,
     /// The local TLS client port, if there is one. It is assumed for all members, because their lines cannot name it.
     secure_client_port: Option<u16>,
-    /// True for a hierarchical quorum.
+    /// True for an operator's hierarchical quorum.
     has_groups: bool,
+    /// The member whose promotion is staged. It is listed as a learner, because its vote has no weight yet.
+    pub(super) staged: Option<u16>,
 }
 
 /// One member: a `server.ID=…` line of the configuration.
@@ -80,18 +85,35 @@ impl ZooKeeperMembership {
     }
 
     /// Returns the complete new member list for a non-incremental `reconfig`, with `joining` added and `leaving`
-    /// removed. This is needed if `joining` has no plain-text client port, because an incremental `reconfig` rejects
-    /// such a member.
+    /// removed. An incremental `reconfig` is rejected if `joining` has no plain-text client port, or while a promotion
+    /// is staged. The list ends the staging: unless it is `joining`, the staged member becomes an observer again.
     ///
-    /// Returns `None` if `joining` has such a port. Also returns `None` if the ensemble uses a hierarchical quorum,
-    /// because replacing the member list would drop its groups.
-    pub(super) fn full_replacement(&self, joining: &Server, leaving: Option<u16>) -> Option<String> {
-        if joining.client_endpoint.is_some() || self.has_groups {
-            return None;
-        }
-        let kept = self.servers.iter().filter(|server| server.id != joining.id && Some(server.id) != leaving);
-        let lines: Vec<String> = kept.chain([joining]).map(ToString::to_string).collect();
-        Some(lines.join(","))
+    /// Returns `None` if an incremental `reconfig` will do. Also returns `None` if the ensemble uses a hierarchical
+    /// quorum, because replacing the member list would drop its groups.
+    pub(super) fn full_replacement(&self, joining: Option<&Server>, leaving: Option<u16>) -> Option<String> {
+        let is_needed = self.staged.is_some() || joining.is_some_and(|it| it.client_endpoint.is_none());
+        (is_needed && !self.has_groups).then(|| self.lines_with(joining, leaving))
+    }
+
+    /// Returns the configuration for the first step of promoting `learner` beside a single voter, or `None` if it can
+    /// be promoted directly.
+    ///
+    /// ZooKeeper requires a quorum of the new configuration to follow the leader already, and observers do not count,
+    /// so one voter can never promote an observer. This configuration makes it a follower with weight 0. The quorum is
+    /// unchanged, the learner stays a member, and any agent can continue from there.
+    pub(super) fn staged_promotion(&self, learner: &Server) -> Option<String> {
+        let mut voters = self.servers.iter().filter(|server| server.votes);
+        let (voter, id) = (voters.next().filter(|_| voters.next().is_none())?.id, learner.id);
+        (voter != id && self.staged != Some(id) && !self.has_groups).then(|| {
+            let lines = self.lines_with(Some(learner), None);
+            format!("{lines},{STAGING_GROUP}={voter}:{id},weight.{voter}=1,weight.{id}=0")
+        })
+    }
+
+    fn lines_with(&self, joining: Option<&Server>, leaving: Option<u16>) -> String {
+        let changed = [joining.map(|server| server.id), leaving];
+        let kept = self.servers.iter().filter(|server| !changed.contains(&Some(server.id)));
+        kept.chain(joining).map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
     /// Builds the configuration line for a joining server from the endpoints that its agent advertises. The client port
@@ -177,11 +199,20 @@ impl FromStr for ZooKeeperMembership {
         // The version is missing if the configuration has never been changed or adopted from other members.
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
         let servers = reply.lines().filter(|line| line.starts_with("server.")).map(str::parse);
+        let mut servers: Vec<Server> = servers.collect::<Result<_, _>>()?;
+        let is_staged = |server: &&mut Server| {
+            value(STAGING_GROUP).and(value(&format!("weight.{}", server.id))) == Some("0")
+        };
+        let staged = servers.iter_mut().find(is_staged).map(|server| {
+            server.votes = false;
+            server.id
+        });
         let list = Self {
             local_id: me,
             version: version.map_err(|_| none("version"))?,
-            servers: servers.collect::<Result<_, _>>()?,
-            has_groups: reply.lines().any(|line| line.starts_with("group.")),
+            servers,
+            staged,
+            has_groups: staged.is_none() && reply.lines().any(|line| line.starts_with("group.")),
             // A disabled port is reported as -1.
             client_port: value("clientPort").and_then(|port| port.parse().ok()),
             secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
@@ -278,10 +309,33 @@ mod tests {
         let promoted = Server { votes: true, ..list.servers[1].clone() };
         let expected =
             "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181,server.2=zk-2:2888:3888:participant";
-        assert_eq!(list.full_replacement(&promoted, Some(3)).unwrap(), expected);
-        assert_eq!(list.full_replacement(&list.servers[0], None), None);
+        assert_eq!(list.full_replacement(Some(&promoted), Some(3)).unwrap(), expected);
+        assert_eq!(list.full_replacement(Some(&list.servers[0]), None), None);
         let hierarchical: ZooKeeperMembership = format!("{CONF_REPLY}\ngroup.1=1:3").parse().unwrap();
-        assert_eq!(hierarchical.full_replacement(&promoted, None), None);
+        assert_eq!(hierarchical.full_replacement(Some(&promoted), None), None);
+    }
+
+    #[test]
+    fn single_voter_promotes_in_two_steps() {
+        let parse =
+            |lines: &str| format!("serverId=1\n{}", lines.replace(',', "\n")).parse::<ZooKeeperMembership>();
+        let line = |id, role| format!("server.{id}=10.0.0.{id}:2888:3888:{role};2181");
+        let (first, second) = (line(1, PARTICIPANT), line(2, PARTICIPANT));
+        let promoted: Server = second.parse().unwrap();
+        let before = parse(&format!("{first},{}", line(2, OBSERVER))).unwrap();
+        let step = before.staged_promotion(&promoted).unwrap();
+        assert_eq!(step, format!("{first},{second},group.7946=1:2,weight.1=1,weight.2=0"));
+
+        let staged = parse(&step).unwrap();
+        assert_eq!((staged.staged, &staged.servers), (Some(2), &before.servers));
+        assert_eq!(staged.staged_promotion(&promoted), None);
+        assert_eq!(staged.full_replacement(Some(&promoted), None).unwrap(), format!("{first},{second}"));
+        assert_eq!(staged.full_replacement(None, Some(2)).unwrap(), first);
+
+        let operators = parse(&step.replace(STAGING_GROUP, "group.1")).unwrap();
+        assert_eq!((operators.staged, operators.full_replacement(None, Some(2))), (None, None));
+        let third = line(3, PARTICIPANT).parse().unwrap();
+        assert_eq!(parse(&format!("{first},{second}")).unwrap().staged_promotion(&third), None);
     }
 
     fn client_addresses(reply: &str, is_secure: bool) -> Vec<String> {
