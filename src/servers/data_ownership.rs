@@ -31,7 +31,13 @@ impl ClusterMatch {
         let Some(cluster) = cluster else { return Self::Open };
         let adopted = adopted(driver, name, identity);
         let Some(initial_config) = &cluster.founding else {
-            return if adopted == cluster.id { Self::Same(cluster.id) } else { Self::Open };
+            // A cluster that was adopted while its servers were stopped has an id that is not derived from their
+            // identifier. They are checked like the servers of a bootstrapped cluster: they either have no identifier,
+            // or were configured with the cluster id.
+            let is_same = adopted == cluster.id
+                || identity.group.is_empty()
+                || identity.group == cluster.id.to_string();
+            return if is_same { Self::Same(cluster.id) } else { Self::Open };
         };
         match driver.founded_as(initial_config) {
             names if names.is_empty() => Self::Open,

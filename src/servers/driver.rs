@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admission,
-    bootstrap::{InitialConfig, ServerId},
+    bootstrap::{ClusterId, InitialConfig, ServerId},
     node::Endpoints,
     string_enum::StringEnum as _,
 };
@@ -75,6 +75,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// computed.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String>;
 
+    /// Returns the cluster id with which `exec` last configured the server, if the server's data refers to that id, so
+    /// that an adoption must keep it. `generated` lists the files that `exec` writes.
+    fn configured_cluster(&self, _generated: &[PathBuf]) -> Option<ClusterId> {
+        None
+    }
+
     /// Returns the extra values that the server's configuration template needs in addition to the bootstrap decision.
     ///
     /// # Errors
@@ -97,6 +103,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// from the server ids that the agents have reported.
     fn ask_among<'a>(&'a self, _known: &'a [ServerId]) -> ServerPollFuture<'a> {
         self.ask()
+    }
+
+    /// Returns the identity that a running server announces before login, if it shows that `exec` started the server
+    /// in some cluster. It is used when [`Self::ask`] is rejected. Returns within two seconds.
+    fn announced_identity(&self) -> BoxFuture<'_, Option<Identity>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Returns the user name that the agent logs in with, which the server's configuration must list; `None` if no such

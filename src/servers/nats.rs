@@ -11,7 +11,7 @@ mod merge_user_config;
 mod nkey_auth;
 mod replication_check;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -36,10 +36,11 @@ use super::{
     },
     health_check_results::{MemberHealth, Replication},
     kind::Kind,
+    launch::config_file,
 };
 use crate::{
     admission,
-    bootstrap::{InitialConfig, ServerId},
+    bootstrap::{ClusterId, InitialConfig, ServerId},
     signing::NodeKey,
 };
 
@@ -249,8 +250,26 @@ impl Driver for Nats {
         vec![initial_config.id().to_string()]
     }
 
+    /// Reads the cluster id from the heading of the generated file. JetStream places replicas only on servers with the
+    /// cluster name under which their stream was created, so a renamed cluster could not replace a replica.
+    fn configured_cluster(&self, generated: &[PathBuf]) -> Option<ClusterId> {
+        generated.iter().find_map(|file| {
+            let text = config_file::read_previous(file);
+            let heading = text.lines().find_map(|line| line.strip_prefix("# Cluster "))?;
+            heading.split_once(", written by chronik-agent")?.0.parse().ok()
+        })
+    }
+
     fn ask(&self) -> ServerPollFuture<'_> {
         self.with_timeout(SERVER_POLL_TIMEOUT, self.read_state())
+    }
+
+    fn announced_identity(&self) -> BoxFuture<'_, Option<Identity>> {
+        Box::pin(async {
+            let (_, info) = self.dialer.dial(REQUEST_TIMEOUT).await.ok()?;
+            let is_configured = info.cluster.parse::<ClusterId>().is_ok();
+            is_configured.then_some(Identity { group: info.cluster, member: info.server_name })
+        })
     }
 
     fn user(&self) -> Option<String> {
