@@ -173,6 +173,7 @@ impl Reconciler {
                 None => self.handle_response(response, &snapshot).await,
             },
             Err(error) if error.fault.is_inconclusive() => {
+                self.report_locked_out_server(&snapshot).await?;
                 let problem = format!(
                     "{} at {error}; the server's state is unknown until this is fixed",
                     self.driver.kind().word()
@@ -199,6 +200,22 @@ impl Reconciler {
                 .await
             }
         }
+    }
+
+    /// Reports a running server as having data, although the agent cannot log in to it. This keeps agents that have lost
+    /// their state, and with it their login, from bootstrapping a new cluster over the running one.
+    async fn report_locked_out_server(&mut self, snapshot: &Snapshot) -> Result<(), Stopped> {
+        if snapshot.founding.cluster.is_some() || snapshot.founding.server.is_some() {
+            return Ok(());
+        }
+        let Some(identity) = self.driver.announced_identity().await else { return Ok(()) };
+        let Some(server_id) = identity.server_id(self.driver.kind()) else { return Ok(()) };
+        self.status.update(PolledServerStatus { group: Some(identity.group), ..self.status.clone() });
+        // A heartbeat would count the server as up.
+        self.handle
+            .attest(ServerReport { once: true, ..ServerReport::running(server_id, None, None) })
+            .await?;
+        Ok(())
     }
 
     fn error(&self, fault: Fault) -> ServerRequestError {

@@ -209,7 +209,7 @@ fn local_server_routes() -> Vec<Route> {
             "tell the agent the local server's id and whether it has data; sent every 10 s as a heartbeat",
             local_server::put,
         )
-        .query_params(&["launcher"])
+        .query_params(&["launcher", "configured_cluster"])
         .request_body::<api::bootstrap::ServerRequest>()
         .response_body::<api::bootstrap::Bootstrap>(),
         get(

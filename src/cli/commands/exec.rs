@@ -305,7 +305,9 @@ async fn report_server_state(
         starts: found.starts,
         unwritten: found.unwritten,
     };
-    Ok(waiting.retry(async || client.put("/v1/server?launcher=true", &request).await).await?)
+    let configured = found.configured_cluster.map(|id| format!("&configured_cluster={id}"));
+    let path = format!("/v1/server?launcher=true{}", configured.unwrap_or_default());
+    Ok(waiting.retry(async || client.put(&path, &request).await).await?)
 }
 
 /// Renders the server's command from the bootstrap decision, and writes its configuration files. Pass `data` if the

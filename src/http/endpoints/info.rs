@@ -38,6 +38,10 @@ pub(crate) async fn get_self(
     let member = snapshot.myself();
     let server = local_server::to_api_server(&api.shared.last_report, &snapshot);
     let up = u8::from(server.as_ref().is_some_and(|server| server.up == Some(true)));
+    let mut driver = snapshot.server.as_deref().map(bootstrap::to_api_driver);
+    if let Some(driver) = driver.as_mut().filter(|driver| driver.group.is_none()) {
+        driver.group = api.shared.last_report.configured_cluster().map(|id| id.to_string());
+    }
     let myself = api::LocalAgentInfo {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
@@ -56,7 +60,7 @@ pub(crate) async fn get_self(
         leaving: snapshot.leaving,
         coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
         server,
-        driver: snapshot.server.as_deref().map(bootstrap::to_api_driver),
+        driver,
     };
     let former_id = member.and_then(|member| former_id::of(&member.tags));
     let body = json(&api::former_id::SelfResponse { myself, former_id });

@@ -79,9 +79,11 @@ pub(crate) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
-    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
-    let launcher = pairs.find_map(|(key, value)| (key == "launcher").then_some(value));
-    let is_launcher = parse_bool("launcher", launcher.as_deref())?;
+    let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+    let value = |name: &str| pairs.into_iter().find_map(|(key, value)| (key == name).then_some(value));
+    let is_launcher = parse_bool("launcher", value("launcher").as_deref())?;
+    let configured =
+        value("configured_cluster").map(|id| parse_field("configured_cluster", &id)).transpose()?;
     let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
     let named = request.cluster_id.as_deref().map(|id| parse_field("cluster_id", id)).transpose()?;
     let report = ServerReport {
@@ -92,7 +94,7 @@ pub(crate) async fn put(
         starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
-    api.shared.last_report.set(&report, is_launcher);
+    api.shared.last_report.set(&report, is_launcher, configured);
     let decision =
         if request.begun { api.handle.begin(report).await? } else { forward_report(&api, report).await? };
     let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };

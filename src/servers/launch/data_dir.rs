@@ -14,6 +14,7 @@ use rand::RngExt as _;
 
 use super::{error::ExecError, template::sanitize_name};
 use crate::{
+    bootstrap::ClusterId,
     node::{Endpoints, Epoch, NodeId},
     os::atomic_file,
     servers::driver::{Driver, ServerDataDirs},
@@ -55,6 +56,9 @@ pub(crate) struct DataDirInspection {
     pub(crate) group: Option<String>,
     /// The start counter, or the position of the last log entry if a driver reads the data; `None` if there is none.
     pub(crate) starts: Option<u64>,
+    /// The cluster id in the server's previous configuration, if the data depends on it. It only guides `bootstrap
+    /// adopt`, because a configuration file does not prove whose data this is.
+    pub(crate) configured_cluster: Option<ClusterId>,
     /// True if the server has written nothing since its last start.
     pub(crate) unwritten: bool,
 }
@@ -119,9 +123,15 @@ impl DataDir {
     /// Inspects the directory and returns the server's id and data state.
     pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
-            Self::Generic { dir, generated, name, unwritten, .. } => {
+            Self::Generic { dir, generated, name, unwritten, driver } => {
                 let found = inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
-                Ok(DataDirInspection { unwritten: *unwritten && !found.has_state, ..found })
+                let driver = driver.as_ref().filter(|_| found.has_state);
+                let configured_cluster = driver.and_then(|driver| driver.configured_cluster(generated));
+                Ok(DataDirInspection {
+                    unwritten: *unwritten && !found.has_state,
+                    configured_cluster,
+                    ..found
+                })
             }
             Self::DriverInspected { driver, dirs: place, placeholder_id } => {
                 let identity = driver.look(place)?;
@@ -131,6 +141,7 @@ impl DataDir {
                     server_id: id.map_or_else(|| placeholder_id.clone(), |id| id.to_string()),
                     has_state,
                     group: identity.map(|identity| identity.group),
+                    configured_cluster: None,
                     starts: driver.last_entry(place)?,
                     // This is safe, because the placeholder id changes as soon as anything is written.
                     unwritten: !has_state,
@@ -244,14 +255,22 @@ fn inspect_dir(dir: &Path, generated: &[PathBuf], name: &str) -> io::Result<Data
         Err(error) => return Err(error),
     };
     let (starts, _) = read_start_counter(dir)?;
+    let found = |server_id| DataDirInspection {
+        server_id,
+        has_state,
+        group: None,
+        configured_cluster: None,
+        starts,
+        unwritten: false,
+    };
     if !kept.is_empty() {
-        return Ok(DataDirInspection { server_id: kept, has_state, group: None, starts, unwritten: false });
+        return Ok(found(kept));
     }
     let id = new_id();
     let server_id = format!("{}-{}", sanitize_name(name), id.get(..8).unwrap_or(&id));
     // Write atomically: a truncated id would identify a different server at the next start.
     atomic_file::replace(&file, server_id.as_bytes(), ID_MODE)?;
-    Ok(DataDirInspection { server_id, has_state, group: None, starts, unwritten: false })
+    Ok(found(server_id))
 }
 
 /// Returns true if `dir` contains anything that `exec` did not write. `generated` lists the output files of `exec`.

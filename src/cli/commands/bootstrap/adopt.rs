@@ -19,6 +19,8 @@ use crate::{
     },
     membership::MemberStatus,
     node::{NodeId, Role},
+    servers::Kind,
+    string_enum::StringEnum as _,
 };
 
 /// The flags of `bootstrap adopt`.
@@ -101,7 +103,10 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 fn derive_cluster_id(myself: &api::LocalAgentInfo, voters: &BTreeSet<NodeId>) -> ClusterId {
     let polled = myself.driver.as_ref().and_then(|driver| {
         let kind = driver.server.split_once('=').map_or(driver.server.as_str(), |(kind, _)| kind);
-        Some(ClusterId::adopted_group(&myself.cluster, kind, driver.group.as_ref()?))
+        let group = driver.group.as_ref()?;
+        // `exec` uses the cluster id as the name of a NATS cluster, and that name must not change.
+        let configured = group.parse().ok().filter(|_| kind == Kind::Nats.word());
+        configured.or_else(|| Some(ClusterId::adopted_group(&myself.cluster, kind, group)))
     });
     id_from_data(myself).or(polled).unwrap_or_else(|| ClusterId::adopted(&myself.cluster, voters))
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::{
-    bootstrap::{ServerId, ServerReport},
+    bootstrap::{ClusterId, ServerId, ServerReport},
     snapshot::Snapshot,
 };
 
@@ -22,6 +22,7 @@ struct ReceivedServerReport {
     server_id: ServerId,
     once: bool,
     is_launcher: bool,
+    configured_cluster: Option<ClusterId>,
     at: Instant,
 }
 
@@ -29,11 +30,22 @@ impl LastReport {
     /// Remembers the data status that the local server sent over HTTP. Call this before passing it to the state
     /// machine. Otherwise a concurrent request could see the new status in the agent's state while the old one is still
     /// stored here.
-    pub(crate) fn set(&self, report: &ServerReport, is_launcher: bool) {
+    pub(crate) fn set(
+        &self,
+        report: &ServerReport,
+        is_launcher: bool,
+        configured_cluster: Option<ClusterId>,
+    ) {
         #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
         let at = Instant::now();
         let server_id = report.server_id.clone();
-        self.0.send_replace(Some(ReceivedServerReport { server_id, once: report.once, is_launcher, at }));
+        self.0.send_replace(Some(ReceivedServerReport {
+            server_id,
+            once: report.once,
+            is_launcher,
+            configured_cluster,
+            at,
+        }));
     }
 
     /// Returns true if the local server's latest data status came from a launcher such as `exec`. A launcher tells the
@@ -41,6 +53,11 @@ impl LastReport {
     /// coming from a starting server.
     pub(crate) fn is_from_launcher(&self, snapshot: &Snapshot) -> bool {
         self.is_current_and(snapshot, |last| last.once && last.is_launcher)
+    }
+
+    /// Returns the cluster id that the launcher found in the server's previous configuration.
+    pub(crate) fn configured_cluster(&self) -> Option<ClusterId> {
+        self.0.borrow().as_ref()?.configured_cluster
     }
 
     /// Returns true if the local server has sent a heartbeat over HTTP in the last 30 s. Always false if the agent
