@@ -1,9 +1,13 @@
 """Clusters that continue from their servers' data, after the agents' state or the majority is lost."""
 
 import shutil
+import time
 
 import pytest
-from hosts import eventually
+from hosts import consistently, eventually
+
+# The servers whose data does not name their cluster.
+ADOPTED_KINDS = ["nats", "redis", "zookeeper", "rabbitmq"]
 
 
 def lose_agent_state(*hosts):
@@ -16,8 +20,8 @@ def cluster_id(host):
     return host.api("/v1/bootstrap?look=true")["cluster_id"]
 
 
-def etcd_with_writes(new_cluster):
-    cluster = new_cluster("etcd")
+def cluster_with_writes(new_cluster, kind="etcd"):
+    cluster = new_cluster(kind)
     cluster.agent_flags = ""
     cluster.bootstrap()
     writer = cluster.start_writer()
@@ -25,8 +29,22 @@ def etcd_with_writes(new_cluster):
     return cluster, writer
 
 
+def wait_and_adopt(cluster):
+    """Checks that every agent keeps waiting and names `bootstrap adopt`, and then runs it."""
+
+    def all_wait():
+        for host in cluster.hosts:
+            status = host.run("chronik-agent status").text
+            assert "3 of 3 alive" in status and "chronik-agent bootstrap adopt" in status, status
+            assert "server_holds_data" in host.reasons()
+
+    eventually(all_wait)
+    consistently(all_wait, 6)
+    cluster.hosts[0].check("chronik-agent bootstrap adopt --yes")
+
+
 def test_cluster_resumes_when_all_agents_lose_their_state(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     lose_agent_state(*cluster.hosts)
     for host in cluster.hosts:
         host.start()
@@ -35,8 +53,68 @@ def test_cluster_resumes_when_all_agents_lose_their_state(new_cluster):
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["etcd", *ADOPTED_KINDS])
+def test_server_resumes_when_its_agent_loses_its_state(new_cluster, record_property, kind):
+    cluster, writer = cluster_with_writes(new_cluster, kind)
+    host = cluster.hosts[2]
+    lose_agent_state(host)
+    begin = time.monotonic()
+    host.start()
+    cluster.wait_for_voters()
+    record_property("resumed", f"{time.monotonic() - begin:.0f} s")
+    writer.verify()
+    assert not any("automatic repair" in host.log("agent") for host in cluster.hosts)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", ADOPTED_KINDS)
+def test_one_adopt_resumes_when_all_agents_lose_their_state(new_cluster, record_property, kind):
+    cluster, writer = cluster_with_writes(new_cluster, kind)
+    original = cluster_id(cluster.hosts[0])
+    lose_agent_state(*cluster.hosts)
+    for host in cluster.hosts:
+        host.start()
+    wait_and_adopt(cluster)
+    begin = time.monotonic()
+    cluster.wait_for_voters()
+    record_property("resumed", f"{time.monotonic() - begin:.0f} s")
+    writer.verify()
+    if kind == "nats":
+        assert cluster_id(cluster.hosts[0]) == original
+
+    # The agents manage the adopted cluster like the original.
+    cluster.hosts[2].lose_disk()
+    eventually(lambda: cluster.repairs("data_lost") > 0)
+    cluster.wait_for_voters()
+    eventually(cluster.kind.check_replicas, errors=cluster.kind.errors)
+    writer.verify()
+
+
+@pytest.mark.nightly
+def test_agents_without_state_do_not_bootstrap_over_a_running_nats(new_cluster):
+    cluster, writer = cluster_with_writes(new_cluster, "nats")
+    original = cluster_id(cluster.hosts[0])
+    # First one agent, which learns the cluster from the others, and then all.
+    for hosts in (cluster.hosts[2:], cluster.hosts):
+        for host in hosts:
+            host.kill("agent")
+            shutil.rmtree(host.path("/var/lib/chronik-agent"))
+        for host in hosts:
+            host.start()
+        if hosts == cluster.hosts:
+            wait_and_adopt(cluster)
+        for host in hosts:
+            eventually(lambda host=host: "the system account must list" in host.troubles())
+            host.stop("server")
+            host.start()
+        cluster.wait_for_voters()
+        assert all(cluster_id(host) == original for host in cluster.hosts)
+    writer.verify()
+
+
+@pytest.mark.nightly
 def test_majority_resumes_and_returns_to_the_original_id(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     late, *majority = cluster.hosts
     original = cluster_id(late)
     late.kill()
@@ -72,10 +150,9 @@ def test_recovery_survives_a_reboot_and_happens_once(new_cluster, kind):
     cluster.wait_for_voters()
     eventually(lambda: not stored.exists())
 
-    if kind == "etcd":
-        cluster.add_host().start()
-        cluster.add_host().start()
-        cluster.wait_for_voters()
+    cluster.add_host().start()
+    cluster.add_host().start()
+    cluster.wait_for_voters()
     survivor.kill()
     stored.write_bytes(request)
     survivor.start()
@@ -122,7 +199,7 @@ def restore(cluster, hosts, token="etcd-cluster"):
 
 @pytest.mark.nightly
 def test_restored_snapshot_runs_after_one_adopt(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     # The first restore changes etcd's cluster id. The second repeats that id, with a shorter log.
     for reason in ("server_disagrees", "not_admitted"):
         restore(cluster, cluster.hosts)
@@ -140,7 +217,7 @@ def test_restored_snapshot_runs_after_one_adopt(new_cluster):
 
 @pytest.mark.nightly
 def test_one_restored_server_does_not_displace_a_running_cluster(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     restored, *others = cluster.hosts
     original = cluster_id(restored)
     restore(cluster, [restored])
