@@ -25,7 +25,7 @@ const MIN_NOTICE_WINDOW: Duration = Duration::from_secs(4);
 
 /// Keeps the removal record up to date for as long as the agent runs.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
-    let mut in_service_at: Option<Instant> = None;
+    let mut service = ServiceHistory::default();
     // The time since which the server has been in service although a removal is recorded.
     let mut back_since: Option<Instant> = None;
     // The last time at which a scale-down or a move between zones was about to remove the local server.
@@ -49,16 +49,16 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         if is_layout_removal_planned(&handle, &snapshot) {
             planned_at = Some(now);
         }
+        // The result of the last poll stays visible for one interval after the server has failed.
+        let timeout = config.replace_failed.0.unwrap_or(Duration::MAX).saturating_sub(POLL_INTERVAL);
+        let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
         if is_in_service {
-            in_service_at = Some(now);
-        } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. })) {
-            // The result of the last poll stays visible for one interval after the server has failed.
-            let timeout = config.replace_failed.0.unwrap_or(Duration::MAX).saturating_sub(POLL_INTERVAL);
-            let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
-            let was_planned = planned_at.is_some_and(|at| now - at < 2 * NOTICE_WINDOW);
-            if in_service_at.take().is_some_and(|at| now - at < window) && !was_planned {
-                removal_record::write(config);
-            }
+            service.record(now, window);
+        } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. }))
+            && std::mem::take(&mut service).was_running(now, window)
+            && planned_at.is_none_or(|at| now - at > 2 * NOTICE_WINDOW)
+        {
+            removal_record::write(config);
         }
     }
 }
@@ -69,4 +69,53 @@ fn is_layout_removal_planned(handle: &Handle, snapshot: &Snapshot) -> bool {
     let mut members = snapshot.server.iter().flat_map(|server| &server.members);
     let me = members.find(|member| member.id == Some(snapshot.about.id));
     planned.zip(me).is_some_and(|(repair, me)| member_name(&repair.voter.id) == me.member)
+}
+
+/// The times at which the local server appeared to be in service.
+#[derive(Debug, Default)]
+struct ServiceHistory {
+    last_seen: Option<Instant>,
+    /// The end of the last outage that was long enough for the server to be replaced.
+    returned_at: Option<Instant>,
+}
+
+impl ServiceHistory {
+    fn record(&mut self, now: Instant, window: Duration) {
+        if self.last_seen.replace(now).is_some_and(|before| now - before >= window) {
+            self.returned_at = Some(now);
+        }
+    }
+
+    /// Returns true if the server was in service within `window`. The first seconds after an outage do not count: when
+    /// a paused host resumes, both the last poll and the server itself still name the leader from before the pause.
+    fn was_running(&self, now: Instant, window: Duration) -> bool {
+        let is_settled = |seen: Instant| self.returned_at.is_none_or(|at| seen - at >= NOTICE_WINDOW);
+        self.last_seen.is_some_and(|seen| now - seen < window && is_settled(seen))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns true if a removal at second `removed` counts as requested, after service in the given seconds.
+    fn is_requested(in_service: impl Iterator<Item = u64>, removed: u64) -> bool {
+        let (start, mut history) = (now(), ServiceHistory::default());
+        in_service.for_each(|second| history.record(start + Duration::from_secs(second), NOTICE_WINDOW));
+        history.was_running(start + Duration::from_secs(removed), NOTICE_WINDOW)
+    }
+
+    #[test]
+    fn removal_is_requested_only_if_the_server_was_just_running() {
+        assert!(is_requested(0..2, 4));
+        assert!(is_requested((0..10).chain(13..15), 16), "an election is no outage");
+        assert!(!is_requested(0..10, 22));
+        assert!(!is_requested(0..0, 1));
+    }
+
+    #[test]
+    fn stale_state_after_a_pause_does_not_make_a_removal_requested() {
+        assert!(!is_requested((0..10).chain(30..33), 34));
+        assert!(is_requested((0..10).chain(30..45), 46), "the server had recovered");
+    }
 }
