@@ -60,6 +60,8 @@ class Cluster:
         self.dir, self.name, self.version, self.secure = directory, name, version, secure
         self.all_hosts, self.writers = [], []
         self.size, self.agent_flags = 3, "--replace-failed 5s"
+        # True to restart services after a clean exit too, like Restart=always.
+        self.restart_always = False
         self.key = shell(f"{AGENT} keygen")
         self.kind = importlib.import_module(f"kinds.{name}").Server(self)
 

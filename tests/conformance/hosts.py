@@ -54,7 +54,7 @@ class Service:
     def __init__(self, host, name, command):
         self.log = host.dir / f"{name}.log"
         self.command = [*host.enter, "bash", "-c", command]
-        self.env = dict(host.env)
+        self.env, self.restart_always = dict(host.env), host.cluster.restart_always
         self.lock, self.stopped = threading.Lock(), threading.Event()
         self.starts = 0
         self.spawn()
@@ -68,7 +68,7 @@ class Service:
             )
 
     def supervise(self):
-        while self.process.wait() != 0 and not self.stopped.wait(1):
+        while (self.process.wait() != 0 or self.restart_always) and not self.stopped.wait(1):
             with self.lock:
                 if not self.stopped.is_set():
                     self.spawn()

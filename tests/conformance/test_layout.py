@@ -30,7 +30,8 @@ def wait_for(host, expected):
 @pytest.mark.parametrize("kind", KINDS)
 def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
     cluster = new_cluster(kind)
-    cluster.agent_flags = f"--config {CONFIG}"
+    # A removed etcd exits with code 0, and deploy/systemd/etcd.service restarts it.
+    cluster.agent_flags, cluster.restart_always = f"--config {CONFIG}", kind == "etcd"
 
     def configure(hosts, size):
         for host in hosts:
@@ -69,6 +70,7 @@ def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
 @pytest.mark.parametrize("kind", WITH_LEARNERS)
 def test_voters_are_spread_across_zones(new_cluster, record_property, kind):
     cluster = new_cluster(kind)
+    cluster.restart_always = kind == "etcd"
 
     def add_host(zone):
         cluster.agent_flags = f"--voters 3 --tag zone={zone}"
@@ -118,7 +120,7 @@ def test_voters_that_leave_at_once_wait_for_successors(new_cluster, record_prope
     with ThreadPoolExecutor() as pool:
         departures = [pool.submit(leave, host) for host in old]
         while not all(departure.done() for departure in departures):
-            counts.add(len(new[0].api("/v1/bootstrap?look=true")["voters"]))
+            counts.add(len(new[0].api("/v1/status")["voters"]))
             time.sleep(0.1)
         for departure in departures:
             departure.result()

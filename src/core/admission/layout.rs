@@ -9,11 +9,10 @@ use std::{
 };
 
 use super::{
-    absence_timers::MAX_OBSERVATION_GAP,
     member_list::ClusterMemberEntry,
     membership_change::{Change, NamedMember, Removal},
     policy::{PolicyEvaluator, named_member},
-    repair::{Repair, RepairCause},
+    repair::{Repair, RepairCause, STABILISATION_TIME},
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
@@ -205,12 +204,13 @@ impl LayoutTimer {
     /// Updates the timer from an observation, and returns the next layout change. It is not due before `not_before`,
     /// unless it completes a move between zones.
     pub(super) fn plan(&mut self, rules: &LayoutRules<'_>, not_before: Option<Instant>) -> Option<Repair> {
-        let (now, previous) = (rules.policy.now, self.planned.take());
+        let now = rules.policy.now;
+        // A missed status report hides the plan for one observation. That does not restart the timer; an outage does.
+        let is_healthy = rules.policy.first_down(None).is_none();
+        self.planned
+            .take_if(|(.., seen)| !is_healthy || now.saturating_duration_since(*seen) > STABILISATION_TIME);
         let LayoutChange { change, cause, removed, replacement, timeout } = rules.next(&mut self.handover)?;
-        let continues = |(before, _, last_seen): &(RepairCause, Instant, Instant)| {
-            *before == cause && now.saturating_duration_since(*last_seen) <= MAX_OBSERVATION_GAP
-        };
-        let since = previous.filter(continues).map_or(now, |(_, since, _)| since);
+        let since = self.planned.filter(|(before, ..)| *before == cause).map_or(now, |(_, since, _)| since);
         self.planned = Some((cause, since, now));
         let due = (since + timeout).max(not_before.filter(|_| !timeout.is_zero()).unwrap_or(since));
         let step = rules.policy.conditional_step(change);

@@ -30,7 +30,7 @@ const DATA_LOST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which a cause must be absent before its timer is reset. It equals the default server stabilisation time of
 /// Consul's autopilot.
-const STABILISATION_TIME: Duration = Duration::from_secs(10);
+pub(super) const STABILISATION_TIME: Duration = Duration::from_secs(10);
 /// Minimum interval between two repairs, which gives the replacement time to join.
 const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of repairs by one agent within [`RATE_WINDOW`]. Each one copies the whole data set to a new server.
