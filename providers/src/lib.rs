@@ -20,6 +20,8 @@ mod file;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "k8s")]
+mod k8s;
 #[cfg(any(feature = "aws", feature = "exec"))]
 mod process_group;
 mod provider_interface;
@@ -37,6 +39,8 @@ mod suggest;
 pub mod text;
 mod validate_poll_results;
 
+#[cfg(feature = "k8s")]
+pub use crate::k8s::StatefulSet;
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
     expand_path::expand_path,

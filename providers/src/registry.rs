@@ -10,6 +10,8 @@ use crate::dns;
 use crate::exec;
 #[cfg(feature = "file")]
 use crate::file;
+#[cfg(feature = "k8s")]
+use crate::k8s;
 use crate::{
     provider_interface::{Registration, Source},
     provider_trait::Discover,
@@ -34,14 +36,16 @@ const ENABLED_PROVIDERS: &[Registration] = &[
     exec::REGISTRATION,
     #[cfg(feature = "file")]
     file::REGISTRATION,
+    #[cfg(feature = "k8s")]
+    k8s::REGISTRATION,
     static_list::REGISTRATION,
 ];
 
 /// The names of all providers, whether or not this build has them.
-const NAMES: [&str; 5] = ["aws", "dns", "exec", "file", "static"];
+const NAMES: [&str; 6] = ["aws", "dns", "exec", "file", "k8s", "static"];
 
 /// The optional providers. Each has the same name as the cargo feature that enables it.
-const OPTIONAL: [&str; 4] = ["aws", "dns", "exec", "file"];
+const OPTIONAL: [&str; 5] = ["aws", "dns", "exec", "file", "k8s"];
 
 /// A parsed and validated provider spec: the provider and its settings.
 ///

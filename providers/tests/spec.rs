@@ -58,15 +58,15 @@ fn rejects_bad_syntax_and_unknown_names() {
     );
     assert_rejected(
         "name=a",
-        "the spec names no provider: add provider=NAME, where NAME is one of aws, dns, exec, file, static",
+        "the spec names no provider: add provider=NAME, where NAME is one of aws, dns, exec, file, k8s, static",
     );
     assert_rejected(
         "provider=awss a=b",
-        "unknown provider `awss`; did you mean `aws`?: the providers are aws, dns, exec, file, static",
+        "unknown provider `awss`; did you mean `aws`?: the providers are aws, dns, exec, file, k8s, static",
     );
     assert_rejected(
         "provider=zzz a=b",
-        "unknown provider `zzz`: the providers are aws, dns, exec, file, static",
+        "unknown provider `zzz`: the providers are aws, dns, exec, file, k8s, static",
     );
     assert_rejected(
         "provider=static adrs=a",

@@ -1,11 +1,11 @@
 //! Checks a spec's keys against those that the provider accepts, and gives access to their values.
 
 use std::collections::BTreeMap;
-#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
+#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
 use std::num::NonZeroU16;
 
 use super::{error::SpecError, pairs::Pair};
-#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
+#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
 use crate::address::parse_port;
 use crate::suggest::nearest;
 
@@ -85,7 +85,7 @@ impl Keys {
     }
 
     /// Removes and parses the value of `port`.
-    #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file"))]
+    #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
     pub(crate) fn take_port(&mut self) -> Result<Option<NonZeroU16>, SpecError> {
         let Some(text) = self.take_optional("port") else {
             return Ok(None);

@@ -1,0 +1,204 @@
+//! Implements `provider=k8s`, which finds pods through the Kubernetes API. It accepts go-discover's keys, but also
+//! lists pods that are not ready, because no server is ready before the cluster has been bootstrapped.
+
+mod client;
+mod pod_watch;
+mod statefulset;
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    num::NonZeroU16,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use kube::api::DynamicObject;
+
+use self::pod_watch::{PodQuery, PodWatch};
+pub use self::statefulset::StatefulSet;
+use crate::{
+    expand_path::expand_path,
+    provider_interface::{Registration, Source},
+    provider_trait::{Cadence, Discover, DiscoverError, Instance, Seeds},
+    sanitize::one_line_excerpt,
+    spec::{
+        error::SpecError,
+        keys::{Keys, Schema},
+    },
+};
+
+const NAME: &str = "k8s";
+
+/// This provider's entry in the registry.
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &Schema {
+        provider: NAME,
+        keys: &["kubeconfig", "namespace", "label_selector", "field_selector", "host_network", "port"],
+        secrets: &[],
+    },
+    read: |keys| Ok(Arc::new(PodSpec::read(keys)?)),
+};
+
+/// Poll intervals. Both are short, because a poll only reads the result of the watch.
+const CADENCE: Cadence =
+    Cadence { floor: Duration::from_millis(500), settled: Duration::from_secs(2), rationed: false };
+
+/// The label that Kubernetes copies from a pod's node.
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+/// The validated values of a `k8s` spec.
+#[derive(Debug, Clone)]
+struct PodSpec {
+    query: PodQuery,
+    /// True to use the address of each pod's node instead of the pod's own.
+    host_network: bool,
+    port: Option<NonZeroU16>,
+}
+
+impl PodSpec {
+    fn read(mut keys: Keys) -> Result<Self, SpecError> {
+        let kubeconfig: Option<PathBuf> = keys
+            .take_optional("kubeconfig")
+            .map(|path| expand_path(&path).map_err(|problem| keys.bad_value("kubeconfig", &path, problem)))
+            .transpose()?;
+        let namespace = keys.take_optional("namespace");
+        if let Some(namespace) = namespace.as_deref().filter(|name| !is_object_name(name)) {
+            return Err(keys.bad_value("namespace", namespace, "use lower-case letters, digits and `-`"));
+        }
+        // These are the spellings that go-discover accepts.
+        let host_network = match keys.take_optional("host_network").as_deref() {
+            Some("1" | "t" | "T" | "true" | "True" | "TRUE") => true,
+            None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => false,
+            Some(other) => return Err(keys.bad_value("host_network", other, "write true or false")),
+        };
+        let (labels, fields) = (keys.take_optional("label_selector"), keys.take_optional("field_selector"));
+        let query = PodQuery { kubeconfig, namespace, labels, fields };
+        Ok(Self { query, host_network, port: keys.take_port()? })
+    }
+}
+
+/// Returns true if `name` can be the name of a namespace or a StatefulSet, and is therefore safe in a URL path.
+fn is_object_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
+}
+
+impl Source for PodSpec {
+    fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
+        let port = self.port.map_or(default_port, NonZeroU16::get);
+        Ok(Box::new(Provider { spec: self.clone(), port, watch: OnceLock::new() }))
+    }
+
+    fn check_files(&self) -> Result<Vec<String>, String> {
+        self.query.kubeconfig.as_deref().map(client::read_kubeconfig).transpose().map(|_| Vec::new())
+    }
+}
+
+/// The `k8s` provider. Its first poll starts the watch.
+struct Provider {
+    spec: PodSpec,
+    port: u16,
+    watch: OnceLock<PodWatch>,
+}
+
+#[async_trait]
+impl Discover for Provider {
+    async fn discover(&self) -> Result<Seeds, DiscoverError> {
+        let pods = self.watch.get_or_init(|| PodWatch::start(self.spec.query.clone())).pods().await?;
+        Ok(seeds(&pods, self.spec.host_network, self.port))
+    }
+
+    fn cadence(&self) -> Cadence {
+        CADENCE
+    }
+}
+
+/// The fields of a pod that discovery uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Pod {
+    ip: Option<IpAddr>,
+    host_ip: Option<IpAddr>,
+    instance: Instance,
+}
+
+impl From<&DynamicObject> for Pod {
+    fn from(pod: &DynamicObject) -> Self {
+        let status = |field: &str| pod.data.get("status")?.get(field)?.as_str();
+        let zone = pod.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE_LABEL));
+        Self {
+            ip: status("podIP").and_then(|ip| ip.parse().ok()),
+            host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),
+            instance: Instance {
+                id: one_line_excerpt(pod.metadata.uid.as_deref().unwrap_or_default()),
+                state: one_line_excerpt(status("phase").unwrap_or_default()),
+                zone: zone.filter(|zone| !zone.is_empty()).map(|zone| one_line_excerpt(zone)),
+            },
+        }
+    }
+}
+
+/// Returns the addresses of the pods that have one. A pod that has ended is skipped, because its address may have been
+/// given to another pod.
+fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
+    let mut seeds = Seeds::default();
+    for pod in pods.values().filter(|pod| !matches!(pod.instance.state.as_str(), "Succeeded" | "Failed")) {
+        let Some(ip) = (if host_network { pod.host_ip } else { pod.ip }) else { continue };
+        let addr = SocketAddr::new(ip, port);
+        if seeds.instances.insert(addr, pod.instance.clone()).is_none() {
+            seeds.addrs.push(addr);
+        }
+    }
+    seeds
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::Spec;
+
+    #[test]
+    fn lists_pods_that_are_starting_but_not_those_that_have_ended() {
+        let statuses = [
+            json!({"phase": "Pending", "podIP": "10.1.0.1", "hostIP": "10.0.0.1"}),
+            json!({"phase": "Running", "podIP": "fd00::2", "hostIP": "10.0.0.1"}),
+            json!({"phase": "Pending"}),
+            json!({"phase": "Failed", "podIP": "10.1.0.4", "hostIP": "10.0.0.4"}),
+        ];
+        let pod = |(number, status): (usize, _)| {
+            let pod = json!({"metadata": {"uid": "u", "labels": {ZONE_LABEL: "a"}}, "status": status});
+            (format!("pod-{number}"), Pod::from(&serde_json::from_value::<DynamicObject>(pod).unwrap()))
+        };
+        let pods = statuses.into_iter().enumerate().map(pod).collect();
+        let shown = |seeds: &Seeds| seeds.addrs.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let found = seeds(&pods, false, 7946);
+        assert_eq!(shown(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
+        assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
+        assert_eq!(shown(&seeds(&pods, true, 1)), ["10.0.0.1:1"]);
+    }
+
+    #[test]
+    fn accepts_go_discover_specs_and_names_invalid_values() {
+        Spec::parse(r#"provider=k8s namespace=db label_selector="app=etcd,tier in (a, b)" host_network=T"#)
+            .unwrap();
+        for (spec, value) in [("namespace=../secrets", "../secrets"), ("host_network=maybe", "maybe")] {
+            let error = Spec::parse(&format!("provider=k8s {spec}")).unwrap_err().to_string();
+            assert!(error.contains(value), "{error}");
+        }
+    }
+
+    #[test]
+    fn invalid_kubeconfig_is_reported_without_its_content() {
+        let path = std::env::temp_dir().join(format!("chronik-kubeconfig-{}", std::process::id()));
+        std::fs::write(&path, "users: [{name: a, user: {token: s3cret}\n").unwrap();
+        let error =
+            Spec::parse(&format!("provider=k8s kubeconfig={}", path.display())).unwrap().check_files();
+        std::fs::remove_file(&path).unwrap();
+        let error = error.unwrap_err();
+        assert!(error.contains("not a valid kubeconfig") && !error.contains("s3cret"), "{error}");
+    }
+}

@@ -1,0 +1,108 @@
+//! Creates a client for the Kubernetes API, and turns its errors into messages that name the fix.
+
+use std::{error::Error, path::Path, time::Duration};
+
+use kube::{
+    Client, Config,
+    config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
+};
+
+use super::NAME;
+use crate::{
+    provider_trait::{DiscoverError, FailureKind},
+    sanitize::one_line,
+};
+
+/// Timeout for a request that is not a watch.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates a client from the given kubeconfig, or else from the default kubeconfig or the pod's service account. The
+/// client rereads a service account's token after it is rotated.
+pub(super) async fn connect(kubeconfig: Option<&Path>) -> Result<Client, DiscoverError> {
+    let rejected = |message| failure(FailureKind::Rejected, message);
+    let config = match kubeconfig {
+        Some(path) => {
+            let file = read_kubeconfig(path).map_err(rejected)?;
+            let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
+            config.map_err(|error| rejected(describe_kubeconfig_error(path, &error)))?
+        }
+        None => Config::infer().await.map_err(|_| {
+            rejected(
+                "found neither a valid kubeconfig nor a service account token: in a pod, set \
+                 automountServiceAccountToken; elsewhere, set KUBECONFIG"
+                    .to_owned(),
+            )
+        })?,
+    };
+    // The callers retry, and must see an outage without delay.
+    let mut config = config;
+    config.default_retry = false;
+    Client::try_from(config)
+        .map_err(|error| rejected(format!("cannot use the credentials: {}", cause(&error))))
+}
+
+pub(super) fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, String> {
+    Kubeconfig::read_from(path).map_err(|error| describe_kubeconfig_error(path, &error))
+}
+
+fn describe_kubeconfig_error(path: &Path, error: &KubeconfigError) -> String {
+    // A parse error quotes the file, which may contain a token.
+    let problem =
+        if matches!(error, KubeconfigError::Parse(_)) { "invalid YAML".to_owned() } else { cause(error) };
+    format!("{} is not a valid kubeconfig ({problem}): check it with `kubectl config view`", path.display())
+}
+
+/// An API request, described in the terms of an RBAC rule.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Access<'a> {
+    pub(super) verb: &'static str,
+    pub(super) resource: &'static str,
+    pub(super) namespace: &'a str,
+}
+
+impl Access<'_> {
+    /// Runs the request with a timeout.
+    pub(super) async fn request<T>(
+        self,
+        request: impl Future<Output = kube::Result<T>>,
+    ) -> Result<T, DiscoverError> {
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+        let timed_out = |_| self.unavailable(&format!("no response within {} s", REQUEST_TIMEOUT.as_secs()));
+        response.map_err(timed_out)?.map_err(|error| self.explain(&error))
+    }
+
+    /// Describes why the request failed, and how to fix that.
+    pub(super) fn explain(self, error: &kube::Error) -> DiscoverError {
+        let kube::Error::Api(status) = error else { return self.unavailable(&cause(error)) };
+        let Self { verb, resource, namespace } = self;
+        let (kind, fix) = match status.code {
+            401 => (FailureKind::Rejected, "renew the credentials".to_owned()),
+            403 => (FailureKind::Rejected, format!("bind a Role with the verb `{verb}` on `{resource}`")),
+            400 | 404 | 422 => (FailureKind::Rejected, "check the names and selectors".to_owned()),
+            429 => (FailureKind::Throttled, "the request is retried later".to_owned()),
+            _ => return self.unavailable(&status.message),
+        };
+        failure(
+            kind,
+            format!("cannot {verb} {resource} in namespace {namespace} ({}): {fix}", status.message),
+        )
+    }
+
+    fn unavailable(self, problem: &str) -> DiscoverError {
+        let Self { verb, resource, namespace } = self;
+        let message = format!(
+            "cannot {verb} {resource} in namespace {namespace} ({problem}): check that the API server is up and \
+             that no NetworkPolicy blocks it"
+        );
+        failure(FailureKind::Unavailable, message)
+    }
+}
+
+pub(super) fn failure(kind: FailureKind, message: String) -> DiscoverError {
+    DiscoverError { provider: NAME, kind, message: one_line(&message) }
+}
+
+/// Returns the innermost error's message. The outer ones only name the layers of the HTTP client.
+fn cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}

@@ -1,0 +1,126 @@
+//! Keeps a list of pods up to date with a watch, and lists them again after the watch expires or fails.
+//!
+//! `kube::runtime::watcher` is not used, because it does not signal that a failed watch has resumed. An outage would
+//! then be reported until the next change to a pod.
+
+use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::StreamExt as _;
+use kube::{
+    Api, ResourceExt as _,
+    api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, WatchEvent, WatchParams},
+};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
+
+use super::{
+    Pod,
+    client::{self, Access},
+};
+use crate::provider_trait::{DiscoverError, FailureKind};
+
+/// Duration of one watch request, after which the API server ends it.
+const WATCH_SECONDS: u32 = 60;
+/// Time after which a watch that the API server has not ended counts as a dead connection.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(75);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
+
+/// The pods to watch, and the credentials to use.
+#[derive(Debug, Clone)]
+pub(super) struct PodQuery {
+    pub(super) kubeconfig: Option<PathBuf>,
+    /// `None` means the namespace of the credentials.
+    pub(super) namespace: Option<String>,
+    pub(super) labels: Option<String>,
+    pub(super) fields: Option<String>,
+}
+
+/// The pods by name, or the reason why they are not known.
+type PodList = Result<Arc<BTreeMap<String, Pod>>, DiscoverError>;
+
+/// A running watch. Dropping it stops the watch.
+pub(super) struct PodWatch {
+    latest: watch::Receiver<Option<PodList>>,
+    task: JoinHandle<Infallible>,
+}
+
+impl PodWatch {
+    pub(super) fn start(query: PodQuery) -> Self {
+        let (sender, latest) = watch::channel(None);
+        Self { latest, task: tokio::spawn(run(query, sender)) }
+    }
+
+    /// Returns the current pods. The first call waits for the initial list.
+    pub(super) async fn pods(&self) -> PodList {
+        let latest = self.latest.clone().wait_for(Option::is_some).await.ok().and_then(|list| list.clone());
+        let stopped = "the watch has stopped: restart the agent, and please report this bug";
+        latest.unwrap_or_else(|| Err(client::failure(FailureKind::Unavailable, stopped.to_owned())))
+    }
+}
+
+impl Drop for PodWatch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infallible {
+    let mut delay = MIN_RETRY_DELAY;
+    loop {
+        let result = Box::pin(list_and_watch(&query, &latest)).await;
+        let was_working = matches!(*latest.borrow(), Some(Ok(_)));
+        delay = if was_working { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
+        if let Err(error) = result {
+            latest.send_replace(Some(Err(error)));
+        }
+        sleep(delay).await;
+    }
+}
+
+/// Lists the pods and follows their changes. Returns `Ok` if the watch has expired, so that they must be listed again.
+async fn list_and_watch(
+    query: &PodQuery,
+    latest: &watch::Sender<Option<PodList>>,
+) -> Result<(), DiscoverError> {
+    // A new client picks up a changed kubeconfig.
+    let client = client::connect(query.kubeconfig.as_deref()).await?;
+    let namespace = query.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
+    let api: Api<DynamicObject> = Api::namespaced_with(client, &namespace, &resource);
+    let access = |verb| Access { verb, resource: "pods", namespace: &namespace };
+    let (label_selector, field_selector) = (query.labels.clone(), query.fields.clone());
+    let params = ListParams { label_selector, field_selector, ..ListParams::default() };
+    let list = access("list").request(api.list(&params)).await?;
+    let mut version = list.metadata.resource_version.unwrap_or_default();
+    let mut pods: BTreeMap<_, _> = list.items.iter().map(|pod| (pod.name_any(), Pod::from(pod))).collect();
+    let ListParams { label_selector, field_selector, .. } = params;
+    let params =
+        WatchParams { label_selector, field_selector, ..WatchParams::default().timeout(WATCH_SECONDS) };
+    loop {
+        let began = Instant::now();
+        let mut events = pin!(access("watch").request(api.watch(&params, &version)).await?);
+        loop {
+            latest.send_replace(Some(Ok(Arc::new(pods.clone()))));
+            let Ok(event) = timeout_at(began + WATCH_TIMEOUT, events.next()).await else { return Ok(()) };
+            match event.transpose().map_err(|error| access("watch").explain(&error))? {
+                Some(WatchEvent::Added(pod) | WatchEvent::Modified(pod)) => {
+                    version = pod.resource_version().unwrap_or(version);
+                    pods.insert(pod.name_any(), Pod::from(&pod));
+                }
+                Some(WatchEvent::Deleted(pod)) => {
+                    version = pod.resource_version().unwrap_or(version);
+                    pods.remove(&pod.name_any());
+                }
+                Some(WatchEvent::Bookmark(bookmark)) => version = bookmark.metadata.resource_version,
+                Some(WatchEvent::Error(_)) => return Ok(()),
+                None => break,
+            }
+        }
+        // A proxy may end each watch at once.
+        sleep_until(began + MIN_RETRY_DELAY).await;
+    }
+}
