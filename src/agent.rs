@@ -57,7 +57,7 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch},
+    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch, statefulset},
     retry_join::ProviderPoller,
     servers::{Driver, Recovery},
     signing::NodeKey,
@@ -177,7 +177,7 @@ impl Agent {
     async fn bind_with(configuration: LiveConfig) -> Result<Self, AgentError> {
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
-        let listeners = http::bind(&config.http).await?;
+        let listeners = bind_listeners(&config).await?;
         let interfaces = advertise::interfaces()?;
         let bound = advertise::bound_for(config.bind, &interfaces);
         let Sockets { datagrams, tcp, addr } = sockets::bind(bound).await?;
@@ -285,7 +285,8 @@ impl Agent {
             FinishedTask::Other("stream")
         });
         let removals = removal_watch::watch(self.handle.clone(), self.configuration.clone());
-        tasks.spawn(async move { match removals.await {} });
+        let replicas = statefulset::watch(config.draft.statefulset.clone(), self.handle.clone());
+        tasks.spawn(async move { match tokio::join!(removals, replicas).0 {} });
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
@@ -326,6 +327,14 @@ impl Agent {
         tasks.shutdown().await;
         Ok(exit)
     }
+}
+
+async fn bind_listeners(config: &Config) -> Result<Vec<http::Listener>, http::BindError> {
+    let mut listeners = http::bind(&config.http).await?;
+    if let Some(addr) = config.draft.metrics {
+        listeners.push(http::bind_metrics(addr).await?);
+    }
+    Ok(listeners)
 }
 
 /// Runs the task that polls the local server and manages its cluster's membership. Without `--server`, only checks

@@ -23,6 +23,7 @@ use std::{collections::BTreeMap, ops::Deref, path::PathBuf, time::Duration};
 
 use chronik_providers::Spec;
 
+use self::parsed_settings::ParsedFlags;
 pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     enums::{LogFormat, Profile},
@@ -39,6 +40,7 @@ pub use self::{
 use crate::{
     bootstrap::{BootstrapPolicy, FounderExpectation},
     node::NodeName,
+    os::kubernetes::pod_ordinal,
 };
 
 pub use crate::compat::config::*;
@@ -52,7 +54,7 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// host or on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
-    pub(crate) draft: ConfigBuilder,
+    pub(crate) draft: ParsedFlags,
     /// `--node-name`, or the hostname.
     pub node_name: NodeName,
     /// `--state-dir`, or the default location on this host.
@@ -84,9 +86,9 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
-        let mut draft = ConfigBuilder::default();
+        let mut draft = ParsedFlags::default();
         options.apply_to(&mut draft)?;
-        Ok(Self { origins: options.origins(), ..Self::new(draft, host)? })
+        Ok(Self { origins: options.origins(), ..Self::from_parsed(draft, host)? })
     }
 
     /// Checks that the settings are consistent, and fills in host-dependent defaults from `host`.
@@ -94,18 +96,24 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn new(draft: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
+        Self::from_parsed(draft.into(), host)
+    }
+
+    fn from_parsed(draft: ParsedFlags, host: &Host) -> Result<Self, ConfigError> {
         validate::check(&draft)?;
         let draft = with_default_endpoints(draft);
+        let node_name = node_name(&draft, host)?;
+        check_pod_name(&draft, &node_name)?;
         Ok(Self {
-            node_name: node_name(&draft, host)?,
             state_dir: state_dir(&draft, host)?,
             retry_join: retry_join(&draft)?,
             replace_failed: replace_failed(&draft),
-            admission: admission(&draft),
+            admission: admission(&draft, &node_name),
             ignored_variables: unknown_variables::unknown_variables(&host.variables)
                 .map(str::to_owned)
                 .collect(),
             origins: BTreeMap::new(),
+            node_name,
             draft,
         })
     }
@@ -124,8 +132,8 @@ impl Config {
 }
 
 /// Adds the default endpoints for the kind of server, except those that the builder already sets.
-fn with_default_endpoints(mut draft: ConfigBuilder) -> ConfigBuilder {
-    for endpoint in draft.server.iter().flat_map(|server| server.kind().facts().endpoints) {
+fn with_default_endpoints(mut draft: ParsedFlags) -> ParsedFlags {
+    for endpoint in draft.server.as_ref().map_or(&[][..], |server| server.kind().facts().endpoints) {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
         let name = endpoint.names.first().and_then(|name| name.parse().ok());
         if let Some(name) = name.filter(|_| !draft.endpoints.iter().any(is_named)) {
@@ -133,6 +141,21 @@ fn with_default_endpoints(mut draft: ConfigBuilder) -> ConfigBuilder {
         }
     }
     draft
+}
+
+/// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.
+fn check_pod_name(draft: &ParsedFlags, node: &NodeName) -> Result<(), ConfigError> {
+    match &draft.statefulset {
+        Some(name) if pod_ordinal(node.as_str(), name).is_none() => Err(ConfigError::Value {
+            flag: "statefulset",
+            value: name.clone(),
+            origin: String::new(),
+            problem: format!(
+                "has no pod called {node}; the node name must be the pod's name, such as {name}-0"
+            ),
+        }),
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn replace_failed(draft: &ConfigBuilder) -> ReplaceFailed {
@@ -170,8 +193,14 @@ fn retry_join(draft: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
 }
 
 /// Returns the policy on bootstrapping. `--cluster-id` implies `--join-only`, so it takes precedence.
-fn admission(draft: &ConfigBuilder) -> BootstrapPolicy {
-    match (draft.cluster_id, draft.join_only) {
+///
+/// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
+/// while the first have no address yet.
+fn admission(draft: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
+    let ordinal = draft.statefulset.as_ref().and_then(|name| pod_ordinal(node.as_str(), name));
+    let is_later_pod =
+        ordinal.zip(draft.bootstrap_expect).is_some_and(|(ordinal, n)| ordinal >= n.get().into());
+    match (draft.cluster_id, draft.join_only || is_later_pod) {
         (Some(id), _) => BootstrapPolicy::Only(id),
         (None, true) => BootstrapPolicy::JoinOnly,
         (None, false) => BootstrapPolicy::Found,

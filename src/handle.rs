@@ -206,6 +206,8 @@ pub struct Handle {
     pub(crate) repairs: watch::Sender<BTreeMap<RepairCause, u64>>,
     /// The maintenance window. The event loop gossips a change with its next snapshot.
     pub(crate) maintenance: watch::Sender<Maintenance>,
+    /// The last known replicas of the `--statefulset`, other than zero.
+    pub(crate) replicas: watch::Sender<Option<u32>>,
 }
 
 impl Handle {
@@ -219,6 +221,7 @@ impl Handle {
             data_loss: Default::default(),
             repairs: Default::default(),
             maintenance: Default::default(),
+            replicas: Default::default(),
         }
     }
 

@@ -23,6 +23,7 @@ use tokio::{
 };
 
 pub use self::listener::{BindError, Listener, bind, try_bind};
+pub(crate) use self::listener::{bind_metrics, try_bind_metrics};
 use self::{
     limits::ApiConcurrencyLimits,
     listener::ListenerExposure,
@@ -57,10 +58,14 @@ pub async fn serve(
     let (local, exposed) = (permits(), permits());
     let mut loops = JoinSet::new();
     for listener in listeners {
-        tracing::info!(at = %listener.addr(), "the API is listening");
+        if listener.exposure() == ListenerExposure::MetricsOnly {
+            tracing::info!(at = %listener.addr(), "serving metrics");
+        } else {
+            tracing::info!(at = %listener.addr(), "the API is listening");
+        }
         let permits = match listener.exposure() {
             ListenerExposure::Local => &local,
-            ListenerExposure::Exposed => &exposed,
+            ListenerExposure::Exposed | ListenerExposure::MetricsOnly => &exposed,
         };
         loops.spawn(server::accept(listener, middleware.clone(), permits.clone(), stopping.clone()));
     }

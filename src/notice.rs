@@ -10,7 +10,7 @@ use std::{
 
 use tracing::Level;
 
-use crate::{membership::MemberStatus, node::NodeId, string_enum::StringEnum};
+use crate::{membership::MemberStatus, node::NodeId, os::kubernetes, string_enum::StringEnum};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;
@@ -174,7 +174,7 @@ pub(crate) const PROVIDER_FAILED: NoticeRow = row(
     EventName::ProviderFailed,
     Level::WARN,
     "provider {provider} has failed {failures} times in a row, so its {known} previously discovered seeds are used: {reason}",
-    "fix the cause; the provider is retried automatically, and immediately on `systemctl reload chronik-agent`",
+    "fix the cause; the provider is retried automatically, and immediately on SIGHUP",
 );
 /// Notice that a seed provider has recovered.
 pub(crate) const PROVIDER_RECOVERED: NoticeRow =
@@ -266,14 +266,17 @@ impl Notice {
             remark => format!("{} ({remark})", subject.name),
         }));
         let hosts = join_names(subjects.iter().map(|subject| subject.name.clone()));
+        let pod_fix = kubernetes::advice_for_stopped_pods(&hosts).filter(|_| row.remedy == START_AGENTS_FIX);
         let mut values = vec![("names", names), ("hosts", hosts)];
         if let Some(Tally { voters, alive, required }) = tally {
             let counts = [("voters", voters), ("alive", alive), ("required", required)];
             values.extend(counts.map(|(name, count)| (name, count.to_string())));
         }
         values.extend_from_slice(more);
-        let (message, remedy) =
-            (fill_placeholders(row.sentence, &values), fill_placeholders(row.remedy, &values));
+        let (message, remedy) = (
+            fill_placeholders(row.sentence, &values),
+            pod_fix.unwrap_or_else(|| fill_placeholders(row.remedy, &values)),
+        );
         Self {
             number: 0,
             event: row.event,

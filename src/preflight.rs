@@ -59,5 +59,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     let bound = advertise::bound_for(config.bind, interfaces);
     let http = http::try_bind(&config.http).err().map(AgentError::from);
     let gossip = sockets::try_bind(bound).err().map(AgentError::from);
-    state.into_iter().chain(http).chain(gossip).collect()
+    let metrics =
+        config.draft.metrics.and_then(|addr| http::try_bind_metrics(addr).err()).map(AgentError::from);
+    state.into_iter().chain(http).chain(metrics).chain(gossip).collect()
 }

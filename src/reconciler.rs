@@ -14,6 +14,7 @@ pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
 pub(crate) mod shrink_request;
+pub(crate) mod statefulset;
 mod verify_server;
 mod voter_agents;
 
@@ -146,6 +147,7 @@ impl Reconciler {
     /// Reads the membership policy from the live configuration. Maintenance mode overrides `--replace-failed`.
     fn refresh_policy(&mut self) {
         let mut policy = MembershipPolicy::of(&self.configuration.now().config);
+        policy.voters = statefulset::desired_voters(*self.handle.replicas.borrow(), policy.voters);
         if self.handle.maintenance.borrow().until(now()).is_some() {
             policy.replace_failed = None;
         }

@@ -7,6 +7,7 @@ mod encryption;
 mod file_provider;
 mod forget;
 mod host_conditions;
+mod kubernetes;
 mod maintenance;
 mod malformed_input;
 mod membership;

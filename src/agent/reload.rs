@@ -128,7 +128,9 @@ fn log_result(changed: &ConfigUpdateResult) {
         }
         Ok(changes) => {
             for change in changes {
-                if change.waits {
+                if change.waits && crate::os::kubernetes::is_in_pod() {
+                    tracing::warn!("{change}: this takes effect when the pod restarts");
+                } else if change.waits {
                     tracing::warn!("{change}: run `systemctl restart chronik-agent`");
                 } else {
                     tracing::info!("{change}");

@@ -4,6 +4,7 @@ pub mod bootstrap;
 pub mod check;
 pub mod completions_and_man;
 pub mod config_and_tags;
+pub(crate) mod copy_binary;
 pub mod debug;
 pub mod demo;
 pub mod discover;
@@ -26,7 +27,7 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::{maintenance::MaintenanceArgs, status::StatusArgs};
+use self::{copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, status::StatusArgs};
 use super::{
     error::CliError,
     flag_compat, help,
@@ -162,6 +163,7 @@ pub struct AnyCommand(CommandKind);
 enum CommandKind {
     Status(StatusArgs),
     Maintenance(MaintenanceArgs),
+    CopyBinary(CopyBinaryArgs),
     Other(Box<Command>),
 }
 
@@ -170,6 +172,7 @@ pub(super) fn program() -> clap::Command {
     Cli::command()
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
+        .subcommand(CopyBinaryArgs::augment_args(clap::Command::new("copy-binary")))
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
@@ -209,6 +212,9 @@ impl Invocation {
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
             }
+            Some(("copy-binary", matches)) => {
+                CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
+            }
             Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
         };
         Ok(Self::Command(AnyCommand(command)))
@@ -229,6 +235,9 @@ impl AnyCommand {
             CommandKind::Status(args) => status::run(&args, output).await,
             CommandKind::Maintenance(args) => {
                 Ok(Completion { outcome: maintenance::run(&args, output).await?, degraded: false })
+            }
+            CommandKind::CopyBinary(args) => {
+                Ok(Completion { outcome: copy_binary::run(&args, output)?, degraded: false })
             }
             CommandKind::Other(command) => {
                 Ok(Completion { outcome: command.run(output, interrupt).await?, degraded: false })

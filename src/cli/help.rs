@@ -24,7 +24,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Start a server", &["wait", "exec", "health"]),
     ("Change the cluster", &["join", "leave", "forget", "maintenance", "keys", "tags", "config"]),
-    ("Without an agent", &["discover", "keygen", "demo", "completions", "man"]),
+    ("Without an agent", &["discover", "keygen", "demo", "copy-binary", "completions", "man"]),
     ("When something is wrong", &["debug"]),
 ];
 

@@ -33,7 +33,7 @@ impl Config {
         let mut origins = self.origins.clone();
         let mut changes = Vec::new();
         for flag in FLAGS {
-            let [was, used, now] = [&self.draft, &draft, &next.draft].map(|draft| flag.show(draft));
+            let [was, used, now] = [&self.draft, &draft, &next.draft].map(|draft| flag.show_parsed(draft));
             let waits = used != now || differs_including_secrets(flag.name, &draft, &next.draft);
             if !waits {
                 origins.remove(flag.name);
@@ -49,7 +49,7 @@ impl Config {
             state_dir: self.state_dir.clone(),
             retry_join: retry_join(&draft)?,
             replace_failed: replace_failed(&draft),
-            admission: admission(&draft),
+            admission: admission(&draft, &self.node_name),
             ignored_variables: self.ignored_variables.clone(),
             origins,
             draft,

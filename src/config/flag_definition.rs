@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use chronik_providers::text::abridged;
 
-use super::{error::ConfigError, parsed_settings::ConfigBuilder};
+use super::{
+    error::ConfigError,
+    parsed_settings::{ConfigBuilder, ParsedFlags},
+};
 use crate::{servers::Kind, string_enum::StringEnum as _};
 
 /// Length limit of a value, and of the problem with it, in an error message.
@@ -23,10 +26,10 @@ pub struct Flag {
     /// any.
     pub(super) default: Option<&'static str>,
     /// A function that parses the raw values and stores the result in the builder.
-    pub(super) set: fn(&mut ConfigBuilder, &RawFlagValues) -> Result<(), ConfigError>,
+    pub(super) set: fn(&mut ParsedFlags, &RawFlagValues) -> Result<(), ConfigError>,
     /// A function that formats the value in command-line syntax, with secrets masked. Its result is empty if the flag
     /// is unset.
-    pub(super) show: fn(&ConfigBuilder) -> Vec<String>,
+    pub(super) show: fn(&ParsedFlags) -> Vec<String>,
 }
 
 /// The number and form of a flag's values, with the placeholder shown in the help text.
@@ -67,13 +70,18 @@ impl Flag {
     /// Formats this flag's value in `draft` in command-line syntax, with secrets masked. The result is empty if the
     /// flag is unset.
     pub fn show(&self, draft: &ConfigBuilder) -> Vec<String> {
-        (self.show)(draft)
+        self.show_parsed(&draft.clone().into())
+    }
+
+    /// Formats this flag's value like [`Self::show`], also for the flags that a [`ConfigBuilder`] does not hold.
+    pub(crate) fn show_parsed(&self, flags: &ParsedFlags) -> Vec<String> {
+        (self.show)(flags)
     }
 
     /// Returns true if `values` are valid for this flag.
     pub(super) fn accepts(&self, values: &[String]) -> bool {
         let given = RawFlagValues { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
-        (self.set)(&mut ConfigBuilder::default(), &given).is_ok()
+        (self.set)(&mut ParsedFlags::default(), &given).is_ok()
     }
 
     /// Returns the value's placeholder in the help text.

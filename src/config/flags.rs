@@ -13,7 +13,7 @@ use super::{
         FlagValueSeparator::{Comma, InVariable},
     },
     parse_value,
-    parsed_settings::ConfigBuilder,
+    parsed_settings::ParsedFlags,
 };
 use crate::{
     bootstrap::{InvalidFounderCount, SeedGate},
@@ -175,6 +175,14 @@ pub const FLAGS: &[Flag] = &[
         show: |draft| to_strings(draft.voters),
     },
     Flag {
+        name: "statefulset",
+        arity: FlagArity::One("NAME"),
+        help: "The Kubernetes StatefulSet of this pod. The desired number of voters follows its replicas, up to --voters",
+        default: None,
+        set: |draft, given| given.store_optional(&mut draft.statefulset, parse_value::statefulset),
+        show: |draft| to_strings(&draft.statefulset),
+    },
+    Flag {
         name: "replace-failed",
         arity: FlagArity::One("DURATION|never"),
         help: "How long a voter must be down before it is replaced",
@@ -235,6 +243,14 @@ pub const FLAGS: &[Flag] = &[
         default: Some("none; any local user can make changes"),
         set: |draft, given| given.store_optional(&mut draft.http_token_file, parse_value::file_name),
         show: |draft| to_strings(draft.http_token_file.iter().map(|path| path.display())),
+    },
+    Flag {
+        name: "metrics",
+        arity: FlagArity::One("ADDR:PORT"),
+        help: "An additional listen address that serves only /metrics and /livez, and needs no token",
+        default: None,
+        set: |draft, given| given.store_optional(&mut draft.metrics, parse_value::metrics),
+        show: |draft| to_strings(draft.metrics),
     },
     Flag {
         name: "state-dir",
@@ -360,7 +376,7 @@ fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
 }
 
 /// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.
-fn set_retry_join(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_retry_join(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     let spec = |(number, text): (usize, &String)| {
         Spec::parse(text).map_err(|error| ConfigError::Spec { number, origin: given.origin(), error })
     };
@@ -368,7 +384,7 @@ fn set_retry_join(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<()
     Ok(())
 }
 
-fn set_founders(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_founders(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
     for id in given.parse_all(|id| parse_value::parse_validated::<NodeId>(id.trim()))? {
         if !founders.insert(id) {
@@ -384,7 +400,7 @@ fn set_founders(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), 
     Ok(())
 }
 
-fn set_tags(draft: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_tags(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     for (key, value) in given.parse_all(parse_value::tag)? {
         if draft.tags.contains_key(&key) {
             return Err(ConfigError::Together(format!(
@@ -422,6 +438,7 @@ mod tests {
         ("server-key-file", &["/key"]),
         ("server-secret-file", &["/secret"]),
         ("voters", &["5"]),
+        ("statefulset", &["etcd"]),
         ("replace-failed", &["never"]),
         ("tag", &["rack=", "zone=a=b"]),
         ("bind", &["[::]:1"]),
@@ -429,6 +446,7 @@ mod tests {
         ("http", &["127.0.0.1:1", "unix:/x"]),
         ("http-allow-host", &["node-1.example.com"]),
         ("http-token-file", &["/t"]),
+        ("metrics", &["0.0.0.0:7948"]),
         ("state-dir", &["/state"]),
         ("encrypt-key-file", &["/k"]),
         ("require-encryption", &["true"]),
@@ -445,19 +463,23 @@ mod tests {
         let names: Vec<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(names, SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>());
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
-            let mut draft = ConfigBuilder::default();
+            let mut draft = ParsedFlags::default();
             let given = RawFlagValues { flag: flag.name, values: to_strings(*sample), origin: Origin::Flag };
             (flag.set)(&mut draft, &given).unwrap();
-            assert_eq!(flag.show(&draft), *sample, "{}", flag.name);
+            assert_eq!(flag.show_parsed(&draft), *sample, "{}", flag.name);
             assert_ne!(
-                flag.show(&ConfigBuilder::default()),
+                flag.show_parsed(&ParsedFlags::default()),
                 *sample,
                 "{} has a sample like its default",
                 flag.name
             );
             for other in FLAGS.iter().filter(|other| other.name != flag.name) {
                 let changed = format!("{} changes {}", flag.name, other.name);
-                assert_eq!(other.show(&draft), other.show(&ConfigBuilder::default()), "{changed}");
+                assert_eq!(
+                    other.show_parsed(&draft),
+                    other.show_parsed(&ParsedFlags::default()),
+                    "{changed}"
+                );
             }
         }
     }
@@ -467,10 +489,10 @@ mod tests {
         for flag in
             FLAGS.iter().filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
         {
-            let mut draft = ConfigBuilder::default();
+            let mut draft = ParsedFlags::default();
             let given = RawFlagValues { flag: flag.name, values: Vec::new(), origin: Origin::Flag };
             (flag.set)(&mut draft, &given).unwrap();
-            assert_eq!(flag.show(&draft), flag.show(&ConfigBuilder::default()), "{}", flag.name);
+            assert_eq!(flag.show_parsed(&draft), flag.show_parsed(&ParsedFlags::default()), "{}", flag.name);
         }
     }
 

@@ -120,6 +120,18 @@ pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
     })
 }
 
+pub(super) fn metrics(text: &str) -> Result<SocketAddr, String> {
+    text.parse().map_err(|_| "is not ADDR:PORT, such as 0.0.0.0:7948 or [::]:7948".to_owned())
+}
+
+pub(super) fn statefulset(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let is_name = !text.is_empty() && text.bytes().all(is_allowed);
+    is_name
+        .then(|| text.to_owned())
+        .ok_or_else(|| "is not the name of a StatefulSet, such as etcd".to_owned())
+}
+
 /// Parses the maximum number of voters, which must be odd.
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {

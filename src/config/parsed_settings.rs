@@ -1,6 +1,11 @@
 //! Defines the parsed settings from which a `Config` is built.
 
-use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
+use std::{
+    net::SocketAddr,
+    num::NonZeroU16,
+    ops::{Deref, DerefMut},
+    path::PathBuf,
+};
 
 use chronik_providers::Spec;
 use tracing_subscriber::filter::Targets;
@@ -127,5 +132,35 @@ impl Default for ConfigBuilder {
             log_level: parse_value::default_log_level(),
             reactions: Vec::new(),
         }
+    }
+}
+
+/// The parsed value of every flag. [`ConfigBuilder`] is public and exhaustive, so new settings are added here.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ParsedFlags {
+    builder: ConfigBuilder,
+    /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
+    pub(crate) statefulset: Option<String>,
+    /// `--metrics`: the address of a listener that serves only the metrics and the liveness probe.
+    pub(crate) metrics: Option<SocketAddr>,
+}
+
+impl From<ConfigBuilder> for ParsedFlags {
+    fn from(builder: ConfigBuilder) -> Self {
+        Self { builder, ..Self::default() }
+    }
+}
+
+impl Deref for ParsedFlags {
+    type Target = ConfigBuilder;
+
+    fn deref(&self) -> &ConfigBuilder {
+        &self.builder
+    }
+}
+
+impl DerefMut for ParsedFlags {
+    fn deref_mut(&mut self) -> &mut ConfigBuilder {
+        &mut self.builder
     }
 }

@@ -14,7 +14,7 @@ use super::{
     error::ConfigError,
     flag_definition::{Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable},
     flags::{FLAGS, heading},
-    parsed_settings::ConfigBuilder,
+    parsed_settings::ParsedFlags,
 };
 
 /// The raw values given for each flag. The command line overrides the environment, and both override the config file.
@@ -29,7 +29,7 @@ pub struct Options {
 
 impl Options {
     /// Parses every given flag into `draft`, in the order of the flag table.
-    pub(super) fn apply_to(&self, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
+    pub(super) fn apply_to(&self, draft: &mut ParsedFlags) -> Result<(), ConfigError> {
         for flag in FLAGS {
             if let Some(given) = self.given.get(flag.name) {
                 (flag.set)(draft, given)?;

@@ -7,8 +7,8 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, error::ConfigError, file, host_defaults::Host, parse_value, parsed_settings::ConfigBuilder,
-    raw_values::Options, unknown_variables,
+    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, parse_value,
+    parsed_settings::ConfigBuilder, raw_values::Options, unknown_variables,
 };
 use crate::node::TagKey;
 
@@ -134,11 +134,11 @@ impl Sources {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn config(&self) -> Result<Config, ConfigError> {
-        let mut draft = ConfigBuilder::default();
+        let mut draft = ParsedFlags::default();
         self.read.apply_to(&mut draft)?;
         self.overrides.apply_to(&mut draft);
         let origins = self.read.origins().into_iter().chain(self.overrides.origins()).collect();
-        Ok(Config { origins, ..Config::new(draft, &self.host)? })
+        Ok(Config { origins, ..Config::from_parsed(draft, &self.host)? })
     }
 }
 

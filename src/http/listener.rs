@@ -18,7 +18,11 @@ const SOCKET_MODE: u32 = 0o660;
 
 /// A bound TCP or Unix socket on which the API listens.
 #[derive(Debug)]
-pub struct Listener(ListenerSocket);
+pub struct Listener {
+    socket: ListenerSocket,
+    /// True for the listener of `--metrics`.
+    is_metrics_only: bool,
+}
 
 #[derive(Debug)]
 enum ListenerSocket {
@@ -33,6 +37,8 @@ pub(super) enum ListenerExposure {
     Local,
     /// Clients on other hosts as well.
     Exposed,
+    /// Any client, but only for the metrics and the liveness probe.
+    MetricsOnly,
 }
 
 /// An accepted connection.
@@ -53,20 +59,24 @@ pub(super) struct ApiConnectionInfo {
 impl Listener {
     /// Returns the listening address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> HttpAddr {
-        match &self.0 {
+        match &self.socket {
             ListenerSocket::Tcp { addr, .. } => HttpAddr::Tcp(*addr),
             ListenerSocket::Unix { file, .. } => HttpAddr::Unix(file.0.clone()),
         }
     }
 
     pub(super) fn exposure(&self) -> ListenerExposure {
-        if self.addr().is_exposed() { ListenerExposure::Exposed } else { ListenerExposure::Local }
+        match (self.is_metrics_only, self.addr().is_exposed()) {
+            (true, _) => ListenerExposure::MetricsOnly,
+            (false, true) => ListenerExposure::Exposed,
+            (false, false) => ListenerExposure::Local,
+        }
     }
 
     /// Accepts the next connection.
     pub(super) async fn accept(&self) -> io::Result<(AcceptedApiStream, ApiConnectionInfo)> {
         let exposure = self.exposure();
-        match &self.0 {
+        match &self.socket {
             ListenerSocket::Tcp { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
@@ -95,9 +105,9 @@ impl Drop for SocketFile {
 
 /// An error from binding an API address, with a suggested fix.
 #[derive(Debug, thiserror::Error)]
-#[error("--http {addr}: {problem}")]
+#[error("{}{addr}: {problem}", if addr.starts_with("--") { "" } else { "--http " })]
 pub struct BindError {
-    /// The address as given in `--http`.
+    /// The address as given in `--http`, or another flag with its value.
     pub addr: String,
     /// A description of the problem and how to fix it.
     pub problem: String,
@@ -117,9 +127,24 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
             }
         };
         let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
-        listeners.push(Listener(kind));
+        listeners.push(Listener { socket: kind, is_metrics_only: false });
     }
     Ok(listeners)
+}
+
+/// Binds the listener of `--metrics`.
+pub(crate) async fn bind_metrics(addr: SocketAddr) -> Result<Listener, BindError> {
+    let socket = bind_tcp(addr).await.map_err(|problem| metrics_error(addr, &problem))?;
+    Ok(Listener { socket, is_metrics_only: true })
+}
+
+/// Checks that the address of `--metrics` can be bound, without keeping it.
+pub(crate) fn try_bind_metrics(addr: SocketAddr) -> Result<(), BindError> {
+    try_bind(&[HttpAddr::Tcp(addr)]).map_err(|error| metrics_error(addr, &error.problem))
+}
+
+fn metrics_error(addr: SocketAddr, problem: &str) -> BindError {
+    BindError { addr: format!("--metrics {addr}"), problem: problem.replace("--http", "--metrics") }
 }
 
 /// Checks that the TCP addresses can be bound, without keeping them. Unix sockets are skipped, because their directory

@@ -12,10 +12,15 @@ use axum::{
     body::Body,
     response::{IntoResponse as _, Response},
 };
-use hyper::{Request, service::Service as _};
+use hyper::{Request, StatusCode, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 
-use super::{listener::ApiConnectionInfo, response::unread_memory_budget, routes, state::Api};
+use super::{
+    listener::{ApiConnectionInfo, ListenerExposure},
+    response::{problem::Problem, unread_memory_budget},
+    routes,
+    state::Api,
+};
 
 /// The entry point for all requests, which wraps the router in the access checks and accounting.
 pub(super) struct ApiMiddleware {
@@ -43,6 +48,11 @@ impl ApiMiddleware {
     }
 
     fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Option<Response> {
+        if info.exposure == ListenerExposure::MetricsOnly {
+            let is_served = matches!(request.uri().path(), "/metrics" | "/livez");
+            let detail = "this address serves only /metrics and /livez".to_owned();
+            return (!is_served).then(|| Problem::new(StatusCode::NOT_FOUND, detail).into_response());
+        }
         let configuration = self.api.shared.configuration.now();
         match host_check::check(request, info, &configuration.config.http_allow_hosts) {
             Err(problem) => Some(problem.into_response()),

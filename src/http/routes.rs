@@ -16,7 +16,7 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, config, discovery, events, info, join_leave, keys, local_server, maintenance, members,
-        metrics, notices, old_data, quorum, reachability, rtt, status, ui, voters,
+        metrics, notices, old_data, quorum, reachability, rtt, statefulset, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -218,6 +218,12 @@ fn local_server_routes() -> Vec<Route> {
             old_data::get,
         )
         .response_body::<api::old_data::OldDataVerdict>(),
+        get(
+            "/v1/statefulset",
+            "the replicas of the --statefulset, and whether this pod is scaled down",
+            statefulset::get,
+        )
+        .response_body::<api::statefulset::StatefulSetStatus>(),
     ]
 }
 

@@ -108,7 +108,15 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
 /// # Errors
 /// Fails on an I/O error, and names the file.
 pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
-    replace(path, keyring).map_err(|error| KeyFileError::Io { path: path.to_owned(), error })
+    let explain = |error: io::Error| {
+        let fix = "the file is read-only: change the keys at their source, such as the Kubernetes Secret";
+        if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+            io::Error::new(error.kind(), fix)
+        } else {
+            error
+        }
+    };
+    replace(path, keyring).map_err(|error| KeyFileError::Io { path: path.to_owned(), error: explain(error) })
 }
 
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {

@@ -9,6 +9,7 @@ use crate::{
     },
     bootstrap::Reason,
     membership::MemberStatus,
+    os::kubernetes,
     servers::ServerFlag,
     snapshot::{ProviderReport, Snapshot},
 };
@@ -191,7 +192,9 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
         Some(MemberStatus::Alive | MemberStatus::Suspect) => "is out of contact",
         None => "has not been seen",
     };
-    let start_agent = format!("run `systemctl start chronik-agent` on {name}");
+    let pod_fix = kubernetes::advice_for_stopped_pods(name);
+    let start_agent =
+        pod_fix.clone().unwrap_or_else(|| format!("run `systemctl start chronik-agent` on {name}"));
     let (code, message, fix) = match (voter.server, has_agent(voter)) {
         (ServerStatus::DataLost, _) => (
             "data_lost",
@@ -213,7 +216,7 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
             format!("start the server on {name}, or restart it if it is already running"),
         ),
         (ServerStatus::Starting | ServerStatus::Down | ServerStatus::Unknown, _) => {
-            let mut fix = format!("{start_agent}, and start the server there");
+            let mut fix = pod_fix.unwrap_or_else(|| format!("{start_agent}, and start the server there"));
             if snapshot.server.is_some() && snapshot.quorum.has_quorum() {
                 fix += &format!(
                     "; if the host is permanently gone, start a new one and run `chronik-agent voters replace {name}`"
@@ -279,8 +282,10 @@ fn gossip_problem(snapshot: &Snapshot) -> Option<StatusProblem> {
     let mut failed: Vec<_> = failed.map(|member| member.name.as_str()).collect();
     failed.sort_unstable();
     if let Some(first) = failed.first() {
+        let start = kubernetes::advice_for_stopped_pods(first);
+        let start = start.as_deref().unwrap_or("run `systemctl start chronik-agent` there");
         let fix = format!(
-            "run `systemctl start chronik-agent` there, or remove a member that is permanently gone, as in \
+            "{start}, or remove a member that is permanently gone, as in \
              `chronik-agent forget {first}`"
         );
         let message = format!("{} failed: {}", plural(failed.len(), "agent"), list(&failed));

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use super::voters;
 use crate::{
-    api,
+    api::{self, statefulset::StatefulSetStatus},
     cli::{
         api_flags::ApiFlags,
         client::Client,
@@ -43,6 +43,7 @@ pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
 
 /// The flags of `leave`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("removal").args(["for_good", "if_scaled_down"])))]
 pub struct LeaveArgs {
     #[command(flatten)]
     at: ApiFlags,
@@ -52,15 +53,25 @@ pub struct LeaveArgs {
     /// restart.
     #[arg(long)]
     for_good: bool,
-    /// How long --for-good waits for the server to be removed
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10m", requires = "for_good")]
+    /// Remove the local server only if its StatefulSet is being scaled down, and keep the agent running
+    ///
+    /// Use this as the server container's preStop hook. The agent needs --statefulset.
+    #[arg(long)]
+    if_scaled_down: bool,
+    /// How long to wait for the server to be removed
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10m", requires = "removal")]
     timeout: Duration,
 }
 
 pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    if args.for_good && myself.driver.is_none() {
+    if args.if_scaled_down && !client.get_json::<StatefulSetStatus>("/v1/statefulset").await?.scaled_down {
+        writeln!(output.out, "this pod is not being scaled down, so its server stays a member")?;
+        return Ok(Outcome::Done);
+    }
+    let removes_server = args.for_good || args.if_scaled_down;
+    if removes_server && myself.driver.is_none() {
         writeln!(
             output.err,
             "this agent does not manage its server's membership: start it with --server, or remove the server with \
@@ -68,13 +79,17 @@ pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
         )?;
         return Ok(Outcome::Failed);
     }
-    if args.for_good && !voters::remove_local_server(&client, myself.id, args.timeout, output).await? {
+    if removes_server && !voters::remove_local_server(&client, myself.id, args.timeout, output).await? {
         let timeout = humantime::format_duration(args.timeout);
         writeln!(
             output.err,
             "timed out after {timeout}: the agent keeps running, and its server is still a member"
         )?;
         return Ok(Outcome::TimedOut);
+    }
+    if args.if_scaled_down {
+        writeln!(output.out, "the server has been removed from its cluster")?;
+        return Ok(Outcome::Done);
     }
     client.post_bytes("/v1/leave", Bytes::new()).await?;
     writeln!(output.out, "the agent has left and is stopping")?;

@@ -32,7 +32,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         let values = match flag.name {
             "node-name" => vec![config.node_name.to_string()],
             "state-dir" => vec![config.state_dir.display().to_string()],
-            _ => flag.show(config),
+            _ => flag.show_parsed(&config.draft),
         };
         let origin = config.origins.get(flag.name);
         Setting {

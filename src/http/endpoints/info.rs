@@ -74,17 +74,22 @@ pub(crate) async fn get_self(
 pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
-    let compiled =
-        [("dns", cfg!(feature = "dns")), ("aws", cfg!(feature = "aws")), ("tls", cfg!(feature = "tls"))];
+    let compiled = [
+        ("dns", cfg!(feature = "dns")),
+        ("aws", cfg!(feature = "aws")),
+        ("tls", cfg!(feature = "tls")),
+        ("k8s", cfg!(feature = "k8s")),
+    ];
     let features = compiled.iter().filter(|(_, enabled)| *enabled);
     let capacity = api.shared.limits;
-    let body = json(&api::Info {
+    let config = api.shared.configuration.now().config.clone();
+    let info = api::Info {
         index: index(&snapshot),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         features: features.map(|(name, _)| (*name).to_owned()).collect(),
         id: snapshot.about.id,
         started: api::Time::at(&snapshot.about, snapshot.about.started.instant),
-        config: settings(&api.shared.configuration.now().config),
+        config: settings(&config),
         limits: api::Limits {
             body_bytes: MAX_BODY_BYTES,
             head_bytes: MAX_HEAD_BYTES,
@@ -96,7 +101,12 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         encryption: encryption(&snapshot),
         founding: bootstrap::summary(&snapshot.founding),
         counters: snapshot.counters,
-    });
+    };
+    let mut info = serde_json::json!(info);
+    // `api::Settings` is public and exhaustive, so it lacks the newer flags.
+    info["config"]["statefulset"] = serde_json::json!(config.draft.statefulset);
+    info["config"]["metrics"] = serde_json::json!(config.draft.metrics);
+    let body = json(&info);
     // Derive the ETag from the body, because the counters change without increasing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }

@@ -74,7 +74,11 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
         (config.replace_failed.0.is_none(), "--replace-failed is never"),
         (maintenance::status(api, snapshot).active, "maintenance mode is on"),
         (status.fault.is_some(), "the agent cannot use its state directory"),
-        (removal_record::is_in_effect(config), "the server was removed on request while it was running"),
+        // A StatefulSet runs only the pods that it wants as members.
+        (
+            config.draft.statefulset.is_none() && removal_record::is_in_effect(config),
+            "the server was removed on request while it was running",
+        ),
         (
             api.handle.server_health.borrow().state != LocalServerState::Down,
             "a server may still be using that data",

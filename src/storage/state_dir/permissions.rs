@@ -12,6 +12,7 @@ use super::error::StateError;
 
 /// Mode of the state directory: accessible only to the agent's user.
 pub(super) const DIR_MODE: u32 = 0o700;
+const SETGID: u32 = 0o2000;
 /// Mode of the files in the state directory.
 pub(super) const FILE_MODE: u32 = 0o600;
 
@@ -24,7 +25,9 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
     let found = fs::metadata(dir).map_err(failed)?;
     let mode = found.permissions().mode() & 0o777;
     if found.uid() != rustix::process::geteuid().as_raw() {
-        if mode & 0o022 != 0 {
+        // The kubelet gives a volume to the pod's `fsGroup` and sets this bit. No other pod can reach the volume.
+        let is_pod_volume = found.mode() & SETGID != 0 && crate::os::kubernetes::is_in_pod();
+        if mode & 0o022 != 0 && !is_pod_volume {
             tracing::warn!(
                 path = %dir.display(), owner = found.uid(), mode = format_args!("{mode:04o}"),
                 "the state directory belongs to another user, and other users can modify its contents"

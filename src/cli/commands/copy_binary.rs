@@ -1,0 +1,44 @@
+//! Implements `copy-binary`. The container image has no `cp` with which an init container could do this.
+
+use std::{fs, io, path::PathBuf};
+
+use clap::{Args, ValueHint};
+
+use crate::{
+    cli::{
+        error::CliError,
+        output::{Outcome, Output},
+    },
+    os::atomic_file,
+};
+
+const MODE: u32 = 0o755;
+
+/// Copy this program to a file
+///
+/// An init container uses this to give the server's container the `exec` and `health` commands.
+#[derive(Debug, Args)]
+pub(crate) struct CopyBinaryArgs {
+    /// The file to write, or an existing directory in which to write chronik-agent
+    #[arg(value_hint = ValueHint::AnyPath)]
+    path: PathBuf,
+}
+
+pub(crate) fn run(args: &CopyBinaryArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let target = if args.path.is_dir() { args.path.join("chronik-agent") } else { args.path.clone() };
+    // The program is streamed, because an init container has little memory, and renamed, because it may be running.
+    let temporary = atomic_file::temporary_path(&target);
+    let copy = || -> io::Result<()> {
+        fs::copy(std::env::current_exe()?, &temporary)?;
+        fs::set_permissions(&temporary, std::os::unix::fs::PermissionsExt::from_mode(MODE))?;
+        fs::rename(&temporary, &target)
+    };
+    let Err(error) = copy() else { return Ok(Outcome::Done) };
+    fs::remove_file(&temporary).ok();
+    writeln!(
+        output.err,
+        "cannot write {}: {error}; the directory must exist and be writable",
+        target.display()
+    )?;
+    Ok(Outcome::Failed)
+}

@@ -1,0 +1,81 @@
+//! Derives the desired number of voters from the replicas of a Kubernetes StatefulSet (`--statefulset`).
+
+use std::{convert::Infallible, time::Duration};
+
+#[cfg(feature = "k8s")]
+use chronik_providers::StatefulSet;
+
+use crate::{admission::VoterCount, handle::Handle};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between requests while they fail, so that the agents do not burden an API server that is recovering.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A source of the StatefulSet's desired number of replicas.
+#[derive(Debug)]
+pub(crate) struct ReplicaReader {
+    #[cfg(feature = "k8s")]
+    statefulset: StatefulSet,
+}
+
+#[cfg(feature = "k8s")]
+impl ReplicaReader {
+    pub(crate) fn new(name: &str) -> Self {
+        Self { statefulset: StatefulSet::new(name) }
+    }
+
+    pub(crate) async fn read(&mut self) -> Result<u32, String> {
+        Box::pin(self.statefulset.replicas()).await.map_err(|error| error.message)
+    }
+}
+
+#[cfg(not(feature = "k8s"))]
+impl ReplicaReader {
+    pub(crate) fn new(_: &str) -> Self {
+        Self {}
+    }
+
+    pub(crate) fn read(&mut self) -> impl Future<Output = Result<u32, String>> {
+        std::future::ready(Err("this build lacks the `k8s` feature".to_owned()))
+    }
+}
+
+/// Keeps [`Handle::replicas`] up to date. While the API server cannot be reached, the last known value applies.
+pub(crate) async fn watch(name: Option<String>, handle: Handle) -> Infallible {
+    let Some(name) = name else { return std::future::pending().await };
+    let (mut reader, mut previous) = (ReplicaReader::new(&name), None);
+    loop {
+        let result = reader.read().await;
+        match &result {
+            _ if previous.as_ref() == Some(&result) => {}
+            Ok(replicas) => tracing::info!(statefulset = name, replicas, "read the StatefulSet's replicas"),
+            Err(error) => tracing::warn!(statefulset = name, error, "cannot read the StatefulSet's replicas"),
+        }
+        // Scaling to zero stops the cluster, and does not shrink it.
+        if let Ok(replicas @ 1..) = result {
+            handle.replicas.send_replace(Some(replicas));
+        }
+        tokio::time::sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
+        previous = Some(result);
+    }
+}
+
+/// Returns the largest odd number of voters that the replicas allow, or `limit` (`--voters`) if that is lower.
+pub(super) fn desired_voters(replicas: Option<u32>, limit: Option<VoterCount>) -> Option<VoterCount> {
+    let odd = replicas.and_then(|replicas| u16::try_from((replicas.checked_sub(1)? & !1) + 1).ok());
+    odd.and_then(|odd| VoterCount::try_from(odd).ok()).into_iter().chain(limit).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voters_are_the_largest_odd_number_within_the_replicas_and_the_limit() {
+        let desired =
+            |replicas, limit: u16| desired_voters(replicas, limit.try_into().ok()).map(VoterCount::get);
+        assert_eq!([1, 2, 3, 4, 5].map(|replicas| desired(Some(replicas), 0)), [1, 1, 3, 3, 5].map(Some));
+        assert_eq!([desired(Some(9), 5), desired(Some(3), 5), desired(None, 5)], [5, 3, 5].map(Some));
+        assert_eq!([desired(None, 0), desired(Some(0), 0)], [None, None]);
+    }
+}
