@@ -52,6 +52,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         // The result of the last poll stays visible for one interval after the server has failed.
         let timeout = config.replace_failed.0.unwrap_or(Duration::MAX).saturating_sub(POLL_INTERVAL);
         let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
+        service.tick(now, window);
         if is_in_service {
             service.record(now, window);
         } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. }))
@@ -75,11 +76,19 @@ fn is_layout_removal_planned(handle: &Handle, snapshot: &Snapshot) -> bool {
 #[derive(Debug, Default)]
 struct ServiceHistory {
     last_seen: Option<Instant>,
+    last_tick: Option<Instant>,
     /// The end of the last outage that was long enough for the server to be replaced.
     returned_at: Option<Instant>,
 }
 
 impl ServiceHistory {
+    /// Notes that the agent is running. A pause of the agent is an outage even if the server had not been seen yet.
+    fn tick(&mut self, now: Instant, window: Duration) {
+        if self.last_tick.replace(now).is_some_and(|before| now - before >= window) {
+            self.returned_at = Some(now);
+        }
+    }
+
     fn record(&mut self, now: Instant, window: Duration) {
         if self.last_seen.replace(now).is_some_and(|before| now - before >= window) {
             self.returned_at = Some(now);
@@ -117,5 +126,15 @@ mod tests {
     fn stale_state_after_a_pause_does_not_make_a_removal_requested() {
         assert!(!is_requested((0..10).chain(30..33), 34));
         assert!(is_requested((0..10).chain(30..45), 46), "the server had recovered");
+    }
+
+    #[test]
+    fn pause_before_the_first_poll_is_an_outage() {
+        let (start, mut history) = (now(), ServiceHistory::default());
+        let resumed = start + Duration::from_secs(600);
+        history.tick(start, NOTICE_WINDOW);
+        history.tick(resumed, NOTICE_WINDOW);
+        history.record(resumed, NOTICE_WINDOW);
+        assert!(!history.was_running(resumed + CHECK_INTERVAL, NOTICE_WINDOW));
     }
 }

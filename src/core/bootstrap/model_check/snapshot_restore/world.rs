@@ -265,7 +265,7 @@ impl World {
                 host.server.process = Process::Running;
             }
         } else if let Some(cluster_id) = own_cluster.filter(|id| has_leader && host.reported != Some(*id)) {
-            host.agent.established(&voter_list(cluster_id, Some(LED_INDEX)), now).unwrap();
+            assert_eq!(host.agent.established(&voter_list(cluster_id, Some(LED_INDEX)), now), Ok(()));
             host.reported = Some(cluster_id);
         }
         self.save(me)
