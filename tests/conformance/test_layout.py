@@ -85,12 +85,15 @@ def test_voters_are_spread_across_zones(new_cluster, record_property, kind):
     begin, useful = time.monotonic(), add_host("c").start()
     eventually(lambda: "not spread evenly" in third.run("chronik-agent status").text)
 
+    counts = set()
+
     def is_spread():
         names = voters(third)
-        assert len(names) >= 3
+        counts.add(len(names))
         return names in ([it.name, third.name, useful.name] for it in (first, second))
 
-    eventually(is_spread, errors=(OSError,))
+    eventually(is_spread)
+    assert min(counts) == 3
     record_property("zone_imbalance", f"{time.monotonic() - begin:.0f} s")
     (kept,) = (host for host in (first, second) if host.name in voters(third))
     removed = second if kept is first else first
