@@ -27,6 +27,13 @@ def wait_for(host, expected):
     eventually(check)
 
 
+def restart_if_still_running(host):
+    """A removed ZooKeeper keeps running, and rejoins only after a restart."""
+    if host.cluster.name == "zookeeper":
+        host.stop("server")
+        host.start()
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
     cluster = new_cluster(kind)
@@ -63,6 +70,8 @@ def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
     # Without learners, a single voter cannot grow without suspending the quorum, which needs `voters add`.
     if kind in WITH_LEARNERS:
         resize(1)
+        for host in hosts[1:]:
+            restart_if_still_running(host)
         resize(3)
     record_property("writes lost", f"0 of {writer.verify()}")
 
@@ -99,6 +108,7 @@ def test_voters_are_spread_across_zones(new_cluster, record_property, kind):
     removed = second if kept is first else first
     useless.destroy()
     # The removed voter becomes a spare.
+    restart_if_still_running(removed)
     eventually(lambda: removed.run("chronik-agent health --for caught-up").ok)
     removed.destroy()
     record_property("writes lost", f"0 of {writer.verify()}")

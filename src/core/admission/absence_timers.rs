@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::repair::STABILISATION_TIME;
 use super::{member_list::ClusterMemberEntry, policy_input::ClusterObservation};
 use crate::bootstrap::ServerId;
 
@@ -21,6 +22,8 @@ pub(super) struct AbsenceTimers {
     last_observed: Option<Instant>,
     dead: BTreeMap<ServerId, Instant>,
     not_up: BTreeMap<ServerId, Instant>,
+    /// The start and the latest observation of each learner's recent outage.
+    learner_outages: BTreeMap<ServerId, (Instant, Instant)>,
 }
 
 impl AbsenceTimers {
@@ -45,6 +48,17 @@ impl AbsenceTimers {
         };
         self.not_up = carry_over_timers(&not_up, observation, now, is_not_up);
         self.dead = carry_over_timers(&self.dead, observation, now, is_gone);
+        self.extend_learner_outages(observation, now);
+    }
+
+    /// Continues the timer of a learner that was up only briefly, so that one in a crash loop is removed too.
+    fn extend_learner_outages(&mut self, observation: &ClusterObservation, now: Instant) {
+        self.learner_outages.retain(|_, (_, seen)| now.saturating_duration_since(*seen) < STABILISATION_TIME);
+        for (id, _) in observation.learners() {
+            let Some(since) = self.not_up.get_mut(id) else { continue };
+            *since = self.learner_outages.get(id).map_or(*since, |(first, _)| *first);
+            self.learner_outages.insert(id.clone(), (*since, now));
+        }
     }
 
     /// Returns the time since which a voter has been dead, or `None` if it is not.

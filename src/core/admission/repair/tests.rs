@@ -188,3 +188,16 @@ fn repairs_are_rate_limited() {
         .collect();
     assert_eq!(waits, [30, 9, 9, 9, 9, 9, 9, 9, 9, 9, 3509]);
 }
+
+#[test]
+fn learner_in_a_crash_loop_is_removed_but_not_one_that_recovers() {
+    let removed_after = |seconds_up: u64| {
+        let (mut admission, start, mut down) = (Admission::default(), fixture::start(), with_spare());
+        mark_down(&mut down, 3, false);
+        (0..600).find(|second| {
+            let observation = if second % (seconds_up + 3) < 3 { down.clone() } else { with_spare() };
+            admission.handle_look(&observation, start + Duration::from_secs(*second)).step.is_some()
+        })
+    };
+    assert_eq!([removed_after(1), removed_after(15)], [Some(120), None]);
+}
