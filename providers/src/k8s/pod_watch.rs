@@ -12,8 +12,8 @@ use kube::{
 };
 use tokio::{
     sync::watch,
-    task::JoinHandle,
-    time::{Instant, sleep, sleep_until, timeout_at},
+    task::JoinSet,
+    time::{sleep, timeout_at},
 };
 
 use super::{
@@ -45,13 +45,15 @@ type PodList = Result<Arc<BTreeMap<String, Pod>>, DiscoverError>;
 /// A running watch. Dropping it stops the watch.
 pub(super) struct PodWatch {
     latest: watch::Receiver<Option<PodList>>,
-    task: JoinHandle<Infallible>,
+    _task: JoinSet<Infallible>,
 }
 
 impl PodWatch {
     pub(super) fn start(query: PodQuery) -> Self {
         let (sender, latest) = watch::channel(None);
-        Self { latest, task: tokio::spawn(run(query, sender)) }
+        let mut task = JoinSet::new();
+        task.spawn(run(query, sender));
+        Self { latest, _task: task }
     }
 
     /// Returns the current pods. The first call waits for the initial list.
@@ -59,12 +61,6 @@ impl PodWatch {
         let latest = self.latest.clone().wait_for(Option::is_some).await.ok().and_then(|list| list.clone());
         let stopped = "the watch has stopped: restart the agent, and please report this bug";
         latest.unwrap_or_else(|| Err(client::failure(FailureKind::Unavailable, stopped.to_owned())))
-    }
-}
-
-impl Drop for PodWatch {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -101,11 +97,11 @@ async fn list_and_watch(
     let params =
         WatchParams { label_selector, field_selector, ..WatchParams::default().timeout(WATCH_SECONDS) };
     loop {
-        let began = Instant::now();
+        let (pause, deadline) = (sleep(MIN_RETRY_DELAY), sleep(WATCH_TIMEOUT).deadline());
         let mut events = pin!(access("watch").request(api.watch(&params, &version)).await?);
         loop {
             latest.send_replace(Some(Ok(Arc::new(pods.clone()))));
-            let Ok(event) = timeout_at(began + WATCH_TIMEOUT, events.next()).await else { return Ok(()) };
+            let Ok(event) = timeout_at(deadline, events.next()).await else { return Ok(()) };
             match event.transpose().map_err(|error| access("watch").explain(&error))? {
                 Some(WatchEvent::Added(pod) | WatchEvent::Modified(pod)) => {
                     version = pod.resource_version().unwrap_or(version);
@@ -121,6 +117,6 @@ async fn list_and_watch(
             }
         }
         // A proxy may end each watch at once.
-        sleep_until(began + MIN_RETRY_DELAY).await;
+        pause.await;
     }
 }
