@@ -1,0 +1,67 @@
+# Generated from deploy/prometheus/alerts.yaml by deploy/kubernetes/generate. Do not edit.
+groups:
+  - name: chronik-agent
+    rules:
+      - alert: ChronikAgentQuorumLost
+        expr: chronik_agent_quorum_status{status="lost"} == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that too few voters are alive for a quorum"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent quorum` lists the missing voters. Start them; if they are permanently lost, run `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent voters recover`."
+      - alert: ChronikAgentConflict
+        expr: chronik_agent_conflict == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports a split brain, or two agents with the same node id"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent bootstrap` shows the conflicting nodes and the command that resolves the conflict."
+      - alert: ChronikAgentCannotRecord
+        expr: chronik_agent_bootstrap_reason{code="fault"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its state directory, so it cannot vote in bootstrap"
+          description: "Free up space or repair the disk; the agent then resumes automatically. `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent bootstrap` shows the error."
+      - alert: ChronikAgentVoterMissing
+        expr: chronik_agent_voters_alive < chronik_agent_voters and on(instance) chronik_agent_established == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a missing voter: only {{ $value }} are alive"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent quorum` lists the missing voters. If a voter's disk is lost, run `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent voters replace NODE`."
+      - alert: ChronikAgentServerSilent
+        expr: chronik_agent_server_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The local server of {{ $labels.instance }} is not responding"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent self` shows the agent's request and its result."
+      - alert: ChronikAgentServerUnknown
+        expr: chronik_agent_server_troubles > 0 unless chronik_agent_server_up
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent on {{ $labels.instance }} cannot check its server"
+          description: "Authentication or TLS probably failed. `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent voters` prints the error and the fix."
+      - alert: ChronikAgentServerWaits
+        expr: chronik_agent_bootstrap_decision{decision="wait"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The local server of {{ $labels.instance }} has been waiting to start for ten minutes"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent bootstrap` shows the reason and the fix."
+      - alert: ChronikAgentProviderFails
+        expr: chronik_agent_provider_failures > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "provider={{ $labels.provider }} on {{ $labels.instance }} is failing to discover agents"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent discovery` shows the cause. Members that have already joined are not affected."
+      - alert: ChronikAgentDown
+        expr: up{job="chronik-agent"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent at {{ $labels.instance }} is not responding"
+          description: "Its server keeps running, but cannot restart without the agent. Run `kubectl describe pod {{ $labels.pod }}`."

@@ -1,0 +1,12 @@
+kind: chronik
+container: chronik
+image: ghcr.io/lspecian/chronik-stream:v2.10.4
+execArgs: [--attest, /var/lib/chronik]
+command: [chronik-server, start]
+dataMount: /var/lib/chronik
+clientPort: {name: kafka, port: 9092}
+peerPorts: {raft: 5001, wal: 9291}
+# The admin API key.
+generateSecret: true
+resources:
+  requests: {cpu: 500m, memory: 1Gi}

@@ -1,0 +1,163 @@
+{{/* Everything that the agent adds to a pod template. The chart's StatefulSet and the patch for other StatefulSets both use it. */}}
+{{- define "chronik.sidecar" -}}
+{{- $server := include "chronik.server" . | fromYaml -}}
+{{- $name := .Release.Name -}}
+{{- $tls := .Values.tls.existingSecret -}}
+{{- $secret := include "chronik.serverSecret" . -}}
+{{- $host := printf "$(POD_NAME).%s.$(POD_NAMESPACE).svc" $name -}}
+{{- $peerHost := .Values.shortPeerNames | ternary (printf "$(POD_NAME).%s" $name) $host -}}
+{{- $endpoints := list -}}
+{{- range $endpoint, $port := $server.peerPorts -}}
+  {{- $endpoints = append $endpoints (printf "%s=%s:%d" $endpoint $peerHost (int $port)) -}}
+{{- end -}}
+{{- $endpoints = append $endpoints (printf "%s=%s:%d" $server.clientPort.name $host (int $server.clientPort.port)) -}}
+{{- $url := printf "%s://localhost:%d" (empty $tls | ternary "http" "https") (int $server.clientPort.port) -}}
+{{- $command := concat (list "/chronik-agent/bin/chronik-agent" "exec") ($server.execArgs | default list) (list "--") $server.command -}}
+{{- if eq .Values.preset "etcd" }}{{ $command = concat $command (include "chronik.etcdArgs" . | fromYamlArray) }}{{ end -}}
+metadata:
+  labels:
+    {{- include "chronik.labels" . | nindent 4 }}
+  annotations:
+    chronik-agent/bootstrap-expect: {{ include "chronik.bootstrapExpect" . | quote }}
+    kubectl.kubernetes.io/default-container: {{ $server.container | quote }}
+spec:
+  serviceAccountName: {{ print $name "-agent" | quote }}
+  # Leaves time for the preStop hook and then for the server's shutdown.
+  terminationGracePeriodSeconds: 120
+  initContainers:
+    - name: copy-agent
+      image: {{ .Values.agent.image | quote }}
+      args: [copy-binary, /chronik-agent-bin/chronik-agent]
+      resources: {{ toJson .Values.agent.resources }}
+      securityContext: {{ include "chronik.securityContext" . }}
+      volumeMounts:
+        - {name: agent-bin, mountPath: /chronik-agent-bin}
+    - name: agent
+      image: {{ .Values.agent.image | quote }}
+      # A native sidecar starts before the server and stops after it.
+      restartPolicy: Always
+      env:
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+        - {name: CHRONIK_AGENT_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: CHRONIK_AGENT_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        - {name: CHRONIK_AGENT_RETRY_JOIN, value: 'provider=k8s label_selector="app={{ $name }}"'}
+        - {name: CHRONIK_AGENT_STATEFULSET, value: {{ quote $name }}}
+        - {name: CHRONIK_AGENT_BOOTSTRAP_EXPECT, value: {{ include "chronik.bootstrapExpect" . | quote }}}
+        # New pods must not bootstrap while a pod that may have data is silent.
+        - {name: CHRONIK_AGENT_SEED_GATE, value: strict}
+        - {name: CHRONIK_AGENT_SERVER, value: {{ empty $tls | ternary $server.kind (print "etcd=" $url) | quote }}}
+        # Host names, because a pod gets a new IP address each time it starts.
+        - {name: CHRONIK_AGENT_ENDPOINT, value: {{ join "," $endpoints | quote }}}
+        - {name: CHRONIK_AGENT_ENCRYPT_KEY_FILE, value: /etc/chronik-agent/key}
+        - {name: CHRONIK_AGENT_METRICS, value: "0.0.0.0:7948"}
+        {{- if $secret }}
+        - {name: CHRONIK_AGENT_SERVER_SECRET_FILE, value: /etc/server-secret/secret}
+        {{- end }}
+        {{- if $tls }}
+        - {name: CHRONIK_AGENT_SERVER_CA_FILE, value: /etc/server-tls/ca.crt}
+        - {name: CHRONIK_AGENT_SERVER_CERT_FILE, value: /etc/server-tls/tls.crt}
+        - {name: CHRONIK_AGENT_SERVER_KEY_FILE, value: /etc/server-tls/tls.key}
+        {{- end }}
+        {{- range .Values.agent.env }}
+        - {{ toJson . }}
+        {{- end }}
+      ports:
+        - {name: agent-metrics, containerPort: 7948}
+      # Tolerant, because restarting an agent does not help an overloaded node.
+      livenessProbe:
+        httpGet: {path: /livez, port: 7948}
+        periodSeconds: 20
+        timeoutSeconds: 15
+        failureThreshold: 6
+      resources: {{ toJson .Values.agent.resources }}
+      securityContext: {{ include "chronik.securityContext" . }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/chronik-agent, subPath: agent}
+        - {name: agent-key, mountPath: /etc/chronik-agent, readOnly: true}
+        - {name: agent-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        {{- if $secret }}
+        - {name: server-secret, mountPath: /etc/server-secret, readOnly: true}
+        {{- end }}
+        {{- if $tls }}
+        - {name: server-tls, mountPath: /etc/server-tls, readOnly: true}
+        {{- end }}
+  containers:
+    - name: {{ $server.container | quote }}
+      command:
+        {{- concat $command ($server.extraArgs | default list) | toYaml | nindent 8 }}
+      {{- if or $tls $server.env }}
+      env:
+        {{- if $tls }}
+        - {name: ETCDCTL_ENDPOINTS, value: {{ quote $url }}}
+        - {name: ETCDCTL_CACERT, value: /etc/server-tls/ca.crt}
+        - {name: ETCDCTL_CERT, value: /etc/server-tls/tls.crt}
+        - {name: ETCDCTL_KEY, value: /etc/server-tls/tls.key}
+        {{- end }}
+        {{- range $server.env }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- end }}
+      # Ready means that the server votes and has a leader.
+      readinessProbe:
+        exec: {command: [/chronik-agent/bin/chronik-agent, health, --for, vote]}
+        periodSeconds: 2
+        timeoutSeconds: 10
+        failureThreshold: 3
+      # Removes the server from its cluster on a scale-down, but not on a restart.
+      lifecycle:
+        preStop:
+          exec: {command: [/chronik-agent/bin/chronik-agent, leave, --if-scaled-down, --timeout, 90s]}
+      volumeMounts:
+        - {name: agent-bin, mountPath: /chronik-agent/bin, readOnly: true}
+        {{- if $secret }}
+        - {name: server-secret, mountPath: /etc/server-secret, readOnly: true}
+        {{- end }}
+        {{- if $tls }}
+        - {name: server-tls, mountPath: /etc/server-tls, readOnly: true}
+        {{- end }}
+  volumes:
+    - name: agent-bin
+      emptyDir: {}
+    - name: agent-key
+      secret: {secretName: {{ .Values.gossip.existingSecret | default (print $name "-gossip") | quote }}, defaultMode: 0440}
+    # The service account's token, which only the agent's container mounts.
+    - name: agent-token
+      projected:
+        sources:
+          - serviceAccountToken: {path: token}
+          - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+          - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+    {{- if $secret }}
+    - name: server-secret
+      secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+    {{- end }}
+    {{- if $tls }}
+    - name: server-tls
+      secret: {secretName: {{ quote $tls }}, defaultMode: 0440}
+    {{- end }}
+{{- end -}}
+
+{{- define "chronik.securityContext" -}}
+{readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+{{- end -}}
+
+{{/* `exec` adds the cluster flags, and advertises the agent's client endpoint. */}}
+{{- define "chronik.etcdArgs" -}}
+{{- $server := include "chronik.server" . | fromYaml -}}
+{{- $scheme := empty .Values.tls.existingSecret | ternary "http" "https" -}}
+- --listen-peer-urls={{ $scheme }}://0.0.0.0:{{ int $server.peerPorts.peer }}
+- --listen-client-urls={{ $scheme }}://0.0.0.0:{{ int $server.clientPort.port }}
+{{- if .Values.tls.existingSecret }}
+- --cert-file=/etc/server-tls/tls.crt
+- --key-file=/etc/server-tls/tls.key
+{{- if .Values.tls.clientAuth }}
+- --client-cert-auth
+- --trusted-ca-file=/etc/server-tls/ca.crt
+{{- end }}
+- --peer-cert-file=/etc/server-tls/tls.crt
+- --peer-key-file=/etc/server-tls/tls.key
+- --peer-client-cert-auth
+- --peer-trusted-ca-file=/etc/server-tls/ca.crt
+{{- end }}
+{{- end -}}

@@ -1,0 +1,26 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- $server := include "chronik.server" . | fromYaml }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "chronik.metadata" (list . "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "chronik.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "chronik.selector" . | nindent 14 }}
+    {{- /* An empty `from` would admit everyone, so an empty list gets no rule. */}}
+    {{- with .Values.networkPolicy.clients }}
+    - from: {{ toJson . }}
+      ports: [{port: {{ int $server.clientPort.port }}}]
+    {{- end }}
+    {{- with .Values.networkPolicy.scrapers }}
+    - from: {{ toJson . }}
+      ports: [{port: 7948}]
+    {{- end }}
+{{- end }}

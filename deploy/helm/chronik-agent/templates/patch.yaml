@@ -1,0 +1,11 @@
+{{- if .Values.patchOnly }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "chronik.metadata" (list . "-agent") | nindent 2 }}
+data:
+  patch: |
+    spec:
+      template:
+        {{- include "chronik.sidecar" . | nindent 8 }}
+{{- end }}

@@ -1,0 +1,59 @@
+{{- if not .Values.patchOnly }}
+{{- $server := include "chronik.server" . | fromYaml }}
+{{- $pod := include "chronik.sidecar" . | fromYaml }}
+{{- if $pod.Error }}{{ fail $pod.Error }}{{ end }}
+
+{{- $container := first $pod.spec.containers }}
+{{- $_ := set $container "image" $server.image }}
+{{- $_ = set $container "resources" ($server.resources | default dict) }}
+{{- $_ = set $container "securityContext" (include "chronik.securityContext" . | fromYaml) }}
+{{- $_ = set $container "ports" (list (dict "name" $server.clientPort.name "containerPort" $server.clientPort.port)) }}
+{{- $data := dict "name" "data" "mountPath" $server.dataMount "subPath" $server.container }}
+{{- $_ = set $container "volumeMounts" (concat (list $data (dict "name" "tmp" "mountPath" "/tmp")) $container.volumeMounts) }}
+
+{{- $_ = set $pod.spec "volumes" (append $pod.spec.volumes (dict "name" "tmp" "emptyDir" dict)) }}
+{{- $_ = set $pod.metadata "annotations" (merge $pod.metadata.annotations .Values.podAnnotations) }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+  {{- if $value }}{{ $_ = set $pod.spec $key $value }}{{ end }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "chronik.metadata" (list . "") | nindent 2 }}
+spec:
+  serviceName: {{ quote .Release.Name }}
+  replicas: {{ include "chronik.replicas" . }}
+  # Start all pods in parallel, because none is ready until a majority is running.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "chronik.selector" . | nindent 6 }}
+  template:
+    metadata:
+      {{- toYaml $pod.metadata | nindent 6 }}
+    spec:
+      automountServiceAccountToken: false
+      # A server could mistake variables such as ETCD_CLIENT_PORT for its own settings.
+      enableServiceLinks: false
+      securityContext:
+        {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      topologySpreadConstraints:
+        {{- range $key, $policy := dict "kubernetes.io/hostname" .Values.spread.nodes "topology.kubernetes.io/zone" .Values.spread.zones }}
+        - topologyKey: {{ $key }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ $policy }}
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              {{- include "chronik.selector" $ | nindent 14 }}
+        {{- end }}
+      {{- toYaml $pod.spec | nindent 6 }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ quote .Values.storage.size }}}}
+        {{- if kindIs "string" .Values.storage.className }}
+        storageClassName: {{ quote .Values.storage.className }}
+        {{- end }}
+{{- end }}
