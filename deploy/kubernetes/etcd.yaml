@@ -100,6 +100,8 @@ spec:
   replicas: 3
   # Start all pods in parallel, because none is ready until a majority is running.
   podManagementPolicy: Parallel
+  # DNS caches must forget a pod's old address before the next pod restarts.
+  minReadySeconds: 35
   selector:
     matchLabels:
       app: "etcd"

@@ -1,12 +1,16 @@
 # Defaults for `server`, from presets/: etcd, chronik, or none.
 preset: etcd
 
-# The number of pods. If unset, an upgrade keeps the current number, so `kubectl scale` is not undone, and an installation has 3.
+# The number of pods: odd, or 0. If unset, an installation has 3, and an upgrade keeps the number that `kubectl scale` set.
 replicas: null
 
-# The number of servers that bootstrap the cluster. If unset, it is 3, or 1 for an installation with fewer replicas, and upgrades keep it.
+# The number of servers that bootstrap the cluster. If unset, it is 3, or 1 for an installation with one replica, and upgrades keep it.
 # Set it if you render the chart without access to the cluster, as `helm template` and Argo CD do.
 bootstrapExpect: null
+
+# The pause between the pods of a rollout. It must exceed the DNS cache time, 30 s in CoreDNS, or the remaining servers may have only
+# each other's old addresses.
+minReadySeconds: 35
 
 # true: create no StatefulSet, but a patch that adds the agent to yours. The release must have the name of that StatefulSet.
 patchOnly: false

@@ -31,7 +31,7 @@
 {{- define "chronik.bootstrapExpect" -}}
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
 {{- $installed := dig "spec" "template" "metadata" "annotations" "chronik-agent/bootstrap-expect" "" $current -}}
-{{- $initial := has (include "chronik.replicas" .) (list "1" "2") | ternary 1 3 -}}
+{{- $initial := eq (include "chronik.replicas" .) "1" | ternary 1 3 -}}
 {{- .Values.bootstrapExpect | default $installed | default $initial | int -}}
 {{- end -}}
 

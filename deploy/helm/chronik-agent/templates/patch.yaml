@@ -6,6 +6,7 @@ metadata:
 data:
   patch: |
     spec:
+      minReadySeconds: {{ int .Values.minReadySeconds }}
       template:
         {{- include "chronik.sidecar" . | nindent 8 }}
 {{- end }}

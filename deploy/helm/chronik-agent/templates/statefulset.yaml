@@ -25,6 +25,8 @@ spec:
   replicas: {{ include "chronik.replicas" . }}
   # Start all pods in parallel, because none is ready until a majority is running.
   podManagementPolicy: Parallel
+  # DNS caches must forget a pod's old address before the next pod restarts.
+  minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "chronik.selector" . | nindent 6 }}
