@@ -70,23 +70,27 @@ fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[
     }
 }
 
-#[cfg(feature = "dns")]
+/// This only checks the settings; `tests/kubernetes` runs the manifest with real pods.
+#[cfg(feature = "k8s")]
 #[test]
 fn kubernetes_environment_is_accepted() {
     let manifest = std::fs::read_to_string(deploy_path("kubernetes/etcd.yaml")).unwrap();
-    let entries = manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: CHRONIK_AGENT_"));
+    let lines: Vec<_> = manifest.lines().map(str::trim).collect();
     let dir = crate::support::process::TestDir::new();
     let key = dir.gossip_key_file();
-    let settings = entries.filter_map(|entry| entry.strip_suffix('}')?.split_once(", value: "));
-    let settings = settings.map(|(name, value)| {
-        let value = value.trim_matches('"').replace("$(CHRONIK_AGENT_NODE_NAME)", "etcd-1");
-        (format!("CHRONIK_AGENT_{name}"), value.replace("/etc/chronik-agent/key", &key))
+    let settings = lines.windows(2).filter_map(|pair| {
+        let name = pair[0].strip_prefix("- name: CHRONIK_AGENT_")?;
+        let value = pair[1].strip_prefix("value: ")?;
+        let value = value.strip_prefix('"').map_or(value, |quoted| quoted.trim_end_matches('"'));
+        let value = value.replace("$(POD_NAME)", "etcd-1").replace("$(POD_NAMESPACE)", "shop");
+        let value = value.replace("/etc/chronik-agent/key", &key).replace("0.0.0.0:7948", "127.0.0.1:0");
+        Some((format!("CHRONIK_AGENT_{name}"), value))
     });
     check_plan(
         settings,
         &[
-            "seeds       provider=dns name=_gossip._udp.etcd search=yes",
-            "endpoints   peer=etcd-1.etcd:2380, client=etcd-1.etcd:2379",
+            "seeds       provider=k8s label_selector=\"app=etcd\"",
+            "endpoints   peer=etcd-1.etcd:2380, client=etcd-1.etcd.shop.svc:2379",
         ],
     );
 }

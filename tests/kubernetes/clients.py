@@ -1,0 +1,77 @@
+"""Clients that address one server by its pod's IP address."""
+
+import base64
+import http.client
+import json
+import secrets
+import socket
+import ssl
+from typing import Any
+
+# A write that was forwarded to a stopping leader gets no response, so a client gives up soon and tries again.
+WRITE_TIMEOUT = 0.5
+
+
+def encode(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+class Etcd:
+    def __init__(self) -> None:
+        self.tls: ssl.SSLContext | None = None
+
+    def call(self, address: str, path: str, body: dict[str, Any], timeout: float = 5) -> dict[str, Any]:
+        if self.tls:
+            connection = http.client.HTTPSConnection(address, 2379, timeout=timeout, context=self.tls)
+        else:
+            connection = http.client.HTTPConnection(address, 2379, timeout=timeout)
+        try:
+            connection.request("POST", f"/v3/{path}", json.dumps(body))
+            response = connection.getresponse()
+            text = response.read()
+        finally:
+            connection.close()
+        assert response.status == 200, text
+        return json.loads(text)
+
+    def write(self, address: str, key: str) -> None:
+        self.call(address, "kv/put", {"key": encode(f"test/{key}")}, WRITE_TIMEOUT)
+
+    def keys(self, address: str) -> set[str]:
+        found = self.call(address, "kv/range", {"key": encode("test/"), "range_end": encode("test0")})
+        return {base64.b64decode(entry["key"]).decode().removeprefix("test/") for entry in found.get("kvs", [])}
+
+    def members(self, address: str) -> list[dict[str, Any]]:
+        return self.call(address, "cluster/member/list", {})["members"]
+
+    def size(self, address: str) -> int:
+        members = self.members(address)
+        assert not any(member.get("isLearner") for member in members), members
+        return len(members)
+
+
+class Nats:
+    """Stores each key as a subject of a stream with three replicas."""
+
+    def request(self, address: str, subject: str, body: dict[str, Any], timeout: float = 5) -> dict[str, Any]:
+        payload = json.dumps(body)
+        inbox = f"reply.{secrets.token_hex(8)}"
+        with socket.create_connection((address, 4222), timeout) as connection, connection.makefile("rb") as lines:
+            commands = ['CONNECT {"verbose":false}', f"SUB {inbox} 1", f"PUB {subject} {inbox} {len(payload)}", payload]
+            connection.sendall("".join(f"{command}\r\n" for command in commands).encode())
+            header = next((line for line in lines if line.startswith(b"MSG")), None)
+            assert header, "the server closed the connection"
+            response = json.loads(lines.read(int(header.split()[-1])))
+        assert "error" not in response, response
+        return response
+
+    def create_stream(self, address: str) -> dict[str, Any]:
+        stream = {"name": "test", "subjects": ["test.*"], "num_replicas": 3}
+        return self.request(address, "$JS.API.STREAM.CREATE.test", stream)
+
+    def write(self, address: str, key: str) -> None:
+        self.request(address, f"test.{key}", {}, WRITE_TIMEOUT)
+
+    def keys(self, address: str) -> set[str]:
+        state = self.request(address, "$JS.API.STREAM.INFO.test", {"subjects_filter": ">"})["state"]
+        return {subject.removeprefix("test.") for subject in state.get("subjects", {})}

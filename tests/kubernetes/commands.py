@@ -1,0 +1,36 @@
+"""Running commands and waiting for conditions."""
+
+import http.client
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+REPO = Path(__file__).resolve().parents[2]
+# What a request can raise while pods are starting or stopping.
+TRANSIENT = (AssertionError, OSError, http.client.HTTPException)
+T = TypeVar("T")
+
+
+def attempt(*command: str | Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, input=stdin, cwd=REPO, capture_output=True, text=True, check=False, timeout=400)
+
+
+def run(*command: str | Path, stdin: str = "") -> str:
+    result = attempt(*command, stdin=stdin)
+    assert result.returncode == 0, f"{command}: exit code {result.returncode}\n{result.stdout}{result.stderr}"
+    return result.stdout
+
+
+def eventually(what: str, check: Callable[[], T], seconds: float = 150) -> T:
+    """Returns the first true result of `check`."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            if last := check():
+                return last
+        except TRANSIENT as error:
+            last = error
+        assert time.monotonic() < deadline, f"waited {seconds} s for {what}; last result: {last!r}"
+        time.sleep(0.3)

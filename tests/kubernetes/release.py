@@ -1,0 +1,135 @@
+"""One StatefulSet in its own namespace, with clients that write to it throughout a test."""
+
+import contextlib
+import itertools
+import os
+import threading
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from clients import Etcd, Nats
+from commands import REPO, TRANSIENT, attempt, eventually, run
+from node import Node
+
+CHART = "deploy/helm/chronik-agent"
+GUIDE = REPO / "docs/how-to/kubernetes.md"
+MAX_PODS = 5
+
+
+def is_ready(pod: dict[str, Any]) -> bool:
+    conditions = {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+class Release:
+    def __init__(self, node: Node, namespace: str, name: str, client: Etcd | Nats) -> None:
+        self.node, self.namespace, self.name, self.client = node, namespace, name, client
+        self.addresses: dict[str, str] = {}
+        # The time at which each key was acknowledged.
+        self.acknowledged: dict[str, float] = {}
+        self.stopped = threading.Event()
+        node.add_volumes(MAX_PODS + 2)
+        run("kubectl", "create", "namespace", namespace)
+        run("kubectl", "label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
+        run("kubectl", "config", "set-context", "--current", f"--namespace={namespace}")
+        self.threads = [threading.Thread(target=self.follow_addresses)]
+        self.threads += [threading.Thread(target=self.write, args=(f"{name}-{n}",)) for n in range(MAX_PODS)]
+        for thread in self.threads:
+            thread.start()
+
+    def follow_addresses(self) -> None:
+        while not self.stopped.wait(0.5):
+            with contextlib.suppress(*TRANSIENT):
+                self.addresses = {name: pod["status"].get("podIP") for name, pod in self.pods().items()}
+
+    def write(self, pod: str) -> None:
+        """Writes to a pod whether or not it is ready, so that a second cluster would show as lost writes."""
+        for number in itertools.count():
+            if self.stopped.wait(0.1):
+                return
+            if address := self.addresses.get(pod):
+                with contextlib.suppress(*TRANSIENT):
+                    self.client.write(address, f"{pod}-{number}")
+                    self.acknowledged[f"{pod}-{number}"] = time.monotonic()
+
+    def pods(self) -> dict[str, dict[str, Any]]:
+        pods = self.node.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector=app={self.name}")["items"]
+        return {pod["metadata"]["name"]: pod for pod in pods}
+
+    def address(self, ordinal: int) -> str:
+        return self.pods()[f"{self.name}-{ordinal}"]["status"]["podIP"]
+
+    def client_endpoints(self) -> set[str]:
+        """Returns the pods to which the client Service sends traffic."""
+        path = f"/apis/discovery.k8s.io/v1/namespaces/{self.namespace}/endpointslices"
+        slices = self.node.get(f"{path}?labelSelector=kubernetes.io/service-name={self.name}-client")["items"]
+        endpoints = [endpoint for one in slices for endpoint in one["endpoints"] or []]
+        return {endpoint["targetRef"]["name"] for endpoint in endpoints if endpoint["conditions"]["ready"]}
+
+    def helm(self, *arguments: str) -> None:
+        run("helm", "upgrade", "--install", self.name, CHART, *arguments)
+
+    def scale(self, replicas: int) -> None:
+        run("kubectl", "scale", "statefulset", self.name, f"--replicas={replicas}")
+
+    def follow_guide(self, heading: str, stop_on_error: bool = True) -> str:
+        """Runs the first block of commands in a section of the guide."""
+        section = GUIDE.read_text().split(f"## {heading}\n")[1]
+        return run("bash", "-euc" if stop_on_error else "-uc", section.split("```sh\n")[1].split("```")[0])
+
+    def agent(self, ordinal: int, *arguments: str) -> str:
+        return run("kubectl", "exec", f"{self.name}-{ordinal}", "-c", "agent", "--", "/chronik-agent", *arguments)
+
+    def log(self, ordinal: int, container: str = "agent") -> str:
+        return run("kubectl", "logs", f"{self.name}-{ordinal}", "-c", container)
+
+    def is_settled(self, size: int) -> bool:
+        """True if exactly `size` pods exist, all current and ready, and etcd has no other members."""
+        statefulset = self.node.get(f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}")
+        assert statefulset["status"].get("observedGeneration") == statefulset["metadata"]["generation"]
+        pods = self.pods()
+        assert len(pods) == size, list(pods)
+        for name, pod in pods.items():
+            assert is_ready(pod), f"{name} is not ready"
+            assert pod["metadata"]["labels"]["controller-revision-hash"] == statefulset["status"]["updateRevision"]
+        return isinstance(self.client, Nats) or all(self.client.size(self.address(n)) == size for n in range(size))
+
+    @contextlib.contextmanager
+    def step(self, title: str, size: int) -> Iterator[None]:
+        """After the block, waits for `size` voters that accept writes, and checks every acknowledged write on each."""
+        start, is_first = time.monotonic(), not self.acknowledged
+        yield
+        eventually(f"{size} voters after {title!r}", lambda: self.is_settled(size))
+        end = time.monotonic()
+        eventually("a write", lambda: max(self.acknowledged.copy().values(), default=0) > end)
+        written = self.acknowledged.copy()
+        lost = set()
+        for ordinal in range(size):
+            lost |= written.keys() - eventually("a read", lambda n=ordinal: self.client.keys(self.address(n)))
+        times = sorted(moment for moment in written.values() if moment > start)
+        gap = max(later - earlier for earlier, later in itertools.pairwise([start, *times]))
+        pause = f"first write after {times[0] - start:.1f} s" if is_first else f"longest write gap {gap:.1f} s"
+        load = os.getloadavg()[0]
+        print(
+            f"\n  {title}: {end - start:.0f} s, {pause}, {len(lost)} of {len(written)} lost, load {load:.1f}", end=" "
+        )
+        assert not lost, sorted(lost)
+
+    def close(self) -> None:
+        self.stopped.set()
+        for thread in self.threads:
+            thread.join()
+        with open(self.node.logs / f"{self.namespace}.log", "w") as log:
+            log.write(attempt("kubectl", "get", "pods,events", "--output=wide").stdout)
+            logs = (
+                "logs",
+                f"--selector=app={self.name}",
+                "--all-containers",
+                "--prefix",
+                "--tail=-1",
+                "--ignore-errors",
+            )
+            log.write(attempt("kubectl", *logs).stdout)
+        run("kubectl", "delete", "statefulsets", "--all", "--cascade=orphan")
+        run("kubectl", "delete", "pods", "--all", "--grace-period=1")

@@ -1,0 +1,224 @@
+"""An operator's tasks, with kubectl and helm alone."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import socket
+import ssl
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import images
+import pytest
+from commands import attempt, eventually, run
+from release import is_ready
+
+nightly = pytest.mark.nightly
+
+
+def gossip_key():
+    return run("kubectl", "get", "secret", "etcd-gossip", "--output=go-template={{.data.key | base64decode}}")
+
+
+def pod_ids(release):
+    return {name: pod["metadata"]["uid"] for name, pod in release.pods().items()}
+
+
+@contextlib.contextmanager
+def cordoned():
+    """Keeps new pods pending."""
+    run("kubectl", "cordon", "test-node")
+    try:
+        yield
+    finally:
+        run("kubectl", "uncordon", "test-node")
+
+
+def place(pod):
+    """Starts a pod in spite of the cordon."""
+    binding = {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod}, "target": {"name": "test-node"}}
+    run("kubectl", "create", "--filename=-", stdin=json.dumps(binding))
+
+
+def test_install_and_restart(etcd):
+    with etcd.step("install", 3):
+        assert "OK" in etcd.follow_guide("Install")
+    eventually("the client Service", lambda: etcd.client_endpoints() == {"etcd-0", "etcd-1", "etcd-2"})
+    members = etcd.client.members(etcd.address(0))
+    urls = {url for member in members for url in member["clientURLs"]}
+    assert urls == {f"http://etcd-{n}.etcd.{etcd.namespace}.svc:2379" for n in range(3)}
+    for misfit in ("systemctl", "belongs to", "set --retry-join"):
+        assert misfit not in etcd.log(0)
+
+    metrics = f"http://{etcd.address(0)}:7948"
+    with urllib.request.urlopen(f"{metrics}/metrics") as response:
+        assert "\nchronik_agent_voters 3\n" in response.read().decode()
+    with pytest.raises(urllib.error.HTTPError, match="404"):
+        urllib.request.urlopen(f"{metrics}/v1/self")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((etcd.address(0), 7947))
+
+    with etcd.step("delete one pod", 3):
+        run("kubectl", "delete", "pod", "etcd-2")
+    assert {one["ID"] for one in etcd.client.members(etcd.address(0))} == {one["ID"] for one in members}
+
+
+@nightly
+def test_rollout_then_growth(installed):
+    with installed.step("rollout restart", 3):
+        run("kubectl", "rollout", "restart", "statefulset", "etcd")
+    with installed.step("scale 3 to 5 after the rollout", 5):
+        installed.scale(5)
+
+    before = pod_ids(installed), gossip_key()
+    with installed.step("helm upgrade after kubectl scale", 5):
+        installed.helm()
+    assert (pod_ids(installed), gossip_key()) == before
+    with installed.step("scale 5 to 3 with helm", 3):
+        installed.helm("--set=replicas=3", "--force-conflicts")
+    assert pod_ids(installed).items() <= before[0].items()
+
+
+@nightly
+def test_resize_with_retained_volumes(installed):
+    for old, new in ((3, 5), (5, 3), (3, 1), (1, 3)):
+        with installed.step(f"scale {old} to {new}", new):
+            installed.scale(new)
+
+
+@nightly
+def test_lost_volume(installed):
+    with installed.step("delete a volume and its pod", 3):
+        installed.follow_guide("Replace a volume")
+
+
+@nightly
+def test_zero_and_back(installed):
+    with installed.step("scale to 0 and back", 3):
+        installed.scale(0)
+        eventually("no pods", lambda: not installed.pods())
+        installed.scale(3)
+
+
+@nightly
+def test_single_replica_grows(etcd):
+    with etcd.step("install one replica", 1):
+        etcd.helm("--set=replicas=1")
+    with etcd.step("scale 1 to 3 while the first pod is absent", 3):
+        etcd.scale(0)
+        eventually("no pods", lambda: not etcd.pods())
+        with cordoned():
+            etcd.scale(3)
+            eventually("three pods", lambda: len(etcd.pods()) == 3)
+            for ordinal in (1, 2):
+                place(f"etcd-{ordinal}")
+                eventually("the agent", lambda n=ordinal: etcd.agent(n, "self"))
+            waited = attempt("kubectl", "wait", "pod/etcd-1", "--for=condition=Ready", "--timeout=20s")
+            assert "timed out" in waited.stderr, "the new pods bootstrapped a second cluster"
+
+
+@nightly
+def test_key_rotation(installed):
+    def keys():
+        return installed.agent(0, "keys", "list")
+
+    old, listed, pods = gossip_key(), keys(), pod_ids(installed)
+    with installed.step("rotate the gossip key", 3):
+        installed.follow_guide("Rotate the gossip key")
+    new = gossip_key()
+    assert old not in new
+    (old_id,) = set(re.findall(r"\b[0-9a-f]{8}\b", listed)) - set(re.findall(r"\b[0-9a-f]{8}\b", keys()))
+    for ordinal in range(3):
+        assert old_id not in installed.agent(ordinal, "keys", "list")
+        assert not re.search("quorum.lost|member.failed", installed.log(ordinal))
+    installed.helm()
+    assert (gossip_key(), pod_ids(installed)) == (new, pods)
+
+
+@nightly
+def test_lost_majority(installed):
+    # Recovery keeps only what the survivor has. A leader has every acknowledged write.
+    survivor = installed.client.call(installed.address(0), "maintenance/status", {})["header"]["member_id"]
+    endpoints = ",".join(f"{installed.address(n)}:2379" for n in range(3))
+    run(images.server_binary("etcdctl"), f"--endpoints={endpoints}", "move-leader", f"{int(survivor):x}")
+    with installed.step("recover from a lost majority", 3):
+        with cordoned():
+            run("kubectl", "delete", "pvc/data-etcd-1", "pvc/data-etcd-2", "pod/etcd-1", "pod/etcd-2")
+            eventually("an empty client Service", lambda: not installed.client_endpoints())
+            assert not is_ready(installed.pods()["etcd-0"])
+            status = attempt("kubectl", "exec", "etcd-0", "-c", "agent", "--", "/chronik-agent", "status").stdout
+            assert "kubectl" in status and "systemctl" not in status, status
+        installed.follow_guide("Recover from a lost majority", stop_on_error=False)
+
+
+@nightly
+def test_tls(etcd):
+    folder, domain = etcd.node.dir, f"{etcd.namespace}.svc"
+    names = ("localhost", f"etcd-client.{domain}", f"*.etcd.{domain}", f"*.etcd.{domain}.cluster.local")
+    etcd.node.issue_certificate("tls", ",".join(f"DNS:{name}" for name in names))
+    files = [f"--from-file={folder / name}" for name in ("ca.crt", "tls.crt", "tls.key")]
+    run("kubectl", "create", "secret", "generic", "etcd-tls", *files)
+    anonymous, identified = (ssl.create_default_context(cafile=folder / "ca.crt") for _ in range(2))
+    anonymous.check_hostname = identified.check_hostname = False
+    identified.load_cert_chain(folder / "tls.crt", folder / "tls.key")
+    etcd.client.tls = identified
+
+    with etcd.step("install with TLS", 3):
+        etcd.helm("--set=tls.existingSecret=etcd-tls")
+    run("kubectl", "exec", "etcd-0", "--", "etcdctl", "endpoint", "health", "--cluster")
+    assert all(member["peerURLs"][0].startswith("https://") for member in etcd.client.members(etcd.address(0)))
+    with pytest.raises(OSError, match="certificate|reset|EOF|pipe"):
+        urllib.request.urlopen(f"https://{etcd.address(0)}:2379/version", context=anonymous)
+    with etcd.step("scale 3 to 5 with TLS", 5):
+        etcd.scale(5)
+
+
+@nightly
+def test_upgrade_from_handwritten_manifest(etcd, tmp_path):
+    old = attempt("git", "show", "b04e171:deploy/kubernetes/etcd.yaml")
+    if old.returncode:
+        pytest.skip("NOT TESTED: this clone does not have the release b04e171")
+    agent = Path(
+        shutil.copy(os.environ.get("CHRONIK_AGENT_B04E171", os.environ["CHRONIK_AGENT"]), tmp_path / "chronik-agent")
+    )
+    images.load_agent("localhost/chronik-agent:0.1.0", agent)
+    programs = [agent, images.server_binary("etcd")]
+    images.load_server("localhost/etcd-beside-agent:v3.5.17", programs, ["/usr/local/bin/chronik-agent", "exec"])
+    run("kubectl", "label", "namespace", etcd.namespace, "pod-security.kubernetes.io/enforce-")
+
+    with etcd.step("apply the manifest of b04e171", 3):
+        run("kubectl", "create", "secret", "generic", "chronik-agent", f"--from-literal=key={run(agent, 'keygen')}")
+        run("kubectl", "apply", "--filename=-", stdin=old.stdout)
+    members = {member["ID"] for member in etcd.client.members(etcd.address(0))}
+    with etcd.step("apply the current manifest over it", 3):
+        run("kubectl", "apply", "--filename=deploy/kubernetes/etcd.yaml")
+    assert {member["ID"] for member in etcd.client.members(etcd.address(0))} == members
+    with etcd.step("scale 3 to 5", 5):
+        etcd.scale(5)
+    with etcd.step("apply again, which scales 5 to 3", 3):
+        run("kubectl", "apply", "--filename=deploy/kubernetes/etcd.yaml")
+
+
+@nightly
+def test_plain_manifest(etcd):
+    with etcd.step("apply the manifest", 3):
+        etcd.follow_guide("Install without Helm")
+
+
+@nightly
+def test_sidecar_in_another_statefulset(nats):
+    with nats.step("patch a NATS StatefulSet", 3):
+        nats.follow_guide("Add the agent to your own StatefulSet")
+        eventually("the pods", lambda: nats.is_settled(3))
+        eventually("the stream", lambda: nats.client.create_stream(nats.address(0)))
+    with nats.step("NATS: rollout restart", 3):
+        run("kubectl", "rollout", "restart", "statefulset", "nats")
+    with nats.step("NATS: scale 3 to 5", 5):
+        nats.scale(5)
+    with nats.step("NATS: scale 5 to 3", 3):
+        nats.scale(3)
+    with urllib.request.urlopen(f"http://{nats.address(0)}:7948/metrics") as response:
+        assert "\nchronik_agent_voters 3\n" in response.read().decode()
