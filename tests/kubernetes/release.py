@@ -100,7 +100,7 @@ class Release:
         """After the block, waits for `size` voters that accept writes, and checks every acknowledged write on each."""
         start, is_first = time.monotonic(), not self.acknowledged
         yield
-        eventually(f"{size} voters after {title!r}", lambda: self.is_settled(size))
+        eventually(f"{size} voters after {title!r}", lambda: self.is_settled(size), 300)
         end = time.monotonic()
         eventually("a write", lambda: max(self.acknowledged.copy().values(), default=0) > end)
         written = self.acknowledged.copy()

@@ -118,6 +118,8 @@ def test_single_replica_grows(etcd):
                 eventually("the agent", lambda n=ordinal: etcd.agent(n, "self"))
             waited = attempt("kubectl", "wait", "pod/etcd-1", "--for=condition=Ready", "--timeout=20s")
             assert "timed out" in waited.stderr, "the new pods bootstrapped a second cluster"
+    with etcd.step("delete the volume of the only pod that may bootstrap", 3):
+        run("kubectl", "delete", "pvc/data-etcd-0", "pod/etcd-0")
 
 
 @nightly

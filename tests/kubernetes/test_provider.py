@@ -19,7 +19,7 @@ def test_discover_through_kubeconfig(installed):
     def found(more=""):
         result = discover(installed, installed.node.kubeconfig, more)
         assert result.returncode == 0, result.stderr
-        return {line.split(":")[0] for line in result.stdout.split()}
+        return {line.split(":")[0] for line in result.stdout.splitlines()}
 
     assert found() == {installed.address(n) for n in range(3)}
     assert found('field_selector="metadata.name=etcd-1"') == {installed.address(1)}
@@ -29,11 +29,11 @@ def test_missing_verb_is_named(etcd):
     run("kubectl", "create", "serviceaccount", "stranger")
     kubeconfig = etcd.node.write_kubeconfig("stranger", run("kubectl", "create", "token", "stranger").strip())
     refused = discover(etcd, kubeconfig)
-    assert refused.returncode == 4 and "list" in refused.stderr and "pods" in refused.stderr, refused
+    assert refused.returncode == 4 and "verb `list` on `pods`" in refused.stderr, refused
 
     manifest = run("helm", "template", "etcd", "deploy/helm/chronik-agent")
     run("kubectl", "apply", "--filename=-", stdin=manifest.replace("verbs: [list, watch]", "verbs: [list]"))
-    eventually("the missing verb", lambda: any("watch" in line and "pods" in line for line in etcd.log(0).splitlines()))
+    eventually("the missing verb", lambda: "verb `watch` on `pods`" in etcd.log(0))
 
 
 def test_api_server_outage(installed):
