@@ -108,7 +108,6 @@ spec:
   template:
     metadata:
       annotations:
-        chronik-agent/bootstrap-expect: "3"
         kubectl.kubernetes.io/default-container: etcd
       labels:
         app: etcd

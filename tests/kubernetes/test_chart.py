@@ -33,7 +33,8 @@ def test_chart_has_the_agents_version():
     [
         ({"replica": 3}, "replica"),
         ({"replicas": 4}, "replicas"),
-        ({"bootstrapExpect": 2}, "bootstrapExpect"),
+        ({"replicas": 1}, "install with replicas=3"),
+        ({"bootstrapExpect": 1}, "bootstrapExpect"),
         ({"preset": "none"}, "server.kind is not set"),
         ({"preset": "chronik", "tls": {"existingSecret": "tls"}}, 'not supported with preset "chronik"'),
     ],

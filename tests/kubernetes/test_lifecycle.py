@@ -1,7 +1,6 @@
 """An operator's tasks, with kubectl and helm alone."""
 
 import contextlib
-import json
 import os
 import re
 import shutil
@@ -37,12 +36,6 @@ def cordoned():
         run("kubectl", "uncordon", "test-node")
 
 
-def place(pod):
-    """Starts a pod in spite of the cordon."""
-    binding = {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod}, "target": {"name": "test-node"}}
-    run("kubectl", "create", "--filename=-", stdin=json.dumps(binding))
-
-
 def test_install_and_restart(etcd):
     with etcd.step("install", 3):
         assert "OK" in etcd.follow_guide("Install")
@@ -60,6 +53,11 @@ def test_install_and_restart(etcd):
         urllib.request.urlopen(f"{metrics}/v1/self")
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((etcd.address(0), 7947))
+
+    before = pod_ids(etcd), gossip_key()
+    with etcd.step("helm upgrade", 3):
+        etcd.helm("--reuse-values", "--set=networkPolicy.enabled=true")
+    assert (pod_ids(etcd), gossip_key()) == before
 
     with etcd.step("delete one pod", 3):
         run("kubectl", "delete", "pod", "etcd-2")
@@ -101,25 +99,6 @@ def test_zero_and_back(installed):
         installed.scale(0)
         eventually("no pods", lambda: not installed.pods())
         installed.scale(3)
-
-
-@nightly
-def test_single_replica_grows(etcd):
-    with etcd.step("install one replica", 1):
-        etcd.helm("--set=replicas=1")
-    with etcd.step("scale 1 to 3 while the first pod is absent", 3):
-        etcd.scale(0)
-        eventually("no pods", lambda: not etcd.pods())
-        with cordoned():
-            etcd.scale(3)
-            eventually("three pods", lambda: len(etcd.pods()) == 3)
-            for ordinal in (1, 2):
-                place(f"etcd-{ordinal}")
-                eventually("the agent", lambda n=ordinal: etcd.agent(n, "self"))
-            waited = attempt("kubectl", "wait", "pod/etcd-1", "--for=condition=Ready", "--timeout=20s")
-            assert "timed out" in waited.stderr, "the new pods bootstrapped a second cluster"
-    with etcd.step("delete the volume of the only pod that may bootstrap", 3):
-        run("kubectl", "delete", "pvc/data-etcd-0", "pod/etcd-0")
 
 
 @nightly

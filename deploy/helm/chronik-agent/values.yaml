@@ -4,9 +4,8 @@ preset: etcd
 # The number of pods: odd, or 0. If unset, an installation has 3, and an upgrade keeps the number that `kubectl scale` set.
 replicas: null
 
-# The number of servers that bootstrap the cluster. If unset, it is 3, or 1 for an installation with one replica, and upgrades keep it.
-# Set it if you render the chart without access to the cluster, as `helm template` and Argo CD do.
-bootstrapExpect: null
+# The number of servers that bootstrap the cluster, and so the least with which it can be installed. It does not follow the replicas.
+bootstrapExpect: 3
 
 # The pause between the pods of a rollout. It must exceed the DNS cache time, 30 s in CoreDNS, or the remaining servers may have only
 # each other's old addresses.

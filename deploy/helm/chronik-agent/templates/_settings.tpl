@@ -20,19 +20,16 @@
 {{- end -}}
 
 {{- define "chronik.replicas" -}}
-{{- if kindIs "invalid" .Values.replicas -}}
-  {{- lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 3 -}}
-{{- else -}}
-  {{- int .Values.replicas -}}
+{{- $replicas := .Values.replicas -}}
+{{- if kindIs "invalid" $replicas -}}
+  {{- $replicas = lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 3 -}}
 {{- end -}}
+{{- $replicas = int $replicas -}}
+{{- $expect := int .Values.bootstrapExpect -}}
+{{- if and .Release.IsInstall (gt $replicas 0) (lt $replicas $expect) -}}
+  {{- fail (printf "replicas=%d cannot bootstrap a cluster: install with replicas=%d, and scale down once the pods are ready" $replicas $expect) -}}
 {{- end -}}
-
-{{/* Stays as it was at installation. If it followed the replicas, scaling would restart every pod. */}}
-{{- define "chronik.bootstrapExpect" -}}
-{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
-{{- $installed := dig "spec" "template" "metadata" "annotations" "chronik-agent/bootstrap-expect" "" $current -}}
-{{- $initial := eq (include "chronik.replicas" .) "1" | ternary 1 3 -}}
-{{- .Values.bootstrapExpect | default $installed | default $initial | int -}}
+{{- $replicas -}}
 {{- end -}}
 
 {{/* The name of the Secret for --server-secret-file, or nothing. */}}

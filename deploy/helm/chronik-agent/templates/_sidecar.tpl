@@ -18,7 +18,6 @@ metadata:
   labels:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
-    chronik-agent/bootstrap-expect: {{ include "chronik.bootstrapExpect" . | quote }}
     kubectl.kubernetes.io/default-container: {{ $server.container | quote }}
 spec:
   serviceAccountName: {{ print $name "-agent" | quote }}
@@ -43,7 +42,7 @@ spec:
         - {name: CHRONIK_AGENT_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: CHRONIK_AGENT_RETRY_JOIN, value: 'provider=k8s label_selector="app={{ $name }}"'}
         - {name: CHRONIK_AGENT_STATEFULSET, value: {{ quote $name }}}
-        - {name: CHRONIK_AGENT_BOOTSTRAP_EXPECT, value: {{ include "chronik.bootstrapExpect" . | quote }}}
+        - {name: CHRONIK_AGENT_BOOTSTRAP_EXPECT, value: {{ int .Values.bootstrapExpect | quote }}}
         # New pods must not bootstrap while a pod that may have data is silent.
         - {name: CHRONIK_AGENT_SEED_GATE, value: strict}
         - {name: CHRONIK_AGENT_SERVER, value: {{ empty $tls | ternary $server.kind (print "etcd=" $url) | quote }}}
