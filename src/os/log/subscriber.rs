@@ -106,7 +106,9 @@ where
     let hide_aws_secrets =
         filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
     let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
-    lines.with(hide_aws_secrets).with(level_filter).init();
+    // The Kubernetes client logs every failed request, which the agent already reports once with its fix.
+    let hide_kube = filter_fn(|what| !what.target().starts_with("kube_"));
+    lines.with(hide_aws_secrets).with(hide_kube).with(level_filter).init();
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| drop(handle.reload(former_targets::translate(&levels)))))
 }
