@@ -68,5 +68,5 @@ counters! {
     suspicions: "Times this agent suspected a member of having failed.",
     /// Number of outdated member table entries that incremental updates missed and a periodic full comparison found. A
     /// value above 0 indicates a bug in the agent.
-    overlooked: "Stale member entries that only a full audit found; a value above 0 indicates a bug.",
+    overlooked: "Outdated entries in the gossip member list that only a periodic full check found; a value above 0 indicates a bug.",
 }

@@ -5,7 +5,7 @@ use std::{fs, io, path::PathBuf};
 
 use crate::{admission::VoterCount, config::Config, os::atomic_file};
 
-/// The file in the state directory. It holds the value of `--voters` at the time, or `null`.
+/// The file in the state directory. It holds `--voters` as of the server's removal, or `null` if that was not set.
 const FILE: &str = "removed.json";
 const MODE: u32 = 0o600;
 

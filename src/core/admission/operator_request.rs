@@ -102,7 +102,7 @@ pub enum OperatorRequestRefused {
     /// The agent is leaving the cluster permanently.
     #[error("agent {0} is leaving permanently: restart it first")]
     Leaves(String),
-    /// The agent is an observer.
+    /// The named agent has `--role observer`, so it has no local server.
     #[error("agent {0} is an observer, which has no local server: start it with --role server")]
     Observer(String),
     /// The server cluster has no such member.

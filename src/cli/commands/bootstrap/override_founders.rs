@@ -66,7 +66,7 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     print_missing_founders(&response, output)?;
     writeln!(
         output.err,
-        "Repeating the override also retires the clusters known to these servers, and bootstraps a new cluster{}.",
+        "Repeating the override also abandons the clusters known to these servers, with their data, and bootstraps a new cluster{}.",
         describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
     if args.yes {

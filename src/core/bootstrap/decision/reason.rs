@@ -323,7 +323,7 @@ reasons! {
     } = "removed_voter",
         "the server holds data of cluster {cluster_id} but was removed from its voters",
         "with a gossip key and --server, `chronik-agent exec` moves the data aside and the server joins as a new \
-         member, unless it was removed while running; otherwise move its data directory aside yourself";
+         member; without them, or if an operator removed the running server, move its data directory aside yourself";
 
     /// A joining server must wait because a voter is gone and has not been replaced yet.
     VoterToReplace {

@@ -71,8 +71,8 @@ impl BootstrapRecipient {
         Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
     }
 
-    /// Returns true if no server with a known id has been told to initialise the cluster. A caller that gave no server
-    /// id does not count.
+    /// Returns true if no server with a known id has been told to initialise the cluster. An API client that gave no
+    /// server id does not count.
     fn is_unclaimed(&self) -> bool {
         *self == Self::Nobody || *self == Self::anonymous()
     }
