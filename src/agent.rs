@@ -57,11 +57,12 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch, statefulset},
+    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch},
     retry_join::ProviderPoller,
     servers::{Driver, Recovery},
     signing::NodeKey,
     snapshot::{AgentStartupInfo, Clock, Snapshot},
+    statefulset,
     storage::{
         api_token::Token,
         state_dir::{StateDir, StateError, recovery},

@@ -24,6 +24,7 @@ mod reconciler;
 pub mod retry_join;
 pub mod servers;
 pub mod snapshot;
+mod statefulset;
 pub mod storage;
 
 pub use chronik_core::{

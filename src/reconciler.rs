@@ -14,7 +14,6 @@ pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
 pub(crate) mod shrink_request;
-pub(crate) mod statefulset;
 mod verify_server;
 mod voter_agents;
 
@@ -44,6 +43,7 @@ use crate::{
         ServerPollResult, ServerRequestError,
     },
     snapshot::Snapshot,
+    statefulset,
     string_enum::StringEnum as _,
 };
 

@@ -2,12 +2,13 @@
 //! lists pods that are not ready, because no server is ready before the cluster has been bootstrapped.
 
 mod client;
+mod pod;
 mod pod_watch;
 mod statefulset;
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     num::NonZeroU16,
     path::PathBuf,
     sync::{Arc, OnceLock},
@@ -15,22 +16,22 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kube::api::DynamicObject;
 
-use self::pod_watch::{PodQuery, PodWatch};
 pub use self::statefulset::StatefulSet;
+use self::{
+    client::{NAME, is_object_name},
+    pod::Pod,
+    pod_watch::{PodQuery, PodWatch},
+};
 use crate::{
     expand_path::expand_path,
     provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, Instance, Seeds},
-    sanitize::one_line_excerpt,
+    provider_trait::{Cadence, Discover, DiscoverError, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
     },
 };
-
-const NAME: &str = "k8s";
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
@@ -45,9 +46,6 @@ pub(crate) const REGISTRATION: Registration = Registration {
 /// Poll intervals. Both are short, because a poll only reads the result of the watch.
 const CADENCE: Cadence =
     Cadence { floor: Duration::from_millis(500), settled: Duration::from_secs(2), rationed: false };
-
-/// The label that Kubernetes copies from a pod's node.
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The validated values of a `k8s` spec.
 #[derive(Debug, Clone)]
@@ -80,12 +78,6 @@ impl PodSpec {
     }
 }
 
-/// Returns true if `name` can be the name of a namespace or a StatefulSet, and is therefore safe in a URL path.
-fn is_object_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
-    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
-}
-
 impl Source for PodSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         let port = self.port.map_or(default_port, NonZeroU16::get);
@@ -116,30 +108,6 @@ impl Discover for Provider {
     }
 }
 
-/// The fields of a pod that discovery uses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Pod {
-    ip: Option<IpAddr>,
-    host_ip: Option<IpAddr>,
-    instance: Instance,
-}
-
-impl From<&DynamicObject> for Pod {
-    fn from(pod: &DynamicObject) -> Self {
-        let status = |field: &str| pod.data.get("status")?.get(field)?.as_str();
-        let zone = pod.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE_LABEL));
-        Self {
-            ip: status("podIP").and_then(|ip| ip.parse().ok()),
-            host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),
-            instance: Instance {
-                id: one_line_excerpt(pod.metadata.uid.as_deref().unwrap_or_default()),
-                state: one_line_excerpt(status("phase").unwrap_or_default()),
-                zone: zone.filter(|zone| !zone.is_empty()).map(|zone| one_line_excerpt(zone)),
-            },
-        }
-    }
-}
-
 /// Returns the addresses of the pods that have one. A pod that has ended is skipped, because its address may have been
 /// given to another pod.
 fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
@@ -156,6 +124,7 @@ fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
 
 #[cfg(test)]
 mod tests {
+    use kube::api::DynamicObject;
     use serde_json::json;
 
     use super::*;
@@ -170,7 +139,7 @@ mod tests {
             json!({"phase": "Failed", "podIP": "10.1.0.4", "hostIP": "10.0.0.4"}),
         ];
         let pod = |(number, status): (usize, _)| {
-            let pod = json!({"metadata": {"uid": "u", "labels": {ZONE_LABEL: "a"}}, "status": status});
+            let pod = json!({"metadata": {"uid": "u", "labels": {"topology.kubernetes.io/zone": "a"}}, "status": status});
             (format!("pod-{number}"), Pod::from(&serde_json::from_value::<DynamicObject>(pod).unwrap()))
         };
         let pods = statuses.into_iter().enumerate().map(pod).collect();

@@ -108,15 +108,13 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
 /// # Errors
 /// Fails on an I/O error, and names the file.
 pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
-    let explain = |error: io::Error| {
-        let fix = "the file is read-only: change the keys at their source, such as the Kubernetes Secret";
-        if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-            io::Error::new(error.kind(), fix)
-        } else {
-            error
-        }
-    };
-    replace(path, keyring).map_err(|error| KeyFileError::Io { path: path.to_owned(), error: explain(error) })
+    replace(path, keyring)
+        .map_err(|error| KeyFileError::Io { path: path.to_owned(), error: explain_read_only(error) })
+}
+
+fn explain_read_only(error: io::Error) -> io::Error {
+    let fix = "the file is read-only: change the keys at their source, such as the Kubernetes Secret";
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem { io::Error::new(error.kind(), fix) } else { error }
 }
 
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
@@ -139,6 +137,13 @@ mod tests {
 
     use super::*;
     use crate::wire::Key;
+
+    #[test]
+    fn read_only_key_file_points_to_its_source() {
+        let explained = |errno: rustix::io::Errno| explain_read_only(errno.into()).to_string();
+        assert!(explained(rustix::io::Errno::ROFS).contains("Kubernetes Secret"));
+        assert!(!explained(rustix::io::Errno::NOSPC).contains("Kubernetes Secret"));
+    }
 
     #[test]
     fn write_keeps_comments_and_leaves_sibling_files_untouched() {

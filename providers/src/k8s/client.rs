@@ -7,12 +7,13 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
 };
 
-use super::NAME;
 use crate::{
     provider_trait::{DiscoverError, FailureKind},
     sanitize::one_line,
 };
 
+/// The provider's name.
+pub(super) const NAME: &str = "k8s";
 /// Timeout for a request that is not a watch.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -105,4 +106,10 @@ pub(super) fn failure(kind: FailureKind, message: String) -> DiscoverError {
 /// Returns the innermost error's message. The outer ones only name the layers of the HTTP client.
 fn cause(error: &(dyn Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
+}
+
+/// Returns true if `name` can be the name of a namespace or a StatefulSet, and is therefore safe in a URL path.
+pub(super) fn is_object_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
 }

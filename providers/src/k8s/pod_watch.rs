@@ -17,8 +17,8 @@ use tokio::{
 };
 
 use super::{
-    Pod,
     client::{self, Access},
+    pod::Pod,
 };
 use crate::provider_trait::{DiscoverError, FailureKind};
 

@@ -7,10 +7,7 @@ use kube::{
     api::{ApiResource, DynamicObject, GroupVersionKind},
 };
 
-use super::{
-    client::{self, Access},
-    is_object_name,
-};
+use super::client::{self, Access, is_object_name};
 use crate::provider_trait::{DiscoverError, FailureKind};
 
 /// A StatefulSet in the namespace of the default credentials, which in a pod is the pod's own.

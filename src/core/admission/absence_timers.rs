@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::repair::STABILISATION_TIME;
 use super::{member_list::ClusterMemberEntry, policy_input::ClusterObservation};
 use crate::bootstrap::ServerId;
 
@@ -14,6 +13,9 @@ use crate::bootstrap::ServerId;
 /// pause, the timers that track how long members have been down restart, because a member may have recovered unnoticed.
 /// Observations normally come every few seconds, so a few may be missed.
 pub(super) const MAX_OBSERVATION_GAP: Duration = Duration::from_secs(60);
+/// Time for which a member must be healthy before its timer is reset. It equals the default server stabilisation time of
+/// Consul's autopilot.
+pub(super) const STABILISATION_TIME: Duration = Duration::from_secs(10);
 
 /// Timers that record since when each member has continuously been dead or not started, according to this agent's
 /// observations.

@@ -9,10 +9,11 @@ use std::{
 };
 
 use super::{
+    absence_timers::STABILISATION_TIME,
     member_list::ClusterMemberEntry,
     membership_change::{Change, NamedMember, Removal},
     policy::{PolicyEvaluator, named_member},
-    repair::{Repair, RepairCause, STABILISATION_TIME},
+    repair::{Repair, RepairCause},
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 

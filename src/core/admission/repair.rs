@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    absence_timers::MAX_OBSERVATION_GAP,
+    absence_timers::{MAX_OBSERVATION_GAP, STABILISATION_TIME},
     member_list::ClusterMemberEntry,
     membership_change::{Change, NamedMember, Removal, Step},
     policy::{PolicyEvaluator, named_member},
@@ -28,9 +28,6 @@ const HOST_FAILED_TIMEOUT: Duration = Duration::from_secs(12);
 const DATA_LOST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for which a cause must be absent before its timer is reset. It equals the default server stabilisation time of
-/// Consul's autopilot.
-pub(super) const STABILISATION_TIME: Duration = Duration::from_secs(10);
 /// Minimum interval between two repairs, which gives the replacement time to join.
 const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of repairs by one agent within [`RATE_WINDOW`]. Each one copies the whole data set to a new server.

@@ -18,7 +18,7 @@ use crate::{
         state::Api,
     },
     os::kubernetes::pod_ordinal,
-    reconciler::statefulset::ReplicaReader,
+    statefulset::ReplicaReader,
 };
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {

@@ -188,6 +188,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             Flags("--bootstrap-expect 3 --role observer", &["--bootstrap-expect 3", "--role observer"]),
         ),
         ("go together: give both, or none", Test("driver_queries_etcd_over_mutual_tls")),
+        ("change the keys at their source", Test("read_only_key_file_points_to_its_source")),
         ("build it with --features tls", Test("driver_queries_etcd_over_mutual_tls")),
         (
             "cannot be read: {error}; specify a file that contains the token",

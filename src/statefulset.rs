@@ -61,7 +61,7 @@ pub(crate) async fn watch(name: Option<String>, handle: Handle) -> Infallible {
 }
 
 /// Returns the largest odd number of voters that the replicas allow, or `limit` (`--voters`) if that is lower.
-pub(super) fn desired_voters(replicas: Option<u32>, limit: Option<VoterCount>) -> Option<VoterCount> {
+pub(crate) fn desired_voters(replicas: Option<u32>, limit: Option<VoterCount>) -> Option<VoterCount> {
     let odd = replicas.and_then(|replicas| u16::try_from((replicas.checked_sub(1)? & !1) + 1).ok());
     odd.and_then(|odd| VoterCount::try_from(odd).ok()).into_iter().chain(limit).min()
 }
