@@ -29,7 +29,7 @@ fn failing_provider_is_logged_once_and_suggested_fix_works() {
     };
     let (down, _) = poll_until(TIMEOUT, || line("provider-failed"));
     assert!(down.contains("provider static has failed 3 times in a row") && down.contains("seed.invalid"));
-    assert!(down.contains("fix the cause") && down.contains("`systemctl reload chronik-agent`"), "{down}");
+    assert!(down.contains("fix the cause") && down.contains("immediately on SIGHUP"), "{down}");
     fs::write(hosts, "127.0.0.1 localhost seed.invalid\n").unwrap();
     // The unit's ExecReload.
     agent.signal("HUP");
