@@ -2,7 +2,7 @@
 
 import pytest
 from hosts import consistently, eventually
-from test_resume import cluster_id, etcd_with_writes, restore
+from test_resume import cluster_id, cluster_with_writes, restore
 
 pytestmark = pytest.mark.nightly
 
@@ -27,14 +27,14 @@ def restore_and_adopt(cluster, reason, token="etcd-cluster", *, has_key=True):
 
 
 def test_confirmation_does_not_cover_the_next_restore(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     for reason in ("server_disagrees", "not_admitted", "not_admitted"):
         restore_and_adopt(cluster, reason)
     writer.verify()
 
 
 def test_second_restore_does_not_revive_the_first_cluster(new_cluster):
-    cluster, writer = etcd_with_writes(new_cluster)
+    cluster, writer = cluster_with_writes(new_cluster)
     for token in ("first", "second"):
         restore_and_adopt(cluster, "server_disagrees", token)
     writer.verify()

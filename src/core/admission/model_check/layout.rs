@@ -74,9 +74,9 @@ impl Model {
             let data = if is_empty { AgentServerState::Waiting } else { AgentServerState::Begun };
             observation.agents.insert(id(at), fixture::agent(at, data));
             layout.zones.insert(id(at), self.zones[at..=at].to_owned());
-            layout
-                .shrink_targets
-                .insert(id(at), if at == 1 { self.other_target } else { self.target }.into());
+            // An agent asks for fewer voters only if the cluster has never been within its target.
+            let target = usize::from(if at == 1 { self.other_target } else { self.target });
+            layout.shrink_targets.extend((self.voters > target).then_some((id(at), target)));
             layout.leader = layout.leader.or((*server == Server::Voter && !is_down).then(|| id(at)));
         }
         (observation, layout)
