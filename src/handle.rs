@@ -173,7 +173,7 @@ pub enum Command {
     },
 }
 
-/// An operator's choice to keep or retire (give up) a cluster.
+/// An operator's choice to keep or abandon a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterResolution {
     /// Keep this cluster, and retire all others with the same name.

@@ -47,7 +47,7 @@ async fn classifies_error_responses_and_recovers() {
     let wrong =
         "the credentials are wrong: check access key, secret and session token, and this host's clock (";
     let refused = "the credentials are wrong: check access key, secret and session token (";
-    let clock = "this host's clock is wrong: set it (NTP) (";
+    let clock = "this host's clock is wrong: set it with NTP (";
     let expired = "the credentials have expired, or this host's clock is wrong";
     for (reply, tries, kind, message) in [
         (

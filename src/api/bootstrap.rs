@@ -325,7 +325,7 @@ pub struct ResetRequest {
     /// True to reset the agent even if its cluster has already formed.
     #[serde(default)]
     pub i_will_lose_data: bool,
-    /// The id of the cluster to retire (give up). If omitted, this agent discards its bootstrap state and becomes a new
+    /// The id of the cluster to abandon. If omitted, this agent discards its bootstrap state and becomes a new
     /// node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
@@ -356,7 +356,7 @@ pub(crate) struct ResetResponse {
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "Forgotten")]
 pub enum ResetScope {
-    /// One cluster was retired (given up). The agent keeps its id and any other cluster.
+    /// One cluster was abandoned. The agent keeps its id and any other cluster.
     Rival,
     /// All bootstrap state was discarded. The agent continues as a new node.
     Everything,
@@ -366,7 +366,7 @@ pub enum ResetScope {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResolveRequest {
-    /// The id of the cluster to keep. All other clusters with the same name are retired.
+    /// The id of the cluster to keep. All other clusters with the same name are abandoned.
     pub keep: String,
 }
 

@@ -76,7 +76,7 @@ pub struct GoneAgentDirective {
     pub said: DirectiveOrigin,
 }
 
-/// An operator's choice to keep or retire (give up) clusters that share this agent's cluster name.
+/// An operator's choice to keep or abandon clusters that share this agent's cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Resolved")]
 pub struct ResolveDirective {

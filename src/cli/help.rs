@@ -60,7 +60,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ("health", "health --for vote", "healthy once the server is a voter"),
     ("monitor", "monitor --since 1h", "shows the last hour's events, then streams new ones"),
     ("forget", "forget node-2", "removes a dead member from every agent's member list"),
-    ("maintenance", "maintenance on --for 30m", "replaces no voter automatically for the next 30 minutes"),
+    ("maintenance", "maintenance on --for 30m", "pauses automatic voter replacement for 30 minutes"),
     ("tags", "tags set draining=true", "sets a tag until the agent restarts"),
     ("config", "config show", "each setting and where it comes from"),
     ("config", "config reload", "reloads the configuration file atomically"),

@@ -170,7 +170,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("N"),
         help: "Desired number of voters, an odd number. Applies if the agents manage the server's membership \
                (--server); additional servers run as non-voters, or wait",
-        default: Some("all, or the bootstrap count if non-voters are not supported"),
+        default: Some("all servers, or the initial cluster size if non-voters are not supported"),
         set: |draft, given| given.store_optional(&mut draft.voters, parse_value::voters),
         show: |draft| to_strings(draft.voters),
     },

@@ -218,7 +218,7 @@ pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     let targets: Targets = directives
         .join(",")
         .parse()
-        .map_err(|error| format!("cannot be read: {error}; write for instance info,chronik_agent=debug"))?;
+        .map_err(|error| format!("cannot be read: {error}; write a filter like info,chronik_agent=debug"))?;
     // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
     let covers_agent =
         targets.default_level().is_some() || targets.iter().any(|(module, _)| is_own_module(module));

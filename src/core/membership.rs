@@ -65,7 +65,7 @@ impl StringEnum for MemberStatus {
     fn meaning(self) -> &'static str {
         match self {
             Self::Alive => "Responds to probes, directly or through another member",
-            Self::Suspect => "Missed a probe and has not yet refuted it",
+            Self::Suspect => "Missed a probe and has not yet confirmed that it is alive",
             Self::Failed => "Did not respond before the suspicion timeout: crashed, paused or unreachable",
             Self::Left => "Left gracefully",
         }

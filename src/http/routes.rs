@@ -99,7 +99,7 @@ fn cluster_routes() -> Vec<Route> {
         .response_body::<api::bootstrap::OverrideResponse>(),
         post(
             "/v1/bootstrap/reset",
-            "reset the agent so that it becomes a new node, or make all agents stop directing servers to a cluster",
+            "reset the agent so that it becomes a new node, or abandon a cluster so that no more servers join it",
             bootstrap::reset,
         )
         .request_body::<api::bootstrap::ResetRequest>()

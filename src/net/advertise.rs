@@ -241,7 +241,8 @@ fn explain_choice(chosen: &InterfaceAddr, of: usize) -> String {
             format!("the address of {name}, though {but}{others}")
         }
         Rank::Loopback => {
-            "only this host can reach it: no other address was found; name one with --advertise".to_owned()
+            "only this host can reach this address: no other address was found; name one with --advertise"
+                .to_owned()
         }
     }
 }
@@ -396,7 +397,7 @@ mod tests {
             &host(&[("lo", "127.0.0.1")]),
             (
                 "127.0.0.1:1",
-                "only this host can reach it: no other address was found; name one with --advertise",
+                "only this host can reach this address: no other address was found; name one with --advertise",
             ),
         );
     }

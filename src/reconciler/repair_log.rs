@@ -48,7 +48,9 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::ServerDown => "its server stayed down or kept crashing while its agent was alive",
         RepairCause::DataLost => "its host reported an empty data directory",
         RepairCause::AboveTarget => "its host was down and the cluster had more voters than --voters",
-        RepairCause::ScaleDown => "all voters were up and all their agents had a lower --voters",
+        RepairCause::ScaleDown => {
+            "all voters were up and all their agents had --voters below the voter count"
+        }
         RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         _ => "it was down",
     }

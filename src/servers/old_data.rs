@@ -57,7 +57,7 @@ impl Evidence {
                 return Err(format!("the leader, {name}, still lists this server as a member"));
             }
             OldData::RolledBack { reached } if leader.lists_server && leader.applied < reached => {
-                return Err(format!("the leader, {name}, also lacks writes that this server once had"));
+                return Err(format!("the leader, {name}, is also missing the writes that this server lost"));
             }
             OldData::Removed => "the server was removed from the cluster",
             OldData::RolledBack { .. } => "the data is from a backup",

@@ -240,7 +240,7 @@ fn founders_can_be_named_by_former_ids() {
     let (hosts, nodes) = (FixtureHosts::new(), ["a", "b", "c"]);
     let flags = ["--founders", &nodes.map(|node| former_id("blank", node)).join(",")];
     let mut agents = vec![hosts.start("blank", "a", &flags), hosts.start("blank", "b", &flags)];
-    let missing = format!("do not each match exactly one upgraded agent ({})", former_id("blank", "c"));
+    let missing = format!("match no upgraded agent, or more than one ({})", former_id("blank", "c"));
     wait_for_response(&agents[0], PEEK_DECISION_PATH, |response| {
         response["reasons"].to_string().contains(&missing)
     });

@@ -234,7 +234,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
         &c,
         &cluster,
         2,
-        "Read-only file system (os error 30); find out why it is mounted read-only",
+        "Read-only file system (os error 30); find out why the file system is mounted read-only",
     );
     assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server must still resume");
     run_in_namespace(&c, "umount \"$0\"");

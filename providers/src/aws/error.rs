@@ -150,7 +150,7 @@ impl Skew {
         let minutes = self.amount.as_secs() / 60;
         let direction = if self.is_behind { "behind" } else { "ahead of" };
         (self.amount > MAX_SKEW).then(|| {
-            format!("this host's clock is {minutes} min {direction} {}'s: set it (NTP)", service.name())
+            format!("this host's clock is {minutes} min {direction} {}'s: set it with NTP", service.name())
         })
     }
 }
@@ -211,10 +211,10 @@ fn classify_error_code(code: &str, status: u16, message: &str, service: Service)
             (Rejected, Renew, "the credentials have expired, or this host's clock is wrong")
         }
         "RequestInTheFuture" | "RequestTimeTooSkewed" => {
-            (Rejected, Renew, "this host's clock is wrong: set it (NTP)")
+            (Rejected, Renew, "this host's clock is wrong: set it with NTP")
         }
         "SignatureDoesNotMatch" | "InvalidSignatureException" if is_clock_error => {
-            (Rejected, Renew, "this host's clock is wrong: set it (NTP)")
+            (Rejected, Renew, "this host's clock is wrong: set it with NTP")
         }
         "AuthFailure" => {
             let text = "the credentials are wrong: check access key, secret and session token, and this host's clock";
@@ -264,9 +264,9 @@ mod tests {
         };
         assert_eq!(message(10_000), None);
         assert_eq!(message(10_240), None);
-        let behind = "this host's clock is 5 min behind EC2's: set it (NTP)";
+        let behind = "this host's clock is 5 min behind EC2's: set it with NTP";
         assert_eq!(message(10_301).as_deref(), Some(behind));
-        let ahead = "this host's clock is 10 min ahead of EC2's: set it (NTP)";
+        let ahead = "this host's clock is 10 min ahead of EC2's: set it with NTP";
         assert_eq!(message(9_400).as_deref(), Some(ahead));
         assert_eq!(Skew::from_date_header("no date"), None);
     }

@@ -357,8 +357,8 @@ async fn sts_timeout_is_attributed_to_sts() {
 #[test]
 fn distinguishes_clock_skew_from_wrong_key() {
     for (headers, message) in [
-        ("Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n", "min behind EC2's: set it (NTP) (AuthFailure"),
-        ("Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n", "min ahead of EC2's: set it (NTP) (AuthFailure"),
+        ("Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n", "min behind EC2's: set it with NTP (AuthFailure"),
+        ("Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n", "min ahead of EC2's: set it with NTP (AuthFailure"),
         ("", "check access key, secret and session token, and this host's clock (AuthFailure"),
     ] {
         let ec2 = HttpDouble::start(move |_, _| Reply::Response(401, headers, error_document("AuthFailure")));

@@ -63,9 +63,9 @@ enum BootstrapSubcommand {
     Retract(RetractArgs),
     /// Resolve a split brain by choosing which cluster to keep
     ///
-    /// All other clusters with the same name are retired.
+    /// All other clusters with the same name are abandoned.
     Resolve(ResolveArgs),
-    /// Reset this agent to a new node, or retire a cluster
+    /// Reset this agent to a new node, or abandon a cluster
     Reset(ResetArgs),
     /// Declare that an agent is permanently gone
     ///
@@ -134,7 +134,7 @@ struct CompleteArgs {
 struct ResetArgs {
     #[command(flatten)]
     at: ApiFlags,
-    /// Retire this cluster instead of resetting the agent
+    /// Abandon this cluster instead of resetting the agent
     #[arg(long, value_name = "ID", conflicts_with = "i_will_lose_data")]
     cluster: Option<ClusterId>,
     /// Reset the agent even if its cluster has already formed
@@ -232,15 +232,14 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     if let Some(id) = args.cluster {
         writeln!(
             output.err,
-            "This retires cluster {id}: no server will be directed to it any more, and its servers will wait until you \
+            "This abandons cluster {id}: no server will be directed to it any more, and its servers will wait until you \
              move their data directories aside."
         )?;
     } else {
-        let cluster =
-            known.cluster_id.map_or_else(|| "no cluster yet".to_owned(), |id| format!("cluster {id}"));
+        let cluster = known.cluster_id.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"));
         writeln!(
             output.err,
-            "This agent knows {cluster}. It will discard that state and all its bootstrap votes, and start over as a \
+            "This agent has {cluster} on record. It will discard its state and bootstrap votes, and start over as a \
              new node with a new id. The server's data is not changed; if the server still has data, the agent learns \
              the cluster from it again."
         )?;
@@ -252,7 +251,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     match (answer.new_id, args.cluster) {
         (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
         (None, Some(id)) => {
-            writeln!(output.out, "cluster {id} is retired{}", describe_directive_scope(&client).await?)?
+            writeln!(output.out, "cluster {id} is abandoned{}", describe_directive_scope(&client).await?)?
         }
         (None, None) if forgotten == Some(ResetScope::Rival) => {
             writeln!(output.out, "the other cluster is forgotten")?
@@ -278,7 +277,7 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Cluster {} is kept, and all other clusters with the same name are retired: their servers will wait until you \
+        "Cluster {} is kept, and all other clusters with the same name are abandoned: their servers will wait until you \
          move their data directories aside, and then join it.",
         args.keep
     )?;

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     }
     writeln!(
         output.err,
-        "If all voters of a cluster are forgotten, the cluster is retired: a new one can be bootstrapped in its place."
+        "If all voters of a cluster are forgotten, the cluster is abandoned: a new one can be bootstrapped in its place."
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);

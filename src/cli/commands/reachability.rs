@@ -103,7 +103,7 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
                 bytes.filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
             {
                 problems.push(format!(
-                    "{name} can send {other} datagrams of {bytes} bytes, but gossip needs up \
+                    "{name} can only send datagrams of {bytes} bytes to {other}, but gossip needs up \
                      to {MAX_DATAGRAM}: raise the MTU on that path."
                 ));
             }

@@ -109,9 +109,9 @@ pub(crate) fn bootstrap(response: &Bootstrap) -> String {
             let founders = response.founders.as_ref().map_or(0, Vec::len);
             let ordinal = response.me.and_then(|me| me.ordinal).unwrap_or_default();
             format!(
-                "Bootstrap cluster{cluster}: initialise this server as number {ordinal} of exactly these {founders} \
-                 initial members, then tell the agent that the cluster has formed with `chronik-agent bootstrap \
-                 complete`."
+                "Bootstrap cluster{cluster}: initialise this server as member number {ordinal}, with exactly these \
+                 {founders} initial members, then tell the agent that the cluster has formed, with `chronik-agent \
+                 bootstrap complete`."
             )
         }
         DecisionName::Resume => {

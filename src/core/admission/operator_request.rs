@@ -151,7 +151,7 @@ impl fmt::Display for Note {
             }
             Self::Beyond { most: max } => write!(f, "this exceeds the --voters target of {max}"),
             Self::NoQuorumUntilUp(name) => {
-                write!(f, "from this step until the server of {name} runs, the cluster has no quorum")
+                write!(f, "after this step, the cluster has no quorum until the server of {name} is running")
             }
             Self::VoteAfter(wait) => {
                 write!(

@@ -403,7 +403,8 @@ fn plan_describes_steps_and_consequences() {
     assert_eq!(
         ask(&keyless(CHRONIK, 1), &OperatorRequest::Add(id(1))),
         "first admit b as a voter, then start the server of b; 2 voters tolerate no more failures than 1; this \
-         exceeds the --voters target of 1; from this step until the server of b runs, the cluster has no quorum"
+         exceeds the --voters target of 1; after this step, the cluster has no quorum until the server of b is \
+         running"
     );
     assert_eq!(ask(&keyless(ETCD, 3), &OperatorRequest::Add(id(0))), "done");
     assert_eq!(
@@ -455,8 +456,8 @@ fn replacement_uses_learner_joiner_or_same_server_emptied() {
 
 #[test]
 fn refusal_states_cause_and_fix() {
-    let down_voter = "voter b is down, and with an odd number of voters none can be safely added or removed \
-        meanwhile: start b, or replace it with `chronik-agent voters replace b`";
+    let down_voter = "voter b is down, and no voter can be safely added or removed while it is down and \
+        the number of voters is odd: start b, or replace it with `chronik-agent voters replace b`";
     let mut one_down = look(CHRONIK, 3, 1);
     mark_down(&mut one_down, 1, false);
     assert_eq!(ask(&one_down, &OperatorRequest::Add(id(3))), format!("refused: {down_voter}"));

@@ -123,8 +123,8 @@ impl MembershipWaitReason {
         match self {
             Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
             Self::VoterDown { voter } => {
-                format!("voter {voter} is down, and with an odd number of voters none can be safely added or removed \
-                    meanwhile")
+                format!("voter {voter} is down, and no voter can be safely added or removed while it is down and \
+                    the number of voters is odd")
             }
             Self::EnoughVoters { voters, most: max } => format!("the cluster already has {voters} voters, and the target \
                 is {max}"),
@@ -147,7 +147,8 @@ impl MembershipWaitReason {
             Self::LastVoter => "it is the last voter".to_owned(),
             Self::InLine => "another membership change must finish first".to_owned(),
             Self::NumberUnknown { answered, need } => {
-                format!("{answered} of {need} voters' agents have reported which server numbers are already assigned")
+                format!("only {answered} of {need} voters' agents have reported which numeric server ids are in use \
+                    or were used before")
             }
             Self::NumberNotKept { number, have, need, .. } => {
                 format!("{have} of {need} remaining voters have saved server number {number} as assigned, which keeps \
@@ -205,7 +206,7 @@ impl MembershipWaitReason {
                 )
             }
             Self::NotUpYet { member, left: Some(left) } => {
-                format!("start {member}; otherwise it is removed again in {} s", left.as_secs())
+                format!("start {member}; otherwise it will be removed in {} s", left.as_secs())
             }
             Self::NotUpYet { member, left: None } => {
                 format!("start {member}, or remove it with `chronik-agent voters remove {member}`")

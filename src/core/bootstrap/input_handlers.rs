@@ -344,7 +344,7 @@ impl Bootstrap {
         if is_superseded || !request.is_current(record) {
             self.inputs.set_recovery(None);
         } else if request.has_majority_returned(record) {
-            self.cancel_recovery(request, "another voter has had a leader since the recovery was requested");
+            self.cancel_recovery(request, "another voter has seen a leader since the recovery was requested");
         } else {
             let held_until = held_until.filter(|until| now < *until);
             self.timers.wake_at(held_until);
@@ -358,7 +358,7 @@ impl Bootstrap {
         if is_held && self.outcome.decision.group().is_some() {
             let reason = Reason::NotAdmitted {
                 why: "recovery from quorum loss was requested before this agent restarted, and a majority of the \
-                     voters may have returned since"
+                     voters may be running again"
                     .into(),
                 remedy: "nothing to do, the other agents are being asked whether the cluster has a leader".into(),
             };

@@ -27,7 +27,7 @@ pub struct Coordinate {
 
 /// The error returned for a coordinate that is not finite or is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a coordinate that is not a finite number of seconds, or more than 2 s from the origin")]
+#[error("invalid network coordinate: it is not finite, or is more than 2 s from the origin")]
 pub struct ImpossibleCoordinate;
 
 impl Coordinate {

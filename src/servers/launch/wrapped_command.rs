@@ -120,7 +120,10 @@ impl ServerCommandLine {
         let cause = format!(
             "the path {old} is inside a shell script, so the server would not get the cluster settings"
         );
-        Err(config_error(cause, "name the file on the command line and pass it on with \"$@\""))
+        Err(config_error(
+            cause,
+            "name the file as an argument of the script, and pass it to the server with \"$@\"",
+        ))
     }
 
     /// Returns the text of the shell script that runs the server, without comment lines.

@@ -15,8 +15,8 @@ use crate::servers::{client::line_protocol::LineConnection, driver::Fault};
 /// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS
 /// disconnects a client that has more than this pending (`max_pending`).
 const MAX_REPLY_BYTES: u64 = 64 << 20;
-const MISSING_USER_HINT: &str = "the system account must list the agent's user: start NATS with `chronik-agent exec`, and \
-                        keep $CHRONIK_AGENT_USER in your own `accounts`";
+const MISSING_USER_HINT: &str = "the system account must list the agent's user: start NATS with \
+    `chronik-agent exec`, and if you define `accounts`, include $CHRONIK_AGENT_USER in the system account";
 
 /// An authenticated connection.
 pub(super) struct Connection {

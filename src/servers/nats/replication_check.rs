@@ -137,7 +137,7 @@ impl Inventory {
             if let Some(removed) = group.replicas.iter().find(|peer| !members.contains(&peer.id)) {
                 return Some(format!(
                     "{name} still has a replica on the removed server {}; if this persists, run `nats stream cluster \
-                     peer-remove` in that account",
+                     peer-remove` in the stream's account",
                     removed.name
                 ));
             }

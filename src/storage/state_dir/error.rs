@@ -88,7 +88,7 @@ fn remedy(error: &io::Error) -> &'static str {
     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         "free some disk space"
     } else if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-        "find out why it is mounted read-only, and mount it for writing"
+        "find out why the file system is mounted read-only, and mount it for writing"
     } else if is(&[Errno::IO]) {
         "check the disk"
     } else if is(&[Errno::MFILE, Errno::NFILE]) {
@@ -100,7 +100,7 @@ fn remedy(error: &io::Error) -> &'static str {
         "that file system does not support durable writes, like some shared folders, CIFS and 9p: put the directory \
          on a local disk"
     } else if is(&[Errno::STALE, Errno::TIMEDOUT, Errno::NOTCONN, Errno::HOSTDOWN]) {
-        "check the server of that network file system"
+        "check the network file server that holds the directory"
     } else if is(&[Errno::NOTDIR, Errno::LOOP, Errno::NAMETOOLONG]) {
         "part of the path is not a valid directory: specify another path"
     } else {

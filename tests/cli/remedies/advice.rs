@@ -115,7 +115,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             Flags("--log-level loud", &["--log-level debug", "--log-level info,chronik_agent=debug"]),
         ),
         (
-            "write for instance info,chronik_agent=debug",
+            "write a filter like info,chronik_agent=debug",
             Flags("--log-level chronik_agent=loud", &["--log-level info,chronik_agent=debug"]),
         ),
         ("is not a valid {}: write {}", Flags("--cluster a/b", &["--cluster a-b_c.D9"])),

@@ -66,7 +66,8 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     print_missing_founders(&response, output)?;
     writeln!(
         output.err,
-        "Repeating the override also abandons the clusters known to these servers, with their data, and bootstraps a new cluster{}.",
+        "If you repeat the override, it also abandons the clusters that these servers reported, including their \
+         data, and bootstraps a new cluster{}.",
         describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
     if args.yes {

@@ -86,7 +86,7 @@ pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obsta
     if has_key && has_no_history && has_asked_around && with_data > expected / 2 && others < expected {
         tracing::info!(
             cluster = %derived, servers_with_data = with_data, expected,
-            "no agent knows a cluster, but most servers have data: resuming the cluster that the data names"
+            "no agent knows a cluster, but most servers have data: resuming the cluster recorded in that data"
         );
         set_cluster(inputs, derived);
     }

@@ -110,7 +110,8 @@ reasons! {
         /// vote.
         who: ElectorateSummary,
     } = "too_many_servers",
-        "{known} servers are known, but too few can vote to prevent split brain among more than {most}: {who}",
+        "cannot bootstrap without risking split brain: {known} servers are known, but those that can vote are a \
+         quorum of at most {most}: {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 
@@ -194,8 +195,8 @@ reasons! {
 
     /// The persistent state is from a version in which nodes had no keys.
     OldRecord = "old_record",
-        "this agent's saved state is from an earlier version, in which nodes had no keys, and holds a vote or a \
-         cluster that others cannot verify",
+        "this agent's saved state is from an earlier version, in which nodes had no signing keys, so other agents \
+         cannot verify the bootstrap vote or cluster recorded in it",
         "start over as a new node with `chronik-agent bootstrap reset`; if the servers hold data, reset every agent \
          first and then adopt their cluster with `chronik-agent bootstrap adopt`";
 
@@ -295,8 +296,8 @@ reasons! {
         /// The highest start counter recorded for the server.
         known: u64,
     } = "server_state_old",
-        "the server's data has start counter {shows}, but {known} was recorded earlier: it is from a backup, and \
-         lacks the writes acknowledged since",
+        "the server's data is out of date (its start counter is {shows}, but had reached {known}): it is from a \
+         backup, and lacks the writes acknowledged since",
         "move its data directory aside, start over with `chronik-agent bootstrap reset --i-will-lose-data`, and have \
          the other voters replace this server with the new one; if all servers were restored at once, keep their data \
          and delete the counter file .chronik-server-starts in each data directory";
@@ -309,7 +310,7 @@ reasons! {
         /// The highest log index or start counter that was recorded earlier for this server.
         known: u64,
     } = "server_state_old",
-        "the server's data ends at log index or start counter {shows}, but had reached {known} before: it is from a \
+        "the log index (or start counter) in the server's data went back from {known} to {shows}: it is from a \
          backup, and lacks the writes acknowledged since",
         "with a gossip key, `chronik-agent exec` moves the data aside and the server rejoins as a new member; if it \
          does not, move the data directory aside yourself and run `chronik-agent voters replace` with the server's \
@@ -351,7 +352,7 @@ reasons! {
         most: u64,
     } = "enough_voters",
         "the cluster already has {voters} voters, and the target is {most}",
-        "nothing to do; raise --voters for more voters; a voter that is gone is replaced";
+        "nothing to do; raise --voters for more voters; otherwise this server waits to replace a failed voter";
 
     /// The local server must wait for other agents, for a reason given as free text. For example, the leader's agent
     /// has not added it yet, peers have not yet confirmed that its data was not rolled back, or a peer speaks an
@@ -387,7 +388,7 @@ reasons! {
         /// The other agent whose server has the same server id.
         by: String,
     } = "server_id_taken",
-        "{by} is already the agent of server {server_id}",
+        "duplicate server id: the server of agent {by} also has id {server_id}",
         "stop one of the two servers, or move this one's data directory aside: a copy of a server's data cannot be \
          used as a second voter";
 
@@ -399,8 +400,8 @@ reasons! {
         other: DisplayList<Voter>,
     } = "voters_differ",
         "servers have different voter lists for the same configuration version: {one}, and {other}",
-        "send the cluster's current voter list from one of them, with `chronik-agent bootstrap complete` or PUT \
-         /v1/bootstrap/established";
+        "send the cluster's current voter list from one of those servers, with `chronik-agent bootstrap complete` \
+         or PUT /v1/bootstrap/established";
 
     /// The local server's own voter list differs from the list that the agents use.
     MembersDiffer {
@@ -460,8 +461,8 @@ reasons! {
 
     /// This node's persistent state was rolled back: peers remember a later start than it shows.
     RecordRolledBack = "record_rolled_back",
-        "this node's saved state is older than its peers remember and may be missing a vote, so this node no longer \
-         votes",
+        "this node's saved state was rolled back (its peers have seen a newer version) and may be missing a vote, \
+         so this node no longer votes",
         "start over under a new id with `chronik-agent bootstrap reset`";
 
     /// Another agent runs under this node's id.

@@ -159,7 +159,7 @@ impl RollbackGuard {
         if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
             return Some(Reason::NotAdmitted {
                 why:
-                    "this agent's state was rolled back, and the local server has not told it since whether it has \
+                    "this agent's state was rolled back, and the local server has not yet reported whether it has \
                      data"
                         .into(),
                 remedy: "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server"
@@ -178,8 +178,8 @@ impl RollbackGuard {
         }
         Some(Reason::NotAdmitted {
             why: format!(
-                "cannot rule out that this host was reverted to a snapshot until {need} more of these voters' agents \
-                 answer ({})",
+                "waiting for {need} more of these voters' agents ({}) to confirm that this host was not \
+                 reverted to a snapshot",
                 DisplayList(voters)
             ),
             remedy: "start those agents, or check the network and --retry-join; if they are permanently lost, see \

@@ -48,7 +48,7 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
             .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
         preconditions.reasons.push(Reason::NotAdmitted {
             why: format!(
-                "--founders lists pre-upgrade node ids that do not each match exactly one upgraded agent ({})",
+                "--founders lists pre-upgrade node ids that match no upgraded agent, or more than one ({})",
                 DisplayList(missing)
             ),
             remedy: "upgrade and start those agents, each with its own state directory".into(),

@@ -123,7 +123,7 @@ impl fmt::Display for DirectiveAction {
             Self::Keep { kept, .. } => {
                 write!(f, "cluster {kept} is kept, and other clusters with the same name are abandoned")
             }
-            Self::Over(id) => write!(f, "cluster {id} is retired"),
+            Self::Over(id) => write!(f, "cluster {id} is abandoned"),
             Self::GoneId(id) => write!(f, "{id} is permanently gone and is no longer counted"),
             Self::GoneAddr(addr) => write!(f, "{addr} is permanently gone and is no longer counted"),
             Self::Forgotten(forgotten) => write!(f, "{} is forgotten", forgotten.id),

@@ -43,7 +43,7 @@ impl fmt::Display for OverrideReply {
                 write!(f, "knows cluster {clusters}, which this override does not replace")
             }
             Self::Established(cluster) => write!(f, "knows that cluster {cluster} has already formed"),
-            Self::Doubted => f.write_str("cannot vote until it is reset"),
+            Self::Doubted => f.write_str("cannot vote in the bootstrap until its agent is reset"),
             Self::Unsaid => f.write_str(
                 "does not accept operator commands from other agents without --encrypt-key-file: run the same command \
                  on its own agent",

@@ -59,7 +59,7 @@ fn reset_retires_id_and_cluster_retires_once_all_founders_reset() {
     );
     assert!(
         host.reasons().contains(&"too_few_servers"),
-        "the cluster is retired, so a new one may be bootstrapped"
+        "the cluster is abandoned, so a new one may be bootstrapped"
     );
 }
 

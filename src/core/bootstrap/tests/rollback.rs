@@ -28,7 +28,7 @@ fn rebooted(disk: &BootstrapRecord) -> Host {
 fn guard_names_missing_voters_and_retries_them_at_any_address() {
     let mut host = rebooted(&voter().0.disk);
     let message = host.machine.decision().reasons()[0].to_string();
-    assert!(message.contains("1 more of these voters' agents answer (b, c)"), "{message}");
+    assert!(message.contains("1 more of these voters' agents (b, c) to confirm"), "{message}");
     let mut seen = view_with_peers(1);
     let peer = seen.nodes.get_mut(&id(1)).unwrap();
     (peer.knowledge, peer.founder) = (host.machine.knowledge(), Founder { id: id(1), ..founder(8) });

@@ -127,8 +127,8 @@ impl GossipComponents {
         let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
         tracing::warn!(
             %epoch,
-            "peers remember a later start of this agent than the current one; advancing this node's start timestamp \
-             past it, so that they accept this node"
+            "peers have recorded a start timestamp for this node that is newer than its current one; advancing the \
+             timestamp so that they accept this node"
         );
         self.events.push_back(Event::SaveEpoch(epoch));
         self.swim.change_identity(self.swim.me().with_generation(epoch, 0));

@@ -12,7 +12,7 @@ use crate::{
 
 /// Error message for a dial that was dropped from the queue.
 pub(crate) const DIAL_DROPPED_ERROR: &str =
-    "not dialled: too many addresses were requested at once; try again with fewer";
+    "no connection attempted: too many addresses were requested at once; try again with fewer";
 
 /// The result of decoding an inbound request frame.
 #[derive(Debug)]

@@ -123,7 +123,7 @@ pub(super) struct World {
 impl World {
     /// Returns a running cluster that the agents have bootstrapped.
     pub(super) fn bootstrapped(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<Self, Violation> {
-        #[expect(clippy::disallowed_methods, reason = "time stands still in this model")]
+        #[expect(clippy::disallowed_methods, reason = "the model needs one fixed instant")]
         let now = Instant::now();
         let ballot = Ballot { round: 1, node: id(0) };
         let initial_config = InitialConfig::new(&name(), ballot, (0..HOSTS).map(founder).collect(), None);
