@@ -466,7 +466,7 @@ fn new_key() -> NodeKey {
 fn log_unusable_state(error: &impl std::fmt::Display) {
     tracing::error!(
         %error,
-        "the state file is unusable, so this agent cannot vote in bootstrap: run `chronik-agent bootstrap` \
-         and follow its advice"
+        "the state file is unusable, so this agent cannot take part in bootstrapping a cluster: run \
+         `chronik-agent bootstrap` and follow its advice"
     );
 }

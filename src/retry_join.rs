@@ -225,7 +225,7 @@ impl ProviderPoller {
                     provider,
                     spec,
                     warning,
-                    "the seeds are incomplete: see the `warning` field for the fix"
+                    "the seed addresses from a discovery provider are incomplete: see the `warning` field for the fix"
                 );
             }
         }

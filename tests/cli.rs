@@ -271,7 +271,9 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
         let at = agents[0].http_flag();
         let words: Vec<&str> = words.chain([at.as_str()]).collect();
         poll_until(TIMEOUT, || match run(&words) {
-            ended if ended.code == 0 || ended.stderr.contains("this agent has no server driver") => Ok(()),
+            ended if ended.code == 0 || ended.stderr.contains("this agent does not manage a server") => {
+                Ok(())
+            }
             ended => Err(format!("{line}: {ended:?}")),
         });
     }

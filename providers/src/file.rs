@@ -81,7 +81,7 @@ impl Provider {
         let path = self.spec.path.clone();
         let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {
             return Err(format!(
-                "{} is still being read by an earlier poll: is its disk responding?",
+                "{} is still being read by an earlier poll: is the disk that holds the file responding?",
                 path.display()
             ));
         };

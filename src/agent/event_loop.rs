@@ -479,7 +479,8 @@ impl EventLoop {
             Event::KeysAnswered(asked, answers) => self.replies.keys_answered(asked, answers),
             Event::ChangeKeys(change) => {
                 if self.key_changes.try_send(change).is_err() {
-                    self.machine.set_keyring(Err("too many key changes at once: try again".to_owned()));
+                    self.machine
+                        .set_keyring(Err("too many gossip key changes at once: try again".to_owned()));
                 }
             }
             Event::Left => self.leaving.is_done = true,
@@ -490,7 +491,7 @@ impl EventLoop {
                 self.publisher.refresh(now);
             }
             Event::DuplicateGone => {
-                tracing::info!("the other agent with this node's id is gone");
+                tracing::info!("the duplicate agent that was using this node's id is gone");
                 self.publisher.refresh(now);
             }
             Event::SaveEpoch(_) | Event::Founding(..) => {}

@@ -64,8 +64,8 @@ impl CpuLimiter {
             self.last_logged = Some(now);
             tracing::warn!(
                 budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
-                "a resource limit for peers and clients was reached: this source is using more than its share of the \
-                 agent's time (logged at most once a minute)"
+                "a resource limit for peers and clients was reached: one remote address is using too much of the \
+                 agent's CPU time (logged at most once a minute)"
             );
         }
         false

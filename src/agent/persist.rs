@@ -186,7 +186,7 @@ impl StatePersister {
             Ok(()) => {
                 machine.saved(*save, now);
                 if before.is_some() && machine.fault().is_none() {
-                    tracing::info!("the state file was written: this agent can vote in bootstrap again");
+                    tracing::info!("the state file was written: this agent can take part in bootstrap again");
                 }
             }
             Err(why) => {

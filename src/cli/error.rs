@@ -66,7 +66,7 @@ pub enum VerifyInputError {
     )]
     Missing,
     /// The certificate is malformed or fails verification.
-    #[error("NOT PROVEN: {0}; do not trust the source of this certificate")]
+    #[error("NOT PROVEN: {0}; do not trust the source of this bootstrap certificate")]
     NotProven(serde_json::Error),
     /// A line of the id list contains an invalid node id.
     #[error("line {line}: {error}")]

@@ -94,7 +94,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "role",
         arity: FlagArity::One("ROLE"),
-        help: "`server`, or `observer`: gossips and answers queries, but never votes",
+        help: "`server` (a server's sidecar), or `observer`, which only gossips and answers queries",
         default: None,
         set: |draft, given| given.store_one(&mut draft.role, parse_value::choice),
         show: |draft| to_strings([draft.role.word()]),
@@ -129,7 +129,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("KIND[=URL]|hooks=DIR"),
         help: "Kind and URL of the local server. The kinds are {server_kinds}; `hooks` runs programs in a directory. \
                The agent then publishes the server's endpoints and polls it for its members",
-        default: Some("none: the server reports its own state"),
+        default: Some("none: the server must report its state through the HTTP API"),
         set: |draft, given| given.store_optional(&mut draft.server, str::parse),
         show: |draft| to_strings(&draft.server),
     },
@@ -170,7 +170,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("N"),
         help: "Desired number of voters, an odd number. Applies if the agents manage the server's membership \
                (--server); additional servers run as non-voters, or wait",
-        default: Some("all servers, or the initial cluster size if non-voters are not supported"),
+        default: Some(
+            "all servers, or the initial cluster size if the kind of server has no non-voting members",
+        ),
         set: |draft, given| given.store_optional(&mut draft.voters, parse_value::voters),
         show: |draft| to_strings(draft.voters),
     },

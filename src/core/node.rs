@@ -316,7 +316,9 @@ impl StringEnum for Role {
     fn meaning(self) -> &'static str {
         match self {
             Self::Server => "Runs as the sidecar of a server: may bootstrap the cluster and vote in it",
-            Self::Observer => "Gossips and answers queries, but neither bootstraps nor votes",
+            Self::Observer => {
+                "Gossips and answers queries, but takes no part in bootstrap and is never a voter"
+            }
         }
     }
 }

@@ -176,7 +176,7 @@ pub struct SignatureWithKey {
 
 /// The error returned when a signature does not match the statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the signature does not match the statement")]
+#[error("the signature does not match the signed data")]
 pub struct Forged;
 
 impl SignatureWithKey {

@@ -95,7 +95,7 @@ impl Quota {
             };
             tracing::warn!(
                 budget = self.name, %from, of, limit = self.limit, share = self.per_source_limit, refused,
-                "a resource limit for peers and clients was reached (logged at most once a minute)"
+                "peer or client refused: resource limit named in `budget` reached (logged at most once a minute)"
             );
         }
         rejection

@@ -39,7 +39,10 @@ impl LearnerProgress {
         let problem = match response.index.zip(latest) {
             Some((applied, latest)) if is_caught_up(applied, latest) => None,
             Some(_) => Some("the local learner has not caught up with the voters"),
-            None => Some("cannot tell whether the local learner has caught up: no applied index to compare"),
+            None => Some(
+                "cannot tell whether the local learner has caught up: its applied index or the voters' \
+                is unknown",
+            ),
         };
         self.caught_up_at = problem.is_none().then_some(now);
         Ok(problem.map(str::to_owned))

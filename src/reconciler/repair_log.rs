@@ -49,7 +49,7 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::DataLost => "its host reported an empty data directory",
         RepairCause::AboveTarget => "its host was down and the cluster had more voters than --voters",
         RepairCause::ScaleDown => {
-            "all voters were up and all their agents had --voters below the voter count"
+            "scale-down: all voters were up, and there were more of them than --voters on each of their agents"
         }
         RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         _ => "it was down",

@@ -47,7 +47,7 @@ pub(crate) fn announce(machine: &mut Machine, target: Option<usize>, now: Instan
         None => tags.remove(&key),
     };
     if let Err(error) = machine.announce(own.endpoints.clone(), tags, now) {
-        tracing::debug!(%error, "cannot announce the lower --voters value");
+        tracing::debug!(%error, "cannot tell other agents that --voters was lowered");
     }
 }
 

@@ -192,7 +192,8 @@ impl Driver for Hooks {
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
-        let problem = "hooks cannot identify which server the data belongs to".to_owned();
+        let problem =
+            "with --server hooks=DIR, the agent cannot tell which server the data belongs to".to_owned();
         Err(DataError { path: place.dir.clone(), problem })
     }
 

@@ -51,7 +51,7 @@ const HANDOVER_POLL: Duration = Duration::from_millis(200);
 const STAGED_INTERVAL: Duration = Duration::from_millis(750);
 /// Number of those attempts that fit into `CHANGE_TIMEOUT`.
 const STAGED_ATTEMPTS: usize = 4;
-const CHANGED: &str = "the configuration has changed since it was read";
+const CHANGED: &str = "ZooKeeper's membership configuration has changed since the agent read it";
 /// The four-letter command that returns the server's mode and version. It is the only one allowed by default.
 const STATUS: &str = "srvr";
 /// The four-letter command that returns the server's id and the members.

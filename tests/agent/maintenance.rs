@@ -54,7 +54,7 @@ fn maintenance_mode_needs_room_for_its_tag() {
     let agent = AgentProcess::start(&tags.iter().map(String::as_str).collect::<Vec<_>>());
     let start = || run(["maintenance", "on", "--for", "1m", &agent.http_flag()]);
     let refused = start();
-    assert!(refused.code == 1 && refused.stderr.contains("already has 64: remove one"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("of 64 tags: remove one"), "{refused:?}");
     assert_eq!(run(["tags", "unset", "k0", &agent.http_flag()]).code, 0);
     poll_until(TIMEOUT, || Some(start()).filter(|started| started.code == 0).ok_or("refused".to_owned()));
 }

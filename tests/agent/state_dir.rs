@@ -109,7 +109,7 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
         let log = agent.log();
         for message in [
             &format!("{} is unreadable (", file.display()),
-            "this agent cannot vote in bootstrap",
+            "this agent cannot take part in bootstrapping a cluster",
             "to start as a new node",
         ] {
             assert!(log.contains(message), "{message:?} is not in\n{log}");

@@ -303,10 +303,7 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
     }
     let alone = exec(0, "3s", &["echo", "STARTED"]).wait_with_output().unwrap();
     let error = String::from_utf8(alone.stderr).unwrap();
-    assert!(
-        alone.status.code() == Some(3) && error.contains("are not all confirmed to have no data"),
-        "{error}"
-    );
+    assert!(alone.status.code() == Some(3) && error.contains("are not all confirmed to be empty"), "{error}");
     let again: Vec<_> = (0..3).map(|at| exec(at, "30s", &["echo", "STARTED"])).collect();
     for child in again {
         let output = child.wait_with_output().unwrap();
@@ -402,7 +399,7 @@ fn operator_can_override_and_reset() {
     let old = agents[0].get("/v1/self").json()["id"].clone();
     let CliOutput { code, stdout: out, stderr: error } =
         run(["bootstrap", "reset", &agents[0].http_flag(), "--i-will-lose-data", "--yes"]);
-    assert!(code == 0 && out.starts_with("the agent starts over as node "), "{out}{error}");
+    assert!(code == 0 && out.starts_with("the agent was reset; its new node id is "), "{out}{error}");
     // The reset agent listens on the same address, where the old instance may still be finishing responses.
     let began = now();
     let is_new = || {
@@ -626,7 +623,7 @@ fn certificate_verifies_offline_and_detects_tampering() {
     let CliOutput { code, stdout: out, stderr: error } =
         run(["bootstrap", "verify", &whole_file, "--ids", &two]);
     assert!(
-        code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of the certificate's"),
+        code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of the nodes that"),
         "{out}{error}"
     );
 
@@ -636,9 +633,10 @@ fn certificate_verifies_offline_and_detects_tampering() {
     moved["founding"]["founders"][0]["addr"] = json!("10.9.9.9:7946");
     let mut fewer = certificate;
     fewer["acceptances"].as_array_mut().unwrap().pop();
-    for (changed, why) in
-        [(moved, "not all for the same ballot"), (fewer, "too few servers have accepted it: 2 of 3")]
-    {
+    for (changed, why) in [
+        (moved, "differ in voting round"),
+        (fewer, "too few servers have signed the bootstrap result: 2 of 3"),
+    ] {
         let CliOutput { code, stderr: error, .. } =
             run(["bootstrap", "verify", &file("changed.json", &changed.to_string())]);
         assert!(code == 1 && error.contains("NOT PROVEN") && error.contains(why), "{error}");

@@ -183,7 +183,7 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     eprintln!("bootstrapped {took:.2?} after disk space was freed");
     poll_until(TIMEOUT, || no_fault(&c));
     assert_ne!(record(), before);
-    let recovered = "the state file was written: this agent can vote in bootstrap again";
+    let recovered = "the state file was written: this agent can take part in bootstrap again";
     assert!(c.log().contains(recovered), "{}", c.log());
     assert_eq!(c.log().matches("ERROR").count(), 1, "the error must be logged only once");
     // After bootstrap, a report that is not on disk is not acknowledged.

@@ -128,7 +128,7 @@ impl NemesisRun<'_> {
         let has_quorum = status.len() > ids - founders;
         if has_quorum {
             // Only an agent that has accepted a configuration has a limit as low as 2N - 1 here.
-            let limit = format!("a quorum of at most {}:", 2 * founders - 1);
+            let limit = format!("the total is at most {}:", 2 * founders - 1);
             let mut reasons = status.iter().flat_map(|status| &status.reasons);
             if !reasons.any(|(code, message)| code == "too_many_servers" && message.contains(&limit)) {
                 return vec![format!(

@@ -232,14 +232,14 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     if let Some(id) = args.cluster {
         writeln!(
             output.err,
-            "This abandons cluster {id}: no server will be directed to it any more, and its servers will wait until you \
-             move their data directories aside."
+            "This abandons cluster {id}: no server will be told to start in it or join it any more, and its servers \
+             will wait until you move their data directories aside."
         )?;
     } else {
         let cluster = known.cluster_id.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"));
         writeln!(
             output.err,
-            "This agent has {cluster} on record. It will discard its state and bootstrap votes, and start over as a \
+            "This agent belongs to {cluster}. It will discard its state and bootstrap votes, and start over as a \
              new node with a new id. The server's data is not changed; if the server still has data, the agent learns \
              the cluster from it again."
         )?;
@@ -249,7 +249,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     }
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
     match (answer.new_id, args.cluster) {
-        (Some(id), _) => writeln!(output.out, "the agent starts over as node {id}")?,
+        (Some(id), _) => writeln!(output.out, "the agent was reset; its new node id is {id}")?,
         (None, Some(id)) => {
             writeln!(output.out, "cluster {id} is abandoned{}", describe_directive_scope(&client).await?)?
         }
@@ -293,14 +293,15 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Bootstrap will no longer count {} unless it responds again. If it is only unreachable and has already voted, \
-         this can cause a split brain: continue only if the agent is permanently gone.",
+        "Bootstrap will ignore the agent {} unless it responds again. If it is only unreachable and has already \
+         agreed to bootstrap a cluster, this can cause a split brain: \
+         continue only if the agent is permanently gone.",
         args.gone
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let done = format!("{} is no longer counted", args.gone);
+    let done = format!("{} no longer counts for bootstrap", args.gone);
     send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
 }
 

@@ -37,7 +37,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         rows.push(("server", format!("{}, queried at {}", server.kind().word(), server.place())));
     }
     if config.retry_join.is_empty() {
-        rows.push(("seeds", "none: waits to be joined by others".to_owned()));
+        rows.push(("seeds", "none: this agent waits for other agents to contact it".to_owned()));
     }
     for spec in config.seed_specs() {
         rows.push(("seeds", spec));

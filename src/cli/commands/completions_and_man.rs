@@ -74,7 +74,7 @@ const FILES: &[(&str, &str)] = &[
     ("/etc/chronik-agent.toml", "the configuration file that the systemd unit passes with --config"),
     (
         "/var/lib/chronik-agent/node.json",
-        "this node's key, votes and persistent state: never copy it or restore it \
+        "this node's private key, bootstrap votes and other state: never copy it or restore it \
         from a backup",
     ),
     ("/var/lib/chronik-agent/peers.json", "addresses of the members, for the next start"),

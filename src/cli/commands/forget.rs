@@ -58,7 +58,8 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
         if response.counts {
             writeln!(
                 output.err,
-                "It may have voted in the bootstrap, so it is still counted until you declare it permanently \
+                "The node may have voted in the bootstrap, so it still counts towards the bootstrap quorum until \
+                 you declare it permanently \
                  gone: `chronik-agent bootstrap vouch --gone {id}`"
             )?;
         }

@@ -78,7 +78,8 @@ fn print(status: &MaintenanceStatus, output: &mut Output<'_>) -> std::io::Result
     if !status.unconfirmed.is_empty() {
         writeln!(
             output.err,
-            "warning: not confirmed by {}; an agent that is unreachable or too old keeps its previous behaviour",
+            "warning: not confirmed by {}; an agent that is unreachable or too old does not apply the maintenance \
+             mode change",
             shown(&status.unconfirmed.join(", "))
         )?;
     }

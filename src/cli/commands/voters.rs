@@ -246,8 +246,8 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let timeout = humantime::format_duration(args.timeout);
     writeln!(
         output.err,
-        "timed out after {timeout}: the server will continue as the only member as soon as it \
-        starts"
+        "timed out after {timeout}: the recovery is still pending; the kept server becomes the cluster's only \
+        member as soon as it starts"
     )?;
     Ok(Outcome::TimedOut)
 }

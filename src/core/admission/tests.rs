@@ -193,7 +193,7 @@ fn added_member_is_removed_unless_it_starts_within_two_minutes() {
     let mut waiting = look(CHRONIK, 3, 0);
     waiting.list.members.insert(member(3), member_entry(3, true, ObservedHealth::Down));
     waiting.agents.insert(id(3), agent(3, AgentServerState::Waiting));
-    let expected = "remove d, which was admitted but is not running";
+    let expected = "remove d, which was added to the cluster but is not running";
     assert_eq!((step(&waiting, 1).as_str(), step(&waiting, 2).as_str()), ("", expected));
     let mut begun = waiting.clone();
     agent_mut(&mut begun, 3).server = AgentServerState::Begun;
@@ -227,7 +227,7 @@ fn learner_down_for_two_minutes_is_removed() {
     observation.settings.voters = None;
     mark_down(&mut observation, 4, true);
     assert_eq!(waits(&observation), [code("d", "learner_first")]);
-    assert_eq!(step(&observation, 2), "remove e, which was admitted but is not running");
+    assert_eq!(step(&observation, 2), "remove e, which was added to the cluster but is not running");
     observation.list.kind = ReconfigCapabilities { learner_room: 2, ..ETCD };
     assert_eq!(step(&observation, 0), "admit d as a learner");
 }
@@ -383,8 +383,8 @@ fn ordinals_are_assigned_on_join_and_persisted_before_removal() {
     observation.numbers = answers(&[(0, u16::MAX), (1, 3)]);
     assert_eq!(
         ask(&observation, &OperatorRequest::Remove(member(0))),
-        "refused: 0 of 2 remaining voters have saved server number 65535 as assigned, which keeps it from being \
-         reused: nothing to do, the voters' agents are being notified; start those that are not alive"
+        "refused: only 0 of 2 remaining voters have recorded that numeric server id 65535 must never be \
+         reused: nothing to do while the voters' agents record the id; start those that are not alive"
     );
 }
 

@@ -131,7 +131,7 @@ impl MembershipWaitReason {
             Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
             Self::ServerUnknown => "the server has not told its agent whether it holds data".to_owned(),
             Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
-            Self::NotProven => "its agent has not proven that it has the gossip key".to_owned(),
+            Self::NotProven => "the joining server's agent has not proven that it has the gossip key".to_owned(),
             Self::QuorumLost { up, voters } => {
                 format!("{up} of {voters} voters are up, too few to change the membership")
             }
@@ -139,7 +139,7 @@ impl MembershipWaitReason {
                 can be added meanwhile"),
             Self::AddressListed { member } => format!("existing member {member} has the same address"),
             Self::CatchingUp => "it is a learner and has not caught up".to_owned(),
-            Self::NotUpYet { member, .. } => format!("{member} was admitted but is not running"),
+            Self::NotUpYet { member, .. } => format!("{member} was added to the cluster but is not running"),
             Self::SingleVoter => {
                 "the cluster has one voter, so admitting a second would leave it without quorum until that server \
                  runs".to_owned()
@@ -151,10 +151,10 @@ impl MembershipWaitReason {
                     or were used before")
             }
             Self::NumberNotKept { number, have, need, .. } => {
-                format!("{have} of {need} remaining voters have saved server number {number} as assigned, which keeps \
-                it from being reused")
+                format!("only {have} of {need} remaining voters have recorded that numeric server id {number} must \
+                never be reused")
             }
-            Self::NumbersSpent => "the highest possible server number has been assigned".to_owned(),
+            Self::NumbersSpent => "no numeric server id is left for a new member: all have been used".to_owned(),
         }
     }
 
@@ -218,7 +218,7 @@ impl MembershipWaitReason {
             Self::InLine => "nothing to do".to_owned(),
             Self::NumberUnknown { .. } => "start the agents of the other voters".to_owned(),
             Self::NumberNotKept { .. } => {
-                "nothing to do, the voters' agents are being notified; start those that are not alive".to_owned()
+                "nothing to do while the voters' agents record the id; start those that are not alive".to_owned()
             }
             Self::NumbersSpent => "bootstrap a new cluster: no server can be added to this one".to_owned(),
         }

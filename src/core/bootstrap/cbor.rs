@@ -133,7 +133,7 @@ pub(super) mod endpoints {
             .map(|(at, entry)| {
                 let (name, address) = entry?;
                 if at == MAX_ENDPOINTS {
-                    return Err(minicbor::decode::Error::message("more endpoints than a node may have"));
+                    return Err(minicbor::decode::Error::message("too many endpoints for one node"));
                 }
                 check_endpoint(&address).map_err(minicbor::decode::Error::custom)?;
                 Ok((name.try_into().map_err(minicbor::decode::Error::custom)?, address))

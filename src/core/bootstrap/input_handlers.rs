@@ -357,8 +357,8 @@ impl Bootstrap {
         let is_held = self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some());
         if is_held && self.outcome.decision.group().is_some() {
             let reason = Reason::NotAdmitted {
-                why: "recovery from quorum loss was requested before this agent restarted, and a majority of the \
-                     voters may be running again"
+                why: "a recovery from quorum loss, requested before this agent restarted, is on hold because a \
+                     majority of the voters may be running again"
                     .into(),
                 remedy: "nothing to do, the other agents are being asked whether the cluster has a leader".into(),
             };

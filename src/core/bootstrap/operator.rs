@@ -52,8 +52,8 @@ pub enum OverrideRefused {
     TooMany,
     /// This node's persistent state was copied or rolled back.
     #[error(
-        "the key of this agent was copied, or its saved state was rolled back: run `chronik-agent bootstrap reset` \
-         here first, and then use its new id"
+        "this agent's state directory was copied or rolled back: run `chronik-agent bootstrap reset` here first, and \
+         then use the agent's new node id"
     )]
     Doubted,
     /// The override names no server that is allowed to bootstrap a cluster.
@@ -86,8 +86,8 @@ pub enum VouchRefused {
     Alive(GoneTarget),
     /// The node or address does not count towards the limit on servers that may vote in a bootstrap.
     #[error(
-        "{0} is not a server or seed that counts towards bootstrap here: `chronik-agent bootstrap` lists those \
-        that do"
+        "{0} is not a server or seed address that this agent counts towards the bootstrap quorum: \
+        `chronik-agent bootstrap` lists those that count"
     )]
     NotCounted(GoneTarget),
 }

@@ -179,7 +179,7 @@ impl GossipComponents {
             FocaOutput::Renewed(me) => {
                 tracing::info!(
                     bump = me.bump(),
-                    "peers declared this node failed; it has started a new incarnation"
+                    "peers declared this agent failed; it is rejoining the gossip pool"
                 );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
                 self.actions.defer_first(Action::Renew { me, there: vec![] });

@@ -91,7 +91,7 @@ impl Machine {
         }
         tags.insert(key, zone.to_owned());
         if let Err(error) = self.announce(endpoints, tags, now) {
-            tracing::warn!(zone, %error, "cannot use the zone that a provider reports");
+            tracing::warn!(zone, %error, "cannot use the zone from the discovery provider as a tag of this node");
         }
     }
 

@@ -27,7 +27,9 @@ pub struct Coordinate {
 
 /// The error returned for a coordinate that is not finite or is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid network coordinate: it is not finite, or is more than 2 s from the origin")]
+#[error(
+    "invalid network coordinate (used to estimate round-trip times): not finite, or over 2 s from the origin"
+)]
 pub struct ImpossibleCoordinate;
 
 impl Coordinate {

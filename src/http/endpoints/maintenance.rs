@@ -70,7 +70,8 @@ async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
     let (snapshot, now) = (api.handle.snapshot(), now());
     if snapshot.myself().is_some_and(|me| !maintenance::has_room(&me.tags)) {
         return Err(Problem::conflict(&format!(
-            "maintenance mode needs a tag, but this agent already has {MAX_TAGS}: remove one, or use another agent"
+            "maintenance mode needs a tag of its own, but this agent has the maximum of {MAX_TAGS} tags: remove one, \
+             or use another agent"
         )));
     }
     let unix_ms = Clock { instant: now, wall: snapshot.about.started.wall_at(now) }.unix_ms();

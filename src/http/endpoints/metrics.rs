@@ -231,7 +231,11 @@ fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -
         ("voters", "Voters in the cluster, or the expected number before bootstrap.", quorum.voters),
         ("voters_alive", "Voters that are alive.", quorum.voters_alive),
         ("voters_required", "Voters that must be alive for a majority.", quorum.required),
-        ("quorum_stale", "Whether this agent's view of the quorum is stale.", usize::from(quorum.stale)),
+        (
+            "quorum_stale",
+            "Whether the quorum status may be outdated: this agent was paused or hears from no other member.",
+            usize::from(quorum.stale),
+        ),
     ] {
         page.gauge(name, help, [(NO_LABELS, value)])?;
     }
@@ -246,7 +250,11 @@ fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         .map(|decision| ([("decision", decision.as_str())], u32::from(overview.decision == *decision)));
     page.gauge("bootstrap_decision", "1 for the current bootstrap decision, 0 for the others.", decisions)?;
     let codes = bootstrap::reason_codes(&snapshot.founding).into_iter().map(|code| ([("code", code)], 1_u32));
-    page.gauge("bootstrap_reason", "1 for each active wait, conflict or fault reason code.", codes)?;
+    page.gauge(
+        "bootstrap_reason",
+        "1 for each current reason for a bootstrap wait, conflict or fault.",
+        codes,
+    )?;
     let cluster = overview.cluster_id.map(|id| ([("cluster_id", id.to_string())], 1_u32));
     page.gauge("cluster_info", "1 if a cluster is known; the label holds its id.", cluster)?;
     let is_conflict = overview.decision == DecisionName::Conflict;
@@ -286,20 +294,20 @@ fn write_server_metrics(
         ("server_up", "Whether the local server sends heartbeats or responds; absent if unknown.", up),
         (
             "server_has_leader",
-            "Whether the local server sees a leader, according to its driver.",
+            "Whether the local server sees a leader, as polled through --server.",
             answering.map(|seen| seen.leader.is_some().into()),
         ),
         (
             "server_leads",
-            "Whether the local server is the leader, according to its driver.",
+            "Whether the local server is the leader, as polled through --server.",
             answering.map(|seen| leads(seen).into()),
         ),
         (
             "server_applied_index",
-            "Applied index of the local server, according to its driver.",
+            "Applied index of the local server, as polled through --server.",
             seen.and_then(|seen| seen.applied),
         ),
-        ("server_troubles", "Problems with the local server reported by its driver.", troubles),
+        ("server_troubles", "Number of problems that this agent sees in the local server.", troubles),
     ] {
         page.gauge(name, help, value.map(|value| (NO_LABELS, value)))?;
     }
@@ -314,9 +322,9 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
     let polls = reports().map(|(number, report)| (labels(number, report.provider), report.polls));
     page.counter("provider_polls", "Number of times the provider was polled.", polls)?;
     let failures = reports().map(|(number, report)| (labels(number, report.provider), report.failures));
-    page.gauge("provider_failures", "Polls that have failed in a row.", failures)?;
+    page.gauge("provider_failures", "Consecutive failed polls of the discovery provider.", failures)?;
     let addrs = reports().map(|(number, report)| (labels(number, report.provider), report.addrs.len()));
-    page.gauge("provider_addrs", "Addresses returned by the last successful poll.", addrs)?;
+    page.gauge("provider_addrs", "Addresses found by the seed provider's last successful poll.", addrs)?;
     let answered = reports().filter_map(|(number, report)| {
         Some((labels(number, report.provider), unix_seconds(snapshot, report.answered?)))
     });
@@ -327,7 +335,7 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
     )?;
     let took = reports()
         .filter_map(|(number, report)| Some((labels(number, report.provider), report.took?.as_secs_f64())));
-    page.gauge("provider_poll_seconds", "How long the last poll took.", took)
+    page.gauge("provider_poll_seconds", "Duration of the discovery provider's last poll, in seconds.", took)
 }
 
 fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(
@@ -335,11 +343,13 @@ fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(
     all: impl Fn() -> I,
 ) -> fmt::Result {
     let name = |quota: &QuotaUsage| [("budget", quota.name)];
-    let help = "Current usage of a resource that this agent limits for peers and clients.";
+    let help = "Amount that peers and clients now use of the limited resource named in the `budget` label.";
     page.gauge("budget_used", help, all().map(|quota| (name(quota), quota.used)))?;
-    page.gauge("budget_limit", "Limit on the resource.", all().map(|quota| (name(quota), quota.limit)))?;
+    let help = "Limit on the resource named in the budget label.";
+    page.gauge("budget_limit", help, all().map(|quota| (name(quota), quota.limit)))?;
     let refused = all().map(|quota| (name(quota), quota.refused));
-    page.counter("budget_refused", "Requests refused because the resource limit was reached.", refused)
+    let help = "Times a peer or API client was refused because the resource named in the budget label was at its limit.";
+    page.counter("budget_refused", help, refused)
 }
 
 /// Writes the counters for operator events, log lines and state file writes.

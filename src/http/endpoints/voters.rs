@@ -191,7 +191,7 @@ async fn forward_change_request(
 fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
     snapshot.server.as_deref().ok_or_else(|| {
         Problem::conflict(
-            &"this agent has no server driver: start it with --server, or use an agent that has one",
+            &"this agent does not manage a server: start it with --server, or use an agent that has that flag",
         )
     })
 }

@@ -169,7 +169,8 @@ fn check_backoff(archive: &Path, now: SystemTime) -> io::Result<()> {
     }
     let (archive, due) = (archive.display(), humantime::format_rfc3339_seconds(due));
     Err(io::Error::other(format!(
-        "data was moved to {archive} recently: wait until {due}, or delete the copies that you do not need"
+        "the server's data cannot be moved aside again yet, because data was moved to {archive} recently: wait until \
+         {due}, or delete the copies that you do not need"
     )))
 }
 

@@ -63,7 +63,7 @@ fn check(
     let expected = |key| generated.get(&[key]).map(|setting| setting.value).unwrap_or_default();
     let lost = |block: &str, key: &str| {
         let origin = file.get(&[block]).map_or_else(|| block.to_owned(), |block| block.origin);
-        let cause = format!("{origin} replaces the block that the agent generates, and has no `{key}`");
+        let cause = format!("{origin} replaces the agent's generated `{block}` block, but has no `{key}`");
         config_error(cause, &format!("remove the block, or add `{key}` to it"))
     };
     context

@@ -69,7 +69,8 @@ pub(super) async fn check_others(
     let mut known = monitor.replicas.iter().map(|replica| &replica.address);
     match known.find(|other| *other != member && !gone.contains(*other) && info.streaming().all(|up| up != *other)) {
         Some(other) => Err(master.fault(Fault::Refused(format!(
-            "{other} is not replicating, so the Sentinels would forget it too; start it and let it synchronise"
+            "{other} is not replicating, so this removal would make the Sentinels forget that replica too; start it \
+             and let it synchronise"
         )))),
         None => Ok(()),
     }

@@ -47,7 +47,8 @@ pub enum StateError {
     },
     /// The node's state file is in a legacy format without node keys, and holds a bootstrap vote or a cluster.
     #[error(
-        "{} was written by an earlier version, in which nodes had no keys, and holds a vote or a cluster: run \
+        "{} was written by an earlier version, in which nodes had no keys, and shows that this node has taken part in \
+         a bootstrap or knows a cluster: run \
          `chronik-agent bootstrap reset`, and if the servers hold data, run `chronik-agent bootstrap adopt` once \
          every node has been reset",
         .path.display()

@@ -300,7 +300,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("are not allowed: use the command line", Test("cross_origin_write_is_rejected")),
         ("start the agent with --http-allow-host and", Test("unknown_host_header_is_rejected")),
         ("runs inside another program: change", None),
-        ("too many key changes at once: try again", None),
+        ("too many gossip key changes at once: try again", None),
         // The server's report.
         (
             "use the cluster id {known}, or move",
@@ -367,7 +367,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("agent {node} is not alive: start it", unasked()),
         ("specify one by the part after the `/` in {all}", unasked()),
         ("this agent has no --server: run the command", unasked()),
-        ("this agent has no server driver: start it with", unasked()),
+        ("this agent does not manage a server: start it with", unasked()),
         ("too many membership change requests are queued", None),
         ("{change}: {error}; retry in a moment", None),
         ("did not respond within {} s: retry", None),
@@ -457,7 +457,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("no master accepts writes", Test("test_replace_every_host")),
         ("has more than two lines", None),
         ("remove any rename-command", Test("test_access_errors_are_unknown")),
-        ("so the Sentinels would forget it too", None),
+        ("the Sentinels forget that replica too", None),
         ("is still connected to the master", None),
         ("the port requires TLS", Test("test_tls_mismatch_is_unknown")),
         ("the port does not use TLS", Test("test_tls_mismatch_is_unknown")),
@@ -482,7 +482,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             "run `systemctl restart",
             Test("sighup_applies_reloadable_settings_and_lists_those_needing_restart"),
         ),
-        ("the seeds are incomplete: see", None),
+        ("the seed addresses from a discovery provider are incomplete: see", None),
         ("has not been polled yet; retry", None),
     ]
 }

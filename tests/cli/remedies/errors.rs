@@ -61,8 +61,8 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
         ),
         ("is not an active cluster on this agent", words()),
-        ("{0} is not a server or seed that counts", words()),
-        ("so it is still counted until you declare", Test("suggested_commands_forget_member")),
+        ("{0} is not a server or seed address that", words()),
+        ("still counts towards the bootstrap quorum", Test("suggested_commands_forget_member")),
         ("{0} is alive: stop its agent first", Test("suggested_commands_forget_member")),
         ("{0} is this agent, which is running", Test("suggested_commands_forget_member")),
         (
@@ -74,7 +74,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("invalid JSON ({0})", Test("certificate_verifies_offline_and_detects_tampering")),
         ("the file has no `certificate`", Test("certificate_verifies_offline_and_detects_tampering")),
         ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
-        ("the key of this agent was copied", Test("key_was_copied_ends_by_a_reset")),
+        ("state directory was copied or rolled back", Test("key_was_copied_ends_by_a_reset")),
         (
             "the limit on stored overrides has been reached",
             Test("overrides_beyond_limit_are_refused_until_reset"),
@@ -374,7 +374,7 @@ fn suggested_commands_forget_member() {
     b.kill();
     poll_until(Duration::from_secs(30), || all_list_members([&a], &[("a", "alive"), ("b", "failed")]));
     let forgotten = run(["forget", "b", "--yes", &a.http_flag()]);
-    assert!(forgotten.code == 0 && forgotten.stderr.contains("It may have voted"), "{forgotten:?}");
+    assert!(forgotten.code == 0 && forgotten.stderr.contains("The node may have voted"), "{forgotten:?}");
     run_suggested_command(&a, forgotten.stderr.split("It may").last().unwrap(), &["--yes"]);
 }
 

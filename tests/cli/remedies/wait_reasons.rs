@@ -295,7 +295,7 @@ fn key_was_copied_ends_by_a_reset() {
     });
     let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
     let refused = run(["bootstrap", "override", &agent.http_flag(), "--founders", &me, "--yes"]);
-    assert!(refused.stderr.contains("the key of this agent was copied"), "{refused:?}");
+    assert!(refused.stderr.contains("state directory was copied or rolled back"), "{refused:?}");
     reset_agent(&agent, &message(&agent, "key_was_copied"));
     assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
 }
@@ -399,7 +399,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     fs::remove_dir_all(&data).unwrap();
     copy(&backup, &data);
     let waits = exec(&format!("echo 3 >> {wal}"));
-    assert!(waits.code == 3 && waits.stderr.contains("it is from a backup"), "{waits:?}");
+    assert!(waits.code == 3 && waits.stderr.contains("from a backup"), "{waits:?}");
     let text = message(&agents[1], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
     fs::rename(&data, data.with_extension("old")).unwrap();

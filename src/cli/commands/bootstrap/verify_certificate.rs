@@ -103,7 +103,7 @@ fn print_verification(
     let (id, name) = (certificate.id(), certificate.cluster());
     writeln!(
         output.out,
-        "Proven: in ballot {}, {} nodes accepted the bootstrap of",
+        "Proven: in bootstrap attempt {}, {} nodes accepted the bootstrap of",
         ballot.round,
         signers.len()
     )?;
@@ -132,7 +132,8 @@ fn print_verification(
     if untrusted > 0 {
         writeln!(
             output.err,
-            "{untrusted} of the certificate's signers and initial cluster members are not among the ids that you gave"
+            "{untrusted} of the nodes that signed the cluster's initial member list, or are on it, are not among the \
+             node ids that you gave"
         )?;
     }
     Ok(untrusted)

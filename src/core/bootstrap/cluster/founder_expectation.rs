@@ -155,7 +155,9 @@ impl<'b, C> Decode<'b, C> for FounderExpectation {
                     (0..length).map(|_| cbor::node_id::decode(d, context)).collect::<Result<_, _>>()?;
                 Ok(Self::Named(ids.try_into().map_err(decode::Error::custom)?))
             }
-            _ => Err(decode::Error::message("bootstrap settings of a kind that this version does not know")),
+            _ => Err(decode::Error::message(
+                "unknown kind of bootstrap settings; the sender may run a newer version",
+            )),
         }
     }
 }

@@ -85,9 +85,10 @@ reasons! {
         /// Number of initial cluster members expected now.
         expect: usize,
     } = "expect_mismatch",
-        "this server accepted an initial configuration of {accepted} servers, but its settings have changed and it now \
-         expects {expect} (or different servers)",
-        "restore the earlier setting, or discard that configuration with `chronik-agent bootstrap reset`";
+        "this agent already agreed to bootstrap a cluster of {accepted} servers, but --bootstrap-expect or --founders \
+         has changed and now asks for {expect} (or for different servers)",
+        "restore the earlier --bootstrap-expect or --founders, or discard the accepted initial configuration with \
+         `chronik-agent bootstrap reset`";
 
     /// An initial configuration names this server as an initial member, but this node did not accept it and its
     /// bootstrap settings do not match.
@@ -110,8 +111,8 @@ reasons! {
         /// vote.
         who: ElectorateSummary,
     } = "too_many_servers",
-        "cannot bootstrap without risking split brain: {known} servers are known, but those that can vote are a \
-         quorum of at most {most}: {who}",
+        "cannot bootstrap without risking split brain: {known} servers are known, but those that can take part in \
+         bootstrap are a quorum only if the total is at most {most}: {who}",
         "if an address is gone, or belongs to another cluster with a different gossip key (which cannot answer), remove it from \
          the provider or run `chronik-agent bootstrap vouch --gone ADDR|ID`; start surplus servers with --join-only";
 
@@ -141,7 +142,7 @@ reasons! {
     /// The set of servers that could become initial cluster members changed recently. The bootstrap vote starts only
     /// after that set has been stable for a short time.
     Settling = "settling",
-        "the set of known servers has just changed",
+        "the set of known servers has just changed; bootstrap waits until the set is stable",
         "nothing to do";
 
     /// A ballot is about to start.
@@ -154,7 +155,7 @@ reasons! {
         /// Highest Paxos ballot that this node has promised.
         ballot: Ballot,
     } = "agreeing",
-        "the servers are agreeing on the cluster's initial members in Paxos ballot {ballot}",
+        "the servers are agreeing on the cluster's initial members (voting round {ballot})",
         "nothing to do";
 
     /// This node's ballot is in progress, and some servers have not answered.
@@ -164,7 +165,7 @@ reasons! {
         /// Servers that have not answered.
         missing: DisplayList<NodeId>,
     } = "agreeing",
-        "the servers are agreeing on the cluster's initial members in Paxos ballot {ballot}",
+        "the servers are agreeing on the cluster's initial members (voting round {ballot})",
         "if this persists, check {missing}, which have not answered";
 
     /// A peer advertises a cluster, and this node is still fetching its details.
@@ -178,7 +179,7 @@ reasons! {
     /// No other server is known, though there are seeds.
     Alone = "alone",
         "no other server is known",
-        "check the seeds and the network";
+        "check the --retry-join addresses and the network";
 
     /// No other server is known, and no discovery provider lists a seed address.
     NoSeeds = "no_seeds",
@@ -232,7 +233,8 @@ reasons! {
         founders: Founders,
     } = "server_state_lost",
         "the local server has no data, but this agent previously told a server to initialise cluster {cluster_id}; \
-         its data may be lost, because the servers of {unseen} are not all confirmed to have no data",
+         that cluster may have run and this server lost its data, because the servers of {unseen} are not all \
+         confirmed to be empty",
         "start those servers through `chronik-agent exec` so that their data is checked; if this one has lost data, \
          or one of them is permanently gone, bootstrap again with the remaining servers, for example with \
          `chronik-agent bootstrap override --i-will-lose-data --founders {founders}`";
@@ -251,7 +253,8 @@ reasons! {
     /// Another initial cluster member is checking that no initial member has data, and the local server must not start
     /// meanwhile.
     OthersLook = "settling",
-        "another initial cluster member is checking that no server has data, and this server must not start meanwhile",
+        "another initial cluster member is checking that none of the initial members has data yet; this server must \
+         not start until that check ends",
         "nothing to do";
 
     /// The local server has not reported whether it has data, so a lost disk would go undetected.
@@ -274,7 +277,7 @@ reasons! {
         /// The nodes that announced that the cluster exists.
         by: DisplayList<String>,
     } = "claim_unconfirmed",
-        "{by} announced that cluster {cluster_id} exists, but none of these nodes is alive",
+        "{by} announced that cluster {cluster_id} exists, but no node that announced it is alive to confirm that",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
          id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
 
@@ -310,8 +313,8 @@ reasons! {
         /// The highest log index or start counter that was recorded earlier for this server.
         known: u64,
     } = "server_state_old",
-        "the log index (or start counter) in the server's data went back from {known} to {shows}: it is from a \
-         backup, and lacks the writes acknowledged since",
+        "the log index (or start counter) in the server's data went back from {known} to {shows}: the data is from \
+         a backup, and lacks the writes acknowledged since that backup",
         "with a gossip key, `chronik-agent exec` moves the data aside and the server rejoins as a new member; if it \
          does not, move the data directory aside yourself and run `chronik-agent voters replace` with the server's \
          name; if all servers were restored at once, keep their data and recover from one of them with `chronik-agent \
@@ -340,7 +343,7 @@ reasons! {
         /// The voter that is down.
         voter: String,
     } = "voter_down",
-        "voter {voter} is down, and no other server is promoted to voter meanwhile",
+        "voter {voter} is down, and no voters are added until it is back or replaced",
         "start {voter}; with a gossip key, it is replaced automatically if it stays down and a caught-up learner can \
          take its place; to replace it now, run `chronik-agent voters replace {voter}`";
 
@@ -420,7 +423,7 @@ reasons! {
         /// The clusters that one operator's command keeps and another abandons.
         clusters: DisplayList<ClusterId>,
     } = "operators_disagree",
-        "operators have issued conflicting commands for {clusters}",
+        "operators have issued conflicting commands to keep and to abandon {clusters}",
         "choose again which cluster to keep, with `chronik-agent bootstrap resolve --keep ID`";
 
     /// An operator has given up the cluster that the local server belongs to.
@@ -456,14 +459,14 @@ reasons! {
     /// votes.
     KeyWasCopied = "key_was_copied",
         "the state directory of this node was copied after it had voted, and the copy may have voted differently, so \
-         this node no longer votes",
-        "start over under a new id with `chronik-agent bootstrap reset`";
+         this node no longer takes part in the bootstrap vote",
+        "give this agent a new node id with `chronik-agent bootstrap reset`";
 
     /// This node's persistent state was rolled back: peers remember a later start than it shows.
     RecordRolledBack = "record_rolled_back",
         "this node's saved state was rolled back (its peers have seen a newer version) and may be missing a vote, \
-         so this node no longer votes",
-        "start over under a new id with `chronik-agent bootstrap reset`";
+         so this node no longer takes part in the bootstrap vote",
+        "give this agent a new node id with `chronik-agent bootstrap reset`";
 
     /// Another agent runs under this node's id.
     DuplicateId {

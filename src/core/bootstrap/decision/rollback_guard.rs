@@ -159,7 +159,8 @@ impl RollbackGuard {
         if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
             return Some(Reason::NotAdmitted {
                 why:
-                    "this agent's state was rolled back, and the local server has not yet reported whether it has \
+                    "this agent's saved state was rolled back to an older copy, and the local server has not yet \
+                     reported whether it has \
                      data"
                         .into(),
                 remedy: "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server"

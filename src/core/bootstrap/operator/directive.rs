@@ -124,8 +124,10 @@ impl fmt::Display for DirectiveAction {
                 write!(f, "cluster {kept} is kept, and other clusters with the same name are abandoned")
             }
             Self::Over(id) => write!(f, "cluster {id} is abandoned"),
-            Self::GoneId(id) => write!(f, "{id} is permanently gone and is no longer counted"),
-            Self::GoneAddr(addr) => write!(f, "{addr} is permanently gone and is no longer counted"),
+            Self::GoneId(id) => write!(f, "{id} is permanently gone and no longer counts for bootstrap"),
+            Self::GoneAddr(addr) => {
+                write!(f, "{addr} is permanently gone and no longer counts for bootstrap")
+            }
             Self::Forgotten(forgotten) => write!(f, "{} is forgotten", forgotten.id),
         }
     }

@@ -40,7 +40,7 @@ impl fmt::Display for OverrideReply {
             Self::Accepted => f.write_str("has accepted"),
             Self::Unnamed(clusters) => {
                 let clusters = DisplayList(clusters.iter().copied().collect());
-                write!(f, "knows cluster {clusters}, which this override does not replace")
+                write!(f, "knows cluster {clusters}, which this `bootstrap override` does not replace")
             }
             Self::Established(cluster) => write!(f, "knows that cluster {cluster} has already formed"),
             Self::Doubted => f.write_str("cannot vote in the bootstrap until its agent is reset"),

@@ -73,15 +73,16 @@ pub enum InvalidConfigCertificate {
     #[error("it has no signed acceptances")]
     Nobody,
     /// The acceptances are not all for this configuration, with the same ballot and settings.
-    #[error("its acceptances are not all for the same ballot, bootstrap settings and initial configuration")]
+    #[error("its signed bootstrap votes differ in voting round, bootstrap settings or initial member list")]
     Mixed,
     /// The configuration does not match its id or its bootstrap settings.
     #[error(
-        "the initial configuration does not match its cluster id, or the bootstrap settings under which it was accepted"
+        "the cluster's initial configuration does not match the cluster id, or does not fit the --bootstrap-expect \
+         or --founders value that the servers agreed on"
     )]
     NotGenuine,
     /// Too few eligible servers accepted the configuration. The fields are the actual and the required number.
-    #[error("too few servers have accepted it: {0} of {1}")]
+    #[error("too few servers have signed the bootstrap result: {0} of {1}")]
     TooFew(usize, usize),
 }
 

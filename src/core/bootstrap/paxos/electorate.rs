@@ -70,12 +70,12 @@ impl<C> Encode<C> for Electorate {
 impl<'b, C> Decode<'b, C> for Electorate {
     fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
         let bounded = |length: Option<u64>| {
-            length
-                .filter(|length| *length <= MAX_ENTRIES)
-                .ok_or_else(|| minicbor::decode::Error::message("list is too long or of indefinite length"))
+            length.filter(|length| *length <= MAX_ENTRIES).ok_or_else(|| {
+                minicbor::decode::Error::message("bootstrap node list is too long or has no length")
+            })
         };
         if d.array()? != Some(2) {
-            return Err(minicbor::decode::Error::message("not a pair of ids and addresses"));
+            return Err(minicbor::decode::Error::message("the list of bootstrap participants is malformed"));
         }
         let mut electorate = Self::default();
         for _ in 0..bounded(d.map()?)? {

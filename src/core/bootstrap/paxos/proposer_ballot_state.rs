@@ -279,8 +279,8 @@ impl PaxosRound {
         }
         Certificate::new(initial_config.clone(), acceptances)
             .inspect_err(|error| {
-                tracing::error!(%error, "the chosen initial configuration has no valid \
-            certificate")
+                tracing::error!(%error, "the chosen initial cluster members were agreed, but the signed votes \
+                    for them are not valid")
             })
             .ok()
     }

@@ -92,7 +92,7 @@ impl ReplicatedState {
         for (id, retirement) in &theirs.retired {
             let is_theirs = retirement.cluster() == name && retirement.id == *id;
             if *id != me && is_theirs && self.wants_retirement(*id) {
-                tracing::info!(by = %retirement.by, "operator command: {id} starts over as a new node");
+                tracing::info!(by = %retirement.by, "operator command: node {id} is reset and gets a new id");
                 self.retired.insert(*id, retirement.clone());
             }
         }

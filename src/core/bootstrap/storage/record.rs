@@ -230,7 +230,7 @@ impl BootstrapRecord {
         active
     }
 
-    /// Pairs cluster ids derived from server data with the active clusters under which agents have published that data.
+    /// For each agent that reports data of an active cluster, returns the id derived from that data and the cluster's id.
     pub(crate) fn published_ids(&self, active: &ActiveClusters<'_>) -> Vec<(ClusterId, ClusterId)> {
         let Some(name) = &self.cluster_name else { return Vec::new() };
         let claims = self.knowledge.reports.values().filter_map(|report| report.holds.as_ref());

@@ -314,7 +314,7 @@ fn ids_and_founder_lists_are_validated_and_displayed() {
     assert_eq!((BTreeSet::from(five.clone()).len(), FounderExpectation::Named(five).quorum()), (5, 3));
     assert_eq!(
         DirectiveAction::GoneId(id(1)).to_string(),
-        format!("{} is permanently gone and is no longer counted", id(1))
+        format!("{} is permanently gone and no longer counts for bootstrap", id(1))
     );
     assert_eq!(GoneTarget::Addr(founder(1).addr).to_string(), "10.0.0.2:7946");
     assert_eq!(OverrideReply::Accepted.to_string(), "has accepted");

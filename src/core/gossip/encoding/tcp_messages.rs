@@ -299,7 +299,7 @@ impl SharedState {
         let mut members = encoded.members.as_slice();
         while !members.is_empty() {
             if state.members.len() == MAX_STATE_MEMBERS {
-                return Err(failed(&"more members than the limit allows"));
+                return Err(failed(&"the message lists more members than the limit allows"));
             }
             state.members.push(get_member(&mut members).map_err(|error| failed(&error))?);
         }

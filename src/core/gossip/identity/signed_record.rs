@@ -77,7 +77,7 @@ impl GenerationProof {
         if signer == Ok(claimed.owner) {
             Ok(Self(claimed))
         } else {
-            Err(MetadataError("it is not signed by its owner".to_owned()))
+            Err(MetadataError("the member metadata is not signed by the node that it describes".to_owned()))
         }
     }
 

@@ -22,7 +22,7 @@ impl fmt::Display for OtherExpect {
     }
 }
 
-/// The servers and unanswered seed addresses that count towards the limit on servers that may vote in a bootstrap.
+/// The servers that a bootstrap must allow for. A seed address that has not answered may be a server, so it counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectorateSummary {
     /// Name or id, and address, of each server.

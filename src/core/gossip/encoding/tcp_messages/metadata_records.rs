@@ -66,10 +66,11 @@ pub(super) fn read(
     from: u64,
 ) -> Result<impl Iterator<Item = Result<EncodedRecord<'_>, decode::Error>>, decode::Error> {
     let mut list = Decoder::new(encoded);
-    let count =
-        list.array()?.ok_or_else(|| decode::Error::message("the record list has no definite length"))?;
+    let count = list
+        .array()?
+        .ok_or_else(|| decode::Error::message("the member metadata list does not state its length"))?;
     if count > max as u64 {
-        return Err(decode::Error::message("more member records than the limit allows"));
+        return Err(decode::Error::message("the message lists more members than the limit allows"));
     }
     let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
     let rest = (0..count).map(move |_| list.decode()).skip(usize::try_from(first).unwrap_or(usize::MAX));
