@@ -26,6 +26,7 @@ mod invariants;
 mod lifecycle;
 mod network;
 mod operators;
+mod repair_times;
 mod run;
 mod settle;
 mod unattended;
@@ -37,7 +38,7 @@ use std::{
     ops::Range,
     path::Path,
     process::{Command, Output, Stdio},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicUsize, Ordering},
     thread,
     time::Duration,
 };
@@ -100,7 +101,9 @@ fn nightly_lifecycle_scenarios_pass() {
 #[test]
 #[ignore = "two hours: tests/nightly unattended"]
 fn nightly_unattended_scenarios_pass() {
-    let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
+    let mut seeds: Vec<_> = support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
+    // The slow scenarios mostly wait, so they start first.
+    seeds.sort_by_key(|seed| !UnattendedScenario::is_slow(*seed));
     run_all("nightly_unattended_scenarios_pass", (run_unattended, UNATTENDED_TIMEOUT), seeds);
 }
 
@@ -130,23 +133,21 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         println!("NOT TESTED: cannot create namespaces: {error}");
         return;
     }
-    let (next, founded, writes, begin) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0), now());
+    let (next, begin) = (AtomicUsize::new(0), now());
     let jobs = support::environment::number("NEMESIS_JOBS", 1);
-    let failed: Vec<u64> = thread::scope(|scope| {
-        let work = || {
-            let mut failed = Vec::new();
-            while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
-                let (passed, message) = run_one(test, timeout, *seed);
-                failed.extend((!passed).then_some(*seed));
-                founded.fetch_add(u64::from(message.contains(": one bootstrap, ")), Ordering::Relaxed);
-                writes.fetch_add(writes_in(&message), Ordering::Relaxed);
-            }
-            failed
+    let results: Vec<(u64, (bool, String))> = thread::scope(|scope| {
+        let work = || -> Vec<_> {
+            let claimed = std::iter::from_fn(|| seeds.get(next.fetch_add(1, Ordering::Relaxed)));
+            claimed.map(|seed| (*seed, run_one(test, timeout, *seed))).collect()
         };
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
-    let (founded, writes) = (founded.into_inner(), writes.into_inner());
+    let failed: Vec<u64> = results.iter().filter(|(_, (passed, _))| !passed).map(|(seed, _)| *seed).collect();
+    let outputs = || results.iter().map(|(_, (_, output))| output.as_str());
+    let founded = outputs().filter(|output| output.contains(": one bootstrap, ")).count();
+    let writes: u64 = outputs().map(writes_in).sum();
+    print!("{}", repair_times::summary(outputs()));
     println!(
         "{} programs, {founded} bootstrapped, {} with findings, {writes} writes, {:.0?}",
         seeds.len(),

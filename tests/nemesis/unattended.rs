@@ -13,6 +13,7 @@ use crate::{
     history::poll_agent,
     host::NemesisHost,
     http::request_etcd,
+    repair_times,
     run::NemesisRun,
     unattended_scenario::{HostFault, Interruption, UnattendedPhase, UnattendedScenario, VictimRole},
     writes::{self, AcknowledgedWrite},
@@ -89,13 +90,7 @@ impl UnattendedCluster<'_> {
             self.schedule_faults(phase, &members);
             let repaired_at;
             (members, repaired_at) = self.await_recovery(timeout, STABLE_MS)?;
-            let spare = if has_spare { "with a spare" } else { "without a spare" };
-            println!(
-                "repaired in {} ms {spare}: {:?}: {:?}",
-                repaired_at - begin,
-                phase.victim,
-                phase.faults
-            );
+            println!("{}", repair_times::line(phase, has_spare, repaired_at - begin));
         }
         Ok(())
     }

@@ -77,9 +77,14 @@ pub(crate) struct Disturbance {
 }
 
 impl UnattendedScenario {
+    /// Returns true if the scenario waits out the default `--replace-failed`.
+    pub(crate) fn is_slow(seed: u64) -> bool {
+        seed % SLOW_SEED_INTERVAL == SLOW_SEED_INTERVAL - 1
+    }
+
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let is_slow = seed % SLOW_SEED_INTERVAL == SLOW_SEED_INTERVAL - 1;
+        let is_slow = Self::is_slow(seed);
         let voters = if rng.random_bool(0.15) { 5 } else { 3 };
         let has_spare = !is_slow && rng.random_bool(0.6);
         let mut phases: Vec<_> =
