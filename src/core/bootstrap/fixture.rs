@@ -13,6 +13,7 @@ use super::{
         certificate::{Acceptance, Certificate},
         electorate::Electorate,
     },
+    peer_view::{Attestation, Contact, PeerViewEntry},
     replicated::{
         active_clusters::ActiveClusters,
         authoritative_reports::ReportAuthority,
@@ -111,5 +112,20 @@ pub(super) fn electorate_of(servers: usize) -> Electorate {
     Electorate {
         ids: (0..servers).map(|server| (id(server), founder(server).addr)).collect(),
         ..Electorate::default()
+    }
+}
+
+/// Returns the gossip entry of a live server that has not reported.
+pub(super) fn peer_entry(server: usize) -> PeerViewEntry {
+    PeerViewEntry {
+        founder: founder(server),
+        zone: None,
+        role: Role::Server,
+        contact: Contact::Direct,
+        expect: Some(3),
+        named: None,
+        cluster_id: None,
+        attestation: Attestation::Silent,
+        knowledge: None,
     }
 }

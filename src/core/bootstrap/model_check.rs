@@ -1,5 +1,6 @@
-//! Model checks of the production code: the Paxos protocol, the decisions that founders receive, and snapshot restores.
+//! Model checks of the production code: the Paxos protocol, the founders' decisions, joining and snapshot restores.
 
 pub(crate) mod decision;
+mod learner_join;
 pub(crate) mod paxos;
 mod snapshot_restore;

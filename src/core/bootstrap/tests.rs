@@ -22,7 +22,7 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
-    fixture::{acceptance, certify, electorate_of, founder, id, key, name, signed},
+    fixture::{acceptance, certify, electorate_of, founder, id, key, name, peer_entry, signed},
     *,
 };
 use crate::{node::Role, signing::Signed};
@@ -38,20 +38,6 @@ struct Host {
 
 fn config(expect: u16) -> Config {
     Config { terms: expect.try_into().ok().map(FounderExpectation::Count), ..fixture::config(0) }
-}
-
-fn peer_entry(server: usize) -> PeerViewEntry {
-    PeerViewEntry {
-        founder: founder(server),
-        zone: None,
-        role: Role::Server,
-        contact: Contact::Direct,
-        expect: Some(3),
-        named: None,
-        cluster_id: None,
-        attestation: Attestation::Silent,
-        knowledge: None,
-    }
 }
 
 /// Returns a gossip view in which servers 1 to `others` are alive.

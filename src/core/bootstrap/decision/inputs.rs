@@ -269,6 +269,11 @@ impl DecisionInputs {
     }
 
     pub(crate) fn set_server(&mut self, report: ServerReport) {
+        // An admission status applies to the member whose data the server had. If that data is gone, the leader's agent
+        // must confirm again that the member has never run.
+        if self.server_holds_data() && !report.has_state && !self.is_starting {
+            self.clear_admission_status();
+        }
         self.server = Some(report);
     }
 

@@ -11,12 +11,13 @@ use crate::bootstrap::{
 };
 
 /// Returns true if the local server's log has only the entries that a restore writes, one for each member. A member
-/// that has ever had a leader has more.
+/// that has ever had a leader has more, and one whose join was interrupted has none.
 fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
     let founders = cluster.founding.as_ref().map_or(0, |initial_config| initial_config.founders().len());
     let members = founders.max(cluster.voters.len()) as u64;
     let last_index = inputs.server().and_then(|server| server.starts);
-    data_identity::derived_id(inputs).is_some() && last_index.is_some_and(|index| index <= members)
+    data_identity::derived_id(inputs).is_some()
+        && last_index.is_some_and(|index| (1..=members).contains(&index))
 }
 
 /// Returns the reason to wait for a server whose log is shorter than before because it was restored under its previous

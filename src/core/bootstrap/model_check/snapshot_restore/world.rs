@@ -7,13 +7,12 @@ use rand::{SeedableRng, rngs::StdRng};
 
 use crate::{
     bootstrap::{
-        Attestation, Author, Ballot, Body, Bootstrap, BootstrapRecord, ClusterId, Config, Contact, Decision,
+        Attestation, Author, Ballot, Body, Bootstrap, BootstrapRecord, ClusterId, Config, Decision,
         DirectiveScope, EstablishedReport, InitialConfig, Message, PeerView, PeerViewEntry, Reason,
         ReplicatedState, ReplicatedStateResponse, ServerId, ServerJoinMethod, ServerReport, VoterRef,
-        fixture::{certify, config, founder, id, key, name},
+        fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership::BootstrapSummary,
-    node::Role,
 };
 
 pub(super) const HOSTS: usize = 3;
@@ -409,17 +408,7 @@ fn voter_list(cluster_id: ClusterId, config_index: Option<u64>) -> EstablishedRe
 fn start_agent(me: usize, disk: &BootstrapRecord, scope: DirectiveScope, now: Instant) -> Bootstrap {
     let config = Config { entry: ServerJoinMethod::Admitted, words: scope, ..config(me) };
     let mut agent = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
-    let entry = |peer| PeerViewEntry {
-        founder: founder(peer),
-        zone: None,
-        role: Role::Server,
-        contact: Contact::Direct,
-        expect: Some(3),
-        named: None,
-        cluster_id: None,
-        attestation: Attestation::HoldsData,
-        knowledge: None,
-    };
+    let entry = |peer| PeerViewEntry { attestation: Attestation::HoldsData, ..peer_entry(peer) };
     let nodes = peers(me).map(|peer| (id(peer), entry(peer))).collect();
     agent.handle_sightings(PeerView { nodes, ..PeerView::default() }, now);
     agent
