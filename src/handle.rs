@@ -1,5 +1,6 @@
 //! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
 
+pub(crate) mod change_request;
 mod config_command;
 mod error;
 pub mod live_config;

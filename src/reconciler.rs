@@ -35,7 +35,7 @@ use self::{
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
-    handle::{Handle, HandleError, Stopped, live_config::LiveConfig},
+    handle::{Handle, HandleError, Stopped, change_request::NOT_LEADER, live_config::LiveConfig},
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
@@ -400,7 +400,7 @@ impl Reconciler {
             return Err(refused(problem));
         }
         if response.leader.as_ref() != Some(&response.identity.member) {
-            return Err(waits("the server is no longer the leader".to_owned()));
+            return Err(waits(NOT_LEADER.to_owned()));
         }
         let cluster = snapshot.founding.cluster.clone();
         let cluster_match =

@@ -141,3 +141,13 @@ def test_voters_that_leave_at_once_wait_for_successors(new_cluster, record_prope
     assert min(counts) == 3
     record_property("three departures", f"{time.monotonic() - begin:.0f} s")
     record_property("writes lost", f"0 of {writer.verify()}")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_voter_leaves_while_its_server_is_stopped(new_cluster, kind):
+    cluster = new_cluster(kind)
+    *staying, leaver = cluster.bootstrap()
+    leaver.stop("server")
+    eventually(lambda: not leaver.api("/v1/voters")["answers"])
+    leaver.check("chronik-agent leave --for-good --timeout 45s")
+    wait_for(staying[0], staying)

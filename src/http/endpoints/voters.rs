@@ -1,15 +1,12 @@
 //! Handles `GET /v1/voters` and `POST /v1/voters/{add,remove,replace,recover}`, which list and change the server
 //! cluster's membership.
 
-use std::time::Duration;
-
 use axum::{
     body::Body,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
-use tokio::time::timeout;
 
 use super::{bootstrap, status::status};
 use crate::{
@@ -18,6 +15,7 @@ use crate::{
         VotersResponse, WaitingServerEntry,
     },
     bootstrap::{Cluster, ClusterId, Voter},
+    handle::change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT},
     http::{
         request::{body::read_json, query::Query},
         response::{
@@ -29,7 +27,7 @@ use crate::{
     },
     membership::former_id,
     membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind},
-    node::{NodeId, NodeName},
+    node::NodeName,
     servers::{LocalServerState, PolledServerStatus, ServerHealth},
     snapshot::Snapshot,
     storage::removal_record,
@@ -38,9 +36,6 @@ use crate::{
 const RECOVER_BODY_HINT: &str =
     r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
 const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
-/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and
-/// 5 s to apply a change.
-const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
 
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.server.as_ref().map_or(0, |server| server.index)
@@ -160,20 +155,13 @@ async fn forward_change_request(
     operation: ChangeOperation,
     request: VoterChangeRequest,
 ) -> Result<Response, Problem> {
-    let (leader, name) = find_leader_agent(api, &api.handle.snapshot())?;
-    let node = former_id::resolve_text(&api.handle.snapshot().membership, &request.node);
-    let me = api.handle.snapshot().about.id;
-    let removes_local_server = operation == ChangeOperation::Remove && node == me.to_string();
-    let response = api.handle.wish(leader, (operation, node), request.ticket);
-    let timed_out = |_| {
-        let detail = format!(
-            "the leader's agent, {name}, did not respond within {} s: retry",
-            LEADER_RESPONSE_TIMEOUT.as_secs()
-        );
-        Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
-    };
+    let snapshot = api.handle.snapshot();
+    let seen = require_server_status(&snapshot)?;
+    let node = former_id::resolve_text(&snapshot.membership, &request.node);
+    let removes_local_server = operation == ChangeOperation::Remove && node == snapshot.about.id.to_string();
+    let response = change_request::forward(&api.handle, (operation, &node), request.ticket).await;
     let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
-        timeout(LEADER_RESPONSE_TIMEOUT, response).await.map_err(timed_out)??;
+        response.map_err(|error| describe_forward_error(api, seen, error))?;
     // After `leave --for-good`, the agent may stop before it sees the new voter list.
     if removes_local_server && verdict == ChangeResultKind::Made {
         removal_record::write(&api.shared.configuration.now().config);
@@ -196,24 +184,27 @@ fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Pro
     })
 }
 
-/// Returns the id and name of the agent that runs beside the cluster's leader. Normally the local server says who the
-/// leader is. A server that is still waiting to join cannot, so the fallback is the agent that recently sent word about
-/// its admission. Fails if no leader is known, such as during an election.
-fn find_leader_agent(api: &Api, snapshot: &Snapshot) -> Result<(NodeId, String), Problem> {
-    let seen = require_server_status(snapshot)?;
-    let by_server = seen.leader.as_ref().and_then(|leader| leader.id);
-    let leader = by_server.or(snapshot.founding.admits).map(|id| {
-        let member = snapshot.membership.members.get(&id);
-        (id, member.map_or_else(|| id.to_string(), |member| member.name.to_string()))
-    });
-    leader.ok_or_else(|| {
-        let server = &seen.server;
-        let detail = describe_unknown_state(api, seen).unwrap_or_else(|| format!(
-            "{server} knows no leader, or the leader has no agent: start a majority of the voters, each with its \
-             agent"
-        ));
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
-    })
+fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardError) -> Problem {
+    match error {
+        ForwardError::NoLeader => {
+            let server = &seen.server;
+            let detail = describe_unknown_state(api, seen).unwrap_or_else(|| {
+                format!(
+                    "{server} knows no leader, or the leader has no agent: start a majority of the voters, each with \
+                     its agent"
+                )
+            });
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+        }
+        ForwardError::TimedOut(name) => {
+            let detail = format!(
+                "the leader's agent, {name}, did not respond within {} s: retry",
+                LEADER_RESPONSE_TIMEOUT.as_secs()
+            );
+            Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
+        }
+        ForwardError::Stopped(stopped) => stopped.into(),
+    }
 }
 
 fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {

@@ -1,0 +1,70 @@
+//! Sends a membership change request to the agent of the cluster's leader.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Handle, Stopped};
+use crate::{
+    membership_rpc::{ChangeOperation, ChangeResponse},
+    node::NodeId,
+    servers::LocalServerState,
+    snapshot::Snapshot,
+};
+
+/// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and
+/// 5 s to apply a change.
+pub(crate) const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
+/// The response of an agent whose server is not the leader.
+pub(crate) const NOT_LEADER: &str = "the server is no longer the leader";
+
+/// The reason why the leader's agent gave no response.
+#[derive(Debug)]
+pub(crate) enum ForwardError {
+    /// No leader is known, such as during an election.
+    NoLeader,
+    /// The named agent did not respond within [`LEADER_RESPONSE_TIMEOUT`].
+    TimedOut(String),
+    Stopped(Stopped),
+}
+
+/// Forwards a request to the leader's agent, and returns its response. See [`Handle::wish`] for `ticket`.
+pub(crate) async fn forward(
+    handle: &Handle,
+    (operation, node): (ChangeOperation, &str),
+    ticket: Option<u64>,
+) -> Result<ChangeResponse, ForwardError> {
+    let snapshot = handle.snapshot();
+    let send = async |agent: NodeId, ticket| {
+        let response =
+            timeout(LEADER_RESPONSE_TIMEOUT, handle.wish(agent, (operation, node.to_owned()), ticket));
+        let timed_out = |_| {
+            let member = snapshot.membership.members.get(&agent);
+            ForwardError::TimedOut(member.map_or_else(|| agent.to_string(), |member| member.name.to_string()))
+        };
+        response.await.map_err(timed_out)?.map_err(ForwardError::Stopped)
+    };
+    // A server that is waiting to join cannot name the leader, but the leader's agent sends its admission status.
+    let by_server = snapshot.server.as_ref().and_then(|server| server.leader.as_ref()?.id);
+    if let Some(leader) = by_server.or(snapshot.founding.admits) {
+        return send(leader, ticket).await;
+    }
+    // A stopped server cannot name the leader either, and some removals begin by stopping it.
+    if handle.server_health.borrow().state == LocalServerState::Down {
+        for voter in running_voters(&snapshot) {
+            // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
+            let plan = send(voter, None).await?;
+            if plan.text != NOT_LEADER {
+                return if ticket.is_some() { send(voter, ticket).await } else { Ok(plan) };
+            }
+        }
+    }
+    Err(ForwardError::NoLeader)
+}
+
+/// Returns the live agents of the other voters whose servers are up.
+fn running_voters(snapshot: &Snapshot) -> Vec<NodeId> {
+    let is_voter = |id| snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(id));
+    let running = snapshot.membership.active().filter(|agent| agent.founding.server_up == Some(true));
+    running.map(|agent| agent.id).filter(|id| *id != snapshot.about.id && is_voter(*id)).collect()
+}
