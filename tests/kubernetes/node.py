@@ -114,7 +114,8 @@ class Node:
             *["-keyout", self.dir / f"{name}.key", "-out", self.dir / f"{name}.crt"],
         )
 
-    def write_kubeconfig(self, user: str, token: str) -> Path:
+    def write_kubeconfig(self, user: str, token: str | Path) -> Path:
+        """`token` is the token itself, or a file that contains it."""
         cluster = {"server": f"https://{API}", "certificate-authority": str(self.dir / "ca.crt")}
         config = {
             "apiVersion": "v1",
@@ -122,7 +123,7 @@ class Node:
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": user}}],
             "clusters": [{"name": "test", "cluster": cluster}],
-            "users": [{"name": user, "user": {"token": token}}],
+            "users": [{"name": user, "user": {"tokenFile" if isinstance(token, Path) else "token": str(token)}}],
         }
         path = self.write(f"{user}.kubeconfig", config)
         path.chmod(0o600)

@@ -91,6 +91,9 @@ def test_resize_with_retained_volumes(installed):
 def test_lost_volume(installed):
     with installed.step("delete a volume and its pod", 3):
         installed.follow_guide("Replace a volume")
+    for ordinal in range(3):
+        assert "systemctl" not in installed.log(ordinal)
+    assert "start etcd-2" not in installed.log(2) + installed.log(2, "etcd")
 
 
 @nightly

@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 import urllib.request
 
 import pytest
@@ -34,6 +35,24 @@ def test_missing_verb_is_named(etcd):
     manifest = run("helm", "template", "etcd", "deploy/helm/chronik-agent")
     run("kubectl", "apply", "--filename=-", stdin=manifest.replace("verbs: [list, watch]", "verbs: [list]"))
     eventually("the missing verb", lambda: "verb `watch` on `pods`" in etcd.log(0))
+
+
+def test_rotated_token_is_used(installed, tmp_path):
+    token, api = tmp_path / "token", f"--http=unix:{tmp_path}/api"
+    run("kubectl", "create", "serviceaccount", "stranger")
+    token.write_text(run("kubectl", "create", "token", "stranger").strip())
+    kubeconfig = installed.node.write_kubeconfig("rotating", token)
+    spec = f"provider=k8s kubeconfig={kubeconfig} namespace={installed.namespace} port=1"
+    agent = os.environ["CHRONIK_AGENT"]
+    flags = [api, f"--state-dir={tmp_path}/state", "--bind=0.0.0.0:17946", "--role=observer", f"--retry-join={spec}"]
+    with subprocess.Popen([agent, *flags]) as process:
+        try:
+            eventually("the refusal", lambda: "verb `list` on `pods`" in attempt(agent, "discovery", api).stdout)
+            account = installed.pods()["etcd-0"]["spec"]["serviceAccountName"]
+            token.write_text(run("kubectl", "create", "token", account).strip())
+            eventually("the pods", lambda: installed.address(2) in attempt(agent, "discovery", api).stdout)
+        finally:
+            process.terminate()
 
 
 def test_api_server_outage(installed):

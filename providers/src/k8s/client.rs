@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// client rereads a service account's token after it is rotated.
 pub(super) async fn connect(kubeconfig: Option<&Path>) -> Result<Client, DiscoverError> {
     let rejected = |message| failure(FailureKind::Rejected, message);
-    let config = match kubeconfig {
+    let mut config = match kubeconfig {
         Some(path) => {
             let file = read_kubeconfig(path).map_err(rejected)?;
             let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
@@ -36,7 +36,6 @@ pub(super) async fn connect(kubeconfig: Option<&Path>) -> Result<Client, Discove
         })?,
     };
     // The callers retry, and must see an outage without delay.
-    let mut config = config;
     config.default_retry = false;
     Client::try_from(config)
         .map_err(|error| rejected(format!("cannot use the credentials: {}", cause(&error))))

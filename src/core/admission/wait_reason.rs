@@ -174,10 +174,10 @@ impl MembershipWaitReason {
         match self {
             Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(
                 "the voter is replaced as soon as a majority of the others is up and a new server is ready; \
-                 start {voter} to keep it"
+                 if the old {voter} still has its data, start it"
             ),
             Self::VoterToReplace { voter, left: Some(left) } => {
-                format!("start {voter} to keep it; otherwise it is replaced in {} s", left.as_secs())
+                format!("if the old {voter} still has its data, start it; otherwise it is replaced within {} s", left.as_secs())
             }
             Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
                 format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")

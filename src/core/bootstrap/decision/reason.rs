@@ -335,7 +335,7 @@ reasons! {
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
-        "start {voter} to keep it; it is replaced automatically after the --replace-failed timeout, or \
+        "if the old {voter} still has its data, start it; otherwise it is replaced automatically, or \
          immediately with `chronik-agent voters replace {voter}`";
 
     /// A joining server must wait because a voter is down.
