@@ -26,10 +26,12 @@ pub mod servers;
 pub mod snapshot;
 mod statefulset;
 pub mod storage;
+mod termination;
 
 pub use chronik_core::{
     admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc, node,
     quorum, signing, string_enum, wire,
 };
+pub use chronik_providers as providers;
 
 pub use crate::compat::root::*;

@@ -25,7 +25,7 @@ use self::{
     lookup::{DnsLookupError, DnsLookupResult},
     resolv_conf::{DNS_PORT, ResolvConf},
     single_query::{SocketDnsNetwork, Transport},
-    spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA},
+    spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA, SRV_SCHEMA},
 };
 use crate::{
     provider_interface::{Registration, Source},
@@ -37,6 +37,10 @@ use crate::{
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration =
     Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(DnsSourceSpec::read(keys)?)) };
+
+/// The entry for `provider=srv`.
+pub(crate) const SRV_REGISTRATION: Registration =
+    Registration { schema: &SRV_SCHEMA, read: |keys| Ok(Arc::new(DnsSourceSpec::read_srv(keys)?)) };
 
 /// Timeout for resolving the host name of the name server given in the spec's `resolver` key.
 const RESOLVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);

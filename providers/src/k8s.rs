@@ -66,12 +66,7 @@ impl PodSpec {
         if let Some(namespace) = namespace.as_deref().filter(|name| !is_object_name(name)) {
             return Err(keys.bad_value("namespace", namespace, "use lower-case letters, digits and `-`"));
         }
-        // These are the spellings that go-discover accepts.
-        let host_network = match keys.take_optional("host_network").as_deref() {
-            Some("1" | "t" | "T" | "true" | "True" | "TRUE") => true,
-            None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => false,
-            Some(other) => return Err(keys.bad_value("host_network", other, "write true or false")),
-        };
+        let host_network = keys.take_bool("host_network")?.unwrap_or(false);
         let (labels, fields) = (keys.take_optional("label_selector"), keys.take_optional("field_selector"));
         let query = PodQuery { kubeconfig, namespace, labels, fields };
         Ok(Self { query, host_network, port: keys.take_port()? })

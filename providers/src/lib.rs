@@ -4,14 +4,21 @@
 //! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path()`].
 
 mod address;
-#[cfg(any(feature = "exec", feature = "file"))]
+#[cfg(any(feature = "clouds", feature = "exec", feature = "file"))]
 mod address_list;
 #[cfg(feature = "aws")]
 mod aws;
+#[cfg(feature = "clouds")]
+mod clouds;
 #[cfg(feature = "exec")]
 mod command;
+mod custom;
 #[cfg(feature = "dns")]
 mod dns;
+#[cfg(any(feature = "aws", feature = "clouds"))]
+mod environment;
+#[cfg(any(feature = "aws", feature = "clouds"))]
+mod error_chain;
 #[cfg(feature = "exec")]
 mod exec;
 mod expand_path;
@@ -22,6 +29,8 @@ mod file;
 pub mod fuzzing;
 #[cfg(feature = "k8s")]
 mod k8s;
+#[cfg(feature = "mdns")]
+mod mdns;
 #[cfg(any(feature = "aws", feature = "exec"))]
 mod process_group;
 mod provider_interface;
@@ -31,7 +40,6 @@ mod redact;
 mod registry;
 mod resolve_hosts;
 mod sanitize;
-#[cfg(feature = "aws")]
 mod secret;
 mod spec;
 mod static_list;
@@ -39,13 +47,20 @@ mod suggest;
 pub mod text;
 mod validate_poll_results;
 
+pub use async_trait::async_trait;
+
+#[cfg(feature = "aws")]
+pub use crate::aws::Ec2Lifecycle;
 #[cfg(feature = "k8s")]
 pub use crate::k8s::StatefulSet;
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
+    custom::Options,
     expand_path::expand_path,
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Instance, Seeds},
-    registry::Spec,
+    provider_trait::{
+        Cadence, Discover, DiscoverError, FailureKind, Instance, Presence, Seeds, TerminationNotice,
+    },
+    registry::{Registry, Spec},
     spec::{error::SpecError, pairs::GrammarFault},
     suggest::nearest,
     validate_poll_results::Reach,

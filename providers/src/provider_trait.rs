@@ -19,6 +19,41 @@ pub trait Discover: Send + Sync {
 
     /// Returns the intervals at which this source should be polled.
     fn cadence(&self) -> Cadence;
+
+    /// Returns true if [`Self::presence`] can report an instance as gone.
+    fn confirms_termination(&self) -> bool {
+        false
+    }
+
+    /// Looks up instances by [`Instance::id`], whether or not they still match the spec. An id that is missing from the
+    /// result is [`Presence::Unknown`].
+    ///
+    /// # Errors
+    /// As for [`Self::discover`].
+    async fn presence(&self, _ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
+        Ok(BTreeMap::new())
+    }
+}
+
+/// Whether an instance still exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Presence {
+    /// The instance exists, even if it is stopped.
+    Exists,
+    /// The cloud has stated that the instance is terminated or deleted. It can never run again, but its volumes can.
+    Gone,
+    /// The cloud has made no clear statement.
+    Unknown,
+}
+
+/// A cloud's advance notice that it will terminate the local instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TerminationNotice {
+    /// The spot instance is reclaimed in two minutes.
+    SpotInterruption,
+    /// The instance's Auto Scaling group terminates it once its lifecycle hooks are complete.
+    AutoScaling,
 }
 
 /// The result of a successful poll.

@@ -4,6 +4,8 @@ use std::{fmt, net::SocketAddr, sync::Arc};
 
 #[cfg(feature = "aws")]
 use crate::aws;
+#[cfg(feature = "clouds")]
+use crate::clouds;
 #[cfg(feature = "dns")]
 use crate::dns;
 #[cfg(feature = "exec")]
@@ -12,7 +14,10 @@ use crate::exec;
 use crate::file;
 #[cfg(feature = "k8s")]
 use crate::k8s;
+#[cfg(feature = "mdns")]
+use crate::mdns;
 use crate::{
+    custom::{CustomProvider, Options},
     provider_interface::{Registration, Source},
     provider_trait::Discover,
     spec::{
@@ -30,22 +35,101 @@ use crate::{
 const ENABLED_PROVIDERS: &[Registration] = &[
     #[cfg(feature = "aws")]
     aws::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::azure::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::digitalocean::REGISTRATION,
     #[cfg(feature = "dns")]
     dns::REGISTRATION,
     #[cfg(feature = "exec")]
     exec::REGISTRATION,
     #[cfg(feature = "file")]
     file::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::gce::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::hcloud::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::http_sd::REGISTRATION,
     #[cfg(feature = "k8s")]
     k8s::REGISTRATION,
+    #[cfg(feature = "clouds")]
+    clouds::linode::REGISTRATION,
+    #[cfg(feature = "mdns")]
+    mdns::REGISTRATION,
+    #[cfg(feature = "dns")]
+    dns::SRV_REGISTRATION,
     static_list::REGISTRATION,
 ];
 
 /// The names of all providers, whether or not this build has them.
-const NAMES: [&str; 6] = ["aws", "dns", "exec", "file", "k8s", "static"];
+const NAMES: [&str; 14] = [
+    "aws",
+    "azure",
+    "digitalocean",
+    "dns",
+    "exec",
+    "file",
+    "gce",
+    "hcloud",
+    "http",
+    "k8s",
+    "linode",
+    "mdns",
+    "srv",
+    "static",
+];
 
-/// The optional providers. Each has the same name as the cargo feature that enables it.
-const OPTIONAL: [&str; 5] = ["aws", "dns", "exec", "file", "k8s"];
+/// go-discover's other providers, each with a command-line client that can list its machines.
+const THROUGH_EXEC: [(&str, &str); 8] = [
+    ("aliyun", "aliyun"),
+    ("os", "openstack"),
+    ("packet", "metal"),
+    ("scaleway", "scw"),
+    ("softlayer", "slcli"),
+    ("tencentcloud", "tccli"),
+    ("triton", "triton"),
+    ("vsphere", "govc"),
+];
+
+/// The built-in providers, and those that an embedding program adds. `examples/custom_provider.rs` in the agent's
+/// repository shows its use.
+#[derive(Clone, Default)]
+pub struct Registry {
+    custom: Vec<CustomProvider>,
+}
+
+impl Registry {
+    /// Adds `provider=NAME`, which replaces any provider of that name. Its specs may use `keys`, of which `secrets` are
+    /// never printed.
+    ///
+    /// `connect` creates the provider at startup and on each reload, and must not use the network. Its error message
+    /// should name the invalid value and the fix. The results are validated like those of a built-in provider.
+    pub fn register<D: Discover + 'static>(
+        &mut self,
+        name: &'static str,
+        keys: &'static [&'static str],
+        secrets: &'static [&'static str],
+        connect: impl Fn(&Options) -> Result<D, String> + Send + Sync + 'static,
+    ) {
+        let connect = Arc::new(move |options: &Options| Ok(Box::new(connect(options)?) as Box<dyn Discover>));
+        self.custom.insert(0, CustomProvider { schema: Schema { provider: name, keys, secrets }, connect });
+    }
+
+    /// Parses a spec like [`Spec::parse`], but also accepts the registered providers.
+    ///
+    /// # Errors
+    /// Fails on any mistake that can be detected offline.
+    pub fn parse(&self, text: &str) -> Result<Spec, SpecError> {
+        Spec::parse_with(&self.custom, text)
+    }
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.custom.iter().map(|custom| custom.schema.provider)).finish()
+    }
+}
 
 /// A parsed and validated provider spec: the provider and its settings.
 ///
@@ -54,7 +138,7 @@ const OPTIONAL: [&str; 5] = ["aws", "dns", "exec", "file", "k8s"];
 /// equal spec.
 #[derive(Clone)]
 pub struct Spec {
-    schema: &'static Schema,
+    schema: Schema,
     /// All key-value pairs except `provider`, sorted by key. They determine equality, and may contain secrets.
     pairs: Vec<Pair>,
     source: Arc<dyn Source>,
@@ -70,6 +154,10 @@ impl Spec {
     /// # Errors
     /// Fails on any mistake that can be detected offline.
     pub fn parse(text: &str) -> Result<Self, SpecError> {
+        Self::parse_with(&[], text)
+    }
+
+    fn parse_with(custom: &[CustomProvider], text: &str) -> Result<Self, SpecError> {
         if text.trim().is_empty() {
             return Err(SpecError::Empty);
         }
@@ -81,6 +169,9 @@ impl Spec {
             pairs::parse(text).map_err(|e| SpecError::Grammar { column: e.column, fault: e.fault })?;
         let provider = pairs.iter().position(|pair| pair.key == "provider");
         let provider = pairs.remove(provider.ok_or(SpecError::NoProvider { known: &NAMES })?).value;
+        if let Some(custom) = custom.iter().find(|custom| custom.schema.provider == provider) {
+            return Self::from_pairs(custom.schema, pairs, |keys| custom.read(keys));
+        }
         let registration = ENABLED_PROVIDERS.iter().find(|built| built.schema.provider == provider);
         Self::read(registration.ok_or_else(|| unavailable(provider))?, pairs)
     }
@@ -93,12 +184,19 @@ impl Spec {
         let source = static_list::from_addrs(addrs)?;
         let value = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let pairs = vec![Pair { key: static_list::ADDRS.to_owned(), value }];
-        Ok(Self { schema: static_list::REGISTRATION.schema, pairs, source })
+        Ok(Self { schema: *static_list::REGISTRATION.schema, pairs, source })
     }
 
-    fn read(registration: &Registration, mut pairs: Vec<Pair>) -> Result<Self, SpecError> {
-        let schema = registration.schema;
-        let source = (registration.read)(Keys::new(schema, pairs.clone())?)?;
+    fn read(registration: &Registration, pairs: Vec<Pair>) -> Result<Self, SpecError> {
+        Self::from_pairs(*registration.schema, pairs, registration.read)
+    }
+
+    fn from_pairs(
+        schema: Schema,
+        mut pairs: Vec<Pair>,
+        read: impl FnOnce(Keys) -> Result<Arc<dyn Source>, SpecError>,
+    ) -> Result<Self, SpecError> {
+        let source = read(Keys::new(&schema, pairs.clone())?)?;
         pairs.sort();
         Ok(Self { schema, pairs, source })
     }
@@ -150,7 +248,7 @@ impl Eq for Spec {}
 
 impl fmt::Display for Spec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        spec::print(f, self.schema, &self.pairs)
+        spec::print(f, &self.schema, &self.pairs)
     }
 }
 
@@ -170,9 +268,25 @@ impl std::str::FromStr for Spec {
 
 /// Builds the error for a provider that is unknown or not in this build.
 fn unavailable(provider: String) -> SpecError {
-    match OPTIONAL.into_iter().find(|optional| *optional == provider) {
-        Some(provider) => SpecError::NotBuilt { provider, feature: provider },
+    if let Some((provider, client)) = THROUGH_EXEC.into_iter().find(|(name, _)| *name == provider) {
+        let problem = format!(
+            "this go-discover provider is not built in: use provider=exec command=\"{client} …\", with arguments that \
+             print the servers' addresses"
+        );
+        return SpecError::Conflict { provider, problem };
+    }
+    match NAMES.into_iter().find(|name| *name == provider) {
+        Some(provider) => SpecError::NotBuilt { provider, feature: feature(provider) },
         None => SpecError::UnknownProvider { hint: nearest(&provider, NAMES), provider, known: &NAMES },
+    }
+}
+
+/// Returns the cargo feature that enables an optional provider.
+fn feature(provider: &'static str) -> &'static str {
+    match provider {
+        "azure" | "digitalocean" | "gce" | "hcloud" | "http" | "linode" => "clouds",
+        "srv" => "dns",
+        _ => provider,
     }
 }
 
@@ -184,7 +298,9 @@ mod tests {
     fn provider_name_lists_match_registrations() {
         let built: Vec<_> = ENABLED_PROVIDERS.iter().map(|built| built.schema.provider).collect();
         assert!(built.iter().all(|name| NAMES.contains(name)), "{built:?}");
-        let lacking: Vec<_> = NAMES.into_iter().filter(|name| !built.contains(name)).collect();
-        assert!(lacking.iter().all(|name| OPTIONAL.contains(name)), "{lacking:?}");
+        let manifest = include_str!("../Cargo.toml");
+        for name in NAMES.into_iter().filter(|name| *name != "static") {
+            assert!(manifest.contains(&format!("\n{} = [", feature(name))), "{name}");
+        }
     }
 }

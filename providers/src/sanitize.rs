@@ -7,11 +7,11 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Maximum number of characters that [`one_line_excerpt`] keeps.
-#[cfg(any(feature = "aws", feature = "exec", feature = "file", feature = "k8s"))]
+#[cfg(any(feature = "aws", feature = "clouds", feature = "exec", feature = "file", feature = "k8s"))]
 const MAX_EXCERPT_CHARS: usize = 64;
 
 /// Collapses `text` to one line and truncates it. Used for ids and invalid addresses in messages.
-#[cfg(any(feature = "aws", feature = "exec", feature = "file", feature = "k8s"))]
+#[cfg(any(feature = "aws", feature = "clouds", feature = "exec", feature = "file", feature = "k8s"))]
 pub(crate) fn one_line_excerpt(text: &str) -> String {
     one_line(text).chars().take(MAX_EXCERPT_CHARS).collect()
 }

@@ -9,6 +9,11 @@ use crate::spec::{REDACTED, error::SpecError, keys::Keys};
 pub(crate) struct Secret(String);
 
 impl Secret {
+    #[cfg(feature = "clouds")]
+    pub(crate) fn new(value: String) -> Self {
+        Self(value)
+    }
+
     /// Returns the secret value. It must be sent only to the service that it is for.
     pub(crate) fn expose(&self) -> &str {
         &self.0

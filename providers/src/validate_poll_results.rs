@@ -2,7 +2,7 @@
 //! messages, and drops addresses that cannot be seeds.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
     sanitize::one_line,
 };
 
@@ -87,23 +87,40 @@ pub(crate) struct ValidatingProvider {
     pub(crate) timeout: Duration,
 }
 
+impl ValidatingProvider {
+    fn failure(&self, kind: FailureKind, message: &str) -> DiscoverError {
+        DiscoverError { provider: self.name, kind, message: truncate_message(message) }
+    }
+
+    /// Applies the timeout to a request, and limits the length of its error.
+    async fn limit<T>(
+        &self,
+        request: impl Future<Output = Result<T, DiscoverError>>,
+    ) -> Result<T, DiscoverError> {
+        let timed_out =
+            |_| self.failure(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
+        let result = timeout(self.timeout, request).await.map_err(timed_out)?;
+        result.map_err(|error| self.failure(error.kind, &error.message))
+    }
+}
+
 #[async_trait]
 impl Discover for ValidatingProvider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let fail = |kind, message: &str| DiscoverError {
-            provider: self.name,
-            kind,
-            message: truncate_message(message),
-        };
-        let timed_out = || fail(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
-        let answer =
-            timeout(self.timeout, self.provider.discover()).await.unwrap_or_else(|_| Err(timed_out()));
-        let answer = answer.map_err(|error| fail(error.kind, &error.message))?;
-        check(answer, self.reach).map_err(|problem| fail(FailureKind::Unavailable, &problem))
+        let seeds = self.limit(self.provider.discover()).await?;
+        check(seeds, self.reach).map_err(|problem| self.failure(FailureKind::Unavailable, &problem))
     }
 
     fn cadence(&self) -> Cadence {
         self.provider.cadence()
+    }
+
+    fn confirms_termination(&self) -> bool {
+        self.provider.confirms_termination()
+    }
+
+    async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
+        self.limit(self.provider.presence(ids)).await
     }
 }
 

@@ -58,15 +58,15 @@ fn rejects_bad_syntax_and_unknown_names() {
     );
     assert_rejected(
         "name=a",
-        "the spec names no provider: add provider=NAME, where NAME is one of aws, dns, exec, file, k8s, static",
+        "the spec names no provider: add provider=NAME, where NAME is one of aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static",
     );
     assert_rejected(
         "provider=awss a=b",
-        "unknown provider `awss`; did you mean `aws`?: the providers are aws, dns, exec, file, k8s, static",
+        "unknown provider `awss`; did you mean `aws`?: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static",
     );
     assert_rejected(
         "provider=zzz a=b",
-        "unknown provider `zzz`: the providers are aws, dns, exec, file, k8s, static",
+        "unknown provider `zzz`: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static",
     );
     assert_rejected(
         "provider=static adrs=a",
@@ -216,7 +216,7 @@ mod aws {
             ("ecs_cluster=x", "ecs_cluster belongs to service=ecs: leave it out, or change service"),
             (
                 "service=ecs ecs_family=a addr_type=public_v4",
-                "ECS tasks always use their private_v4 address: leave addr_type out",
+                "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
             ),
         ] {
             assert_rejected_with(keys, &format!("provider=aws: {problem}"));

@@ -52,7 +52,7 @@ fn discover_example_prints_addresses_and_errors() {
         (0, vec!["10.0.0.1:7946".to_owned(), "10.0.0.2:1".to_owned()], 0)
     );
     let output = discover("provider=satic addrs=a", 1, &[]);
-    let error = "error: unknown provider `satic`; did you mean `static`?: the providers are aws, dns, exec, file, k8s, static";
+    let error = "error: unknown provider `satic`; did you mean `static`?: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static";
     assert_eq!((output.code, output.stderr_lines), (64, vec![error.to_owned()]));
     assert!(output.elapsed < Duration::from_secs(30));
 }

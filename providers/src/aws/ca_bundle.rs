@@ -9,11 +9,8 @@ use aws_smithy_http_client::{
 use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
-use super::{
-    env_and_profile::{Settings, env_var},
-    error::AwsPollError,
-};
-use crate::provider_trait::FailureKind;
+use super::{env_and_profile::Settings, error::AwsPollError};
+use crate::{environment::env_var, provider_trait::FailureKind};
 
 /// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
 pub(crate) struct AwsCaBundle {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aws_config::{
-    BehaviorVersion, Region, ecs::EcsCredentialsProvider, imds, imds::credentials::ImdsCredentialsProvider,
+    BehaviorVersion, Region, ecs::EcsCredentialsProvider, imds::credentials::ImdsCredentialsProvider,
     profile::ProfileFileCredentialsProvider, provider_config::ProviderConfig, sts::AssumeRoleProvider,
     web_identity_token::WebIdentityTokenCredentialsProvider,
 };
@@ -15,13 +15,16 @@ use tokio::time::timeout;
 use super::{
     ca_bundle::AwsCaBundle,
     credential_process,
-    env_and_profile::{ProfileCredentialSource, ProfileName, Role, Settings, env_var},
+    env_and_profile::{ProfileCredentialSource, ProfileName, Role, Settings},
     error::AwsPollError,
-    error_chain::format_error_chain,
+    metadata::MetadataClient,
     proxy,
     spec::{self, AccessKeys, Service},
 };
-use crate::{provider_trait::FailureKind, spec::error::SpecError};
+use crate::{
+    environment::env_var, error_chain::format_error_chain, provider_trait::FailureKind,
+    spec::error::SpecError,
+};
 
 /// Timeout for one credential source. It leaves enough of a 15 s poll for the EC2 calls.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -51,7 +54,7 @@ pub(crate) struct CredentialSources<'a> {
     /// The trusted CA certificates.
     pub(crate) trust: &'a AwsCaBundle,
     /// The instance metadata client.
-    pub(crate) metadata: imds::Client,
+    pub(crate) metadata: MetadataClient,
     /// The AWS service that the credentials are for.
     pub(crate) service: Service,
 }
@@ -106,10 +109,9 @@ impl CredentialSources<'_> {
         if let Some(credentials) = self.container().await? {
             return Ok(credentials);
         }
-        let provider = ImdsCredentialsProvider::builder()
-            .configure(&self.config())
-            .imds_client(self.metadata.clone())
-            .build();
+        let client = self.metadata.clone().map_err(|it| AwsPollError::new(FailureKind::Rejected, &it))?;
+        let provider =
+            ImdsCredentialsProvider::builder().configure(&self.config()).imds_client(client).build();
         let metadata = match query_source("instance metadata", &provider).await? {
             Ok(credentials) => return Ok(credentials),
             Err(reason) => reason,
@@ -191,6 +193,8 @@ impl CredentialSources<'_> {
         for role in roles {
             let loader =
                 aws_config::defaults(BehaviorVersion::latest()).region(self.region.clone()).no_credentials();
+            let variant = self.settings.sts_variant();
+            let loader = loader.use_dual_stack(variant.dual_stack).use_fips(variant.fips);
             let config = self.trust.apply(loader).load().await;
             let mut provider = AssumeRoleProvider::builder(&role.arn).configure(&config);
             if let Some(name) = &role.session_name {
@@ -247,7 +251,10 @@ impl CredentialSources<'_> {
     }
 
     fn config(&self) -> ProviderConfig {
-        self.trust.configure(ProviderConfig::without_region().with_region(Some(self.region.clone())))
+        let variant = self.settings.sts_variant();
+        let config = ProviderConfig::without_region().with_region(Some(self.region.clone()));
+        self.trust
+            .configure(config.with_use_dual_stack(Some(variant.dual_stack)).with_use_fips(Some(variant.fips)))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Lists the running tasks in each ECS cluster, and extracts the addresses of tasks that have their own IP address.
+//! Lists the tasks in each ECS cluster, and extracts the addresses of tasks that have their own IP address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
 };
 
 use aws_sdk_ecs::{
@@ -34,8 +34,10 @@ struct EcsTaskPoll<'a> {
 #[derive(Default)]
 struct EcsTaskListing {
     instances: BTreeMap<SocketAddr, Facts>,
-    /// Number of ECS tasks read so far.
+    /// Number of tasks that are running or have an address.
     tasks: usize,
+    /// Number of tasks that have an address, but none of the requested type.
+    with_other_address: usize,
 }
 
 /// Lists the ECS tasks that match `filter`, and returns their addresses as seeds. If any API call fails, the whole poll
@@ -68,9 +70,11 @@ impl EcsTaskPoll<'_> {
     fn count_call(&mut self) -> Result<(), AwsPollError> {
         self.calls += 1;
         if self.calls > MAX_CALLS {
-            let message = format!(
-                "ECS returned too many pages: stopped after {MAX_CALLS}; check that the endpoint is an ECS API"
-            );
+            let fix = match self.filter.cluster {
+                Some(_) => "check that the endpoint is an ECS API",
+                None => "add ecs_cluster=NAME, so that the other clusters are not searched",
+            };
+            let message = format!("ECS returned too many pages: stopped after {MAX_CALLS}; {fix}");
             return Err(AwsPollError::new(FailureKind::Unavailable, &message));
         }
         Ok(())
@@ -118,30 +122,51 @@ impl EcsTaskListing {
         let has = |(key, value): (&String, &String)| {
             task.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
         };
-        // A task that is about to start has no address yet.
-        if !filter.tags.iter().all(has) || task.last_status() != Some("RUNNING") {
+        let addrs = addrs(task);
+        // A task stays pending while its server's container waits for the agent, so it counts once it has an address.
+        let has_started = match task.last_status() {
+            Some("RUNNING") => true,
+            Some("PROVISIONING" | "PENDING" | "ACTIVATING") => !addrs.is_empty(),
+            _ => false,
+        };
+        if !filter.tags.iter().all(has) || !has_started {
             return;
         }
         self.tasks += 1;
-        let details = task.attachments().iter().flat_map(|attachment| attachment.details());
-        let addr =
-            details.filter(|detail| detail.name() == Some("privateIPv4Address")).find_map(|it| it.value());
-        if let Some(ip) = addr.and_then(|addr| addr.parse::<Ipv4Addr>().ok()) {
-            self.instances.insert((ip, port).into(), describe_task(task));
+        match addrs.iter().find(|ip| filter.addr_type.matches(**ip)) {
+            Some(ip) => drop(self.instances.insert((*ip, port).into(), describe_task(task))),
+            None => self.with_other_address += usize::from(!addrs.is_empty()),
         }
     }
 
     fn into_seeds(self) -> Seeds {
-        let Self { instances, tasks } = self;
-        let without_address = tasks - instances.len().min(tasks);
-        let warning = format!(
-            "{without_address} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, or look for their \
-             instances with service=ec2"
-        );
+        let Self { instances, tasks, with_other_address } = self;
+        let without_address = tasks.saturating_sub(instances.len() + with_other_address);
+        let mut warnings = Vec::new();
+        if without_address > 0 {
+            warnings.push(format!(
+                "{without_address} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, \
+                 or look for their instances with service=ec2"
+            ));
+        }
+        if with_other_address > 0 {
+            warnings.push(format!(
+                "{with_other_address} of {tasks} tasks have only addresses of another type: addr_type=public_v6 \
+                 selects IPv6, and addr_type=private_v4 IPv4"
+            ));
+        }
         let addrs = instances.keys().copied().collect();
-        let warnings = (without_address > 0).then_some(warning).into_iter().collect();
         Seeds { addrs, valid_for: None, warnings, instances }
     }
+}
+
+/// Returns the addresses of a task's own network interface.
+fn addrs(task: &Task) -> Vec<IpAddr> {
+    let details = task.attachments().iter().flat_map(|attachment| attachment.details());
+    let attached = details.filter(|it| matches!(it.name(), Some("privateIPv4Address" | "ipv6Address")));
+    let interfaces = task.containers().iter().flat_map(|container| container.network_interfaces());
+    let texts = attached.filter_map(|it| it.value()).chain(interfaces.filter_map(|it| it.ipv6_address()));
+    texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 /// Returns the id, state and availability zone of a task.

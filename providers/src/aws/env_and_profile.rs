@@ -9,20 +9,13 @@ use aws_runtime::env_config::{
 };
 use aws_types::os_shim_internal::{Env, Fs};
 
-use super::error_chain::format_error_chain;
+use crate::{environment::env_var, error_chain::format_error_chain};
 
 /// The profile used if none is named.
 const DEFAULT_PROFILE: &str = "default";
 
 /// Maximum number of profiles followed in a `source_profile` chain.
 const MAX_SOURCES: usize = 8;
-
-/// Reads an environment variable. An empty or whitespace-only value counts as unset, because Helm charts and unit files
-/// produce those for omitted settings.
-#[expect(clippy::disallowed_methods, reason = "standard AWS variables, not agent settings")]
-pub(crate) fn env_var(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
-}
 
 /// Returns true if a variable is set but is empty or only whitespace.
 #[expect(clippy::disallowed_methods, reason = "standard AWS variables, not agent settings")]
@@ -84,6 +77,13 @@ pub(crate) enum ProfileCredentialSource {
     },
 }
 
+/// The kind of standard endpoint to use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EndpointVariant {
+    pub(crate) dual_stack: bool,
+    pub(crate) fips: bool,
+}
+
 /// A role to assume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Role {
@@ -115,10 +115,39 @@ impl Settings {
         self.get(self.profile.as_str())?.get(key).filter(|value| !value.trim().is_empty())
     }
 
+    /// Returns the value of the variable `AWS_NAME`, or else of the profile's setting `name`.
+    pub(crate) fn setting(&self, variable: &str) -> Option<String> {
+        env_var(variable)
+            .or_else(|| self.value(&variable.trim_start_matches("AWS_").to_lowercase()).map(str::to_owned))
+    }
+
+    /// Returns a service's endpoint from the `AWS_ENDPOINT_URL*` variables. The SDK reads the same variables, but
+    /// mistakes an empty one for an endpoint.
+    pub(crate) fn endpoint_variable(service: &str) -> Option<String> {
+        let own = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase().replace(' ', "_"));
+        env_var(&own).or_else(|| env_var("AWS_ENDPOINT_URL"))
+    }
+
+    /// Returns the selected kind of standard endpoint. It does not apply to a custom endpoint, and the SDK would fail
+    /// if it were given both.
+    pub(crate) fn endpoint_variant(&self, is_custom: bool) -> EndpointVariant {
+        let is_standard = !is_custom && self.value("endpoint_url").is_none();
+        let is_on =
+            |name| is_standard && self.setting(name).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        EndpointVariant {
+            dual_stack: is_on("AWS_USE_DUALSTACK_ENDPOINT"),
+            fips: is_on("AWS_USE_FIPS_ENDPOINT"),
+        }
+    }
+
+    /// Returns the kind of endpoint for the Security Token Service.
+    pub(crate) fn sts_variant(&self) -> EndpointVariant {
+        self.endpoint_variant(Self::endpoint_variable("STS").is_some())
+    }
+
     /// Returns the name of the Security Token Service for error messages, with its endpoint if one is configured.
     pub(crate) fn describe_sts(&self) -> String {
-        let given = env_var("AWS_ENDPOINT_URL_STS").or_else(|| env_var("AWS_ENDPOINT_URL"));
-        given.map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
+        Self::endpoint_variable("STS").map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
     }
 
     /// Returns true if the profile assumes a role through STS.

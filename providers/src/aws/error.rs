@@ -12,8 +12,8 @@ use aws_sdk_ec2::{
     primitives::{DateTime, DateTimeFormat},
 };
 
-use super::{error_chain::format_error_chain, proxy, spec::Service};
-use crate::{provider_trait::FailureKind, redact::mask, sanitize::one_line};
+use super::{proxy, spec::Service};
+use crate::{error_chain::format_error_chain, provider_trait::FailureKind, redact::mask, sanitize::one_line};
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that
 /// only AWS can decode.

@@ -7,7 +7,7 @@ use std::{
 
 use aws_sdk_ec2::{
     Client,
-    types::{Filter, Instance},
+    types::{Filter, Instance, InstanceStateName},
 };
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
-    provider_trait::{FailureKind, Instance as Facts, Seeds},
+    provider_trait::{FailureKind, Instance as Facts, Presence, Seeds},
     sanitize::one_line_excerpt,
 };
 
@@ -81,6 +81,24 @@ pub(crate) async fn list(
     Err(AwsPollError::new(FailureKind::Unavailable, &message))
 }
 
+/// Looks up instances by id. Only the state `terminated` means gone: EC2 also omits an instance that is very new, or in
+/// another account or region.
+pub(crate) async fn presence(
+    client: &Client,
+    ids: &[String],
+    endpoint: &AwsEndpointInfo,
+) -> Result<BTreeMap<String, Presence>, AwsPollError> {
+    // Unlike the parameter `InstanceId`, a filter does not fail for an unknown id.
+    let filter = Filter::builder().name("instance-id").set_values(Some(ids.to_vec())).build();
+    let page = client.describe_instances().filters(filter).send().await;
+    let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
+    let presence = |instance: &Instance| {
+        let is_gone = *instance.state()?.name()? == InstanceStateName::Terminated;
+        Some((instance.instance_id()?.to_owned(), if is_gone { Presence::Gone } else { Presence::Exists }))
+    };
+    Ok(page.reservations().iter().flat_map(|it| it.instances()).filter_map(presence).collect())
+}
+
 fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
     let tags =
         spec.tags.iter().map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
@@ -96,7 +114,7 @@ impl Ec2InstanceListing {
         let mut bare = true;
         for text in texts {
             match text.parse() {
-                Ok(ip) if matches_addr_type(ip, addr_type) => {
+                Ok(ip) if addr_type.matches(ip) => {
                     bare = false;
                     self.ips.insert(ip, describe_instance(instance));
                 }
@@ -150,16 +168,6 @@ fn addrs(instance: &Instance, addr_type: AddrType) -> Vec<&str> {
             let interfaces = instance.network_interfaces().iter();
             interfaces.flat_map(|i| i.ipv6_addresses()).filter_map(|addr| addr.ipv6_address()).collect()
         }
-    }
-}
-
-fn matches_addr_type(ip: IpAddr, addr_type: AddrType) -> bool {
-    match (ip, addr_type) {
-        (IpAddr::V4(_), AddrType::PrivateV4 | AddrType::PublicV4) | (IpAddr::V6(_), AddrType::PublicV6) => {
-            true
-        }
-        (IpAddr::V6(ip), AddrType::PrivateV6) => ip.is_unique_local(),
-        _ => false,
     }
 }
 

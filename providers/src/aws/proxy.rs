@@ -5,7 +5,7 @@ use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
-use super::env_and_profile::env_var;
+use crate::environment::env_var;
 
 /// The proxy environment variables for each URL scheme, in order of precedence.
 const VARIABLES: [(&str, [&str; 4]); 2] = [

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aws_config::{Region, imds};
+use aws_config::Region;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -11,13 +11,10 @@ use tokio::{
 };
 
 use super::{
-    credentials::add_hop_limit_hint,
-    env_and_profile::{Settings, env_var},
-    error::AwsPollError,
-    error_chain::format_error_chain,
-    spec::is_region,
+    credentials::add_hop_limit_hint, env_and_profile::Settings, error::AwsPollError,
+    metadata::MetadataClient, spec::is_region,
 };
-use crate::provider_trait::FailureKind;
+use crate::{environment::env_var, error_chain::format_error_chain, provider_trait::FailureKind};
 
 /// The environment variable in which ECS gives a task the URL of its metadata endpoint.
 const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";
@@ -33,7 +30,7 @@ const MAX_ECS_RESPONSE_BYTES: u64 = 1 << 20;
 const METADATA_PATH: &str = "/latest/meta-data/placement/region";
 
 /// Tries each source of the region in turn. An invalid value gives an error that names its source.
-pub(crate) async fn find(settings: &Settings, metadata: &imds::Client) -> Result<Region, AwsPollError> {
+pub(crate) async fn find(settings: &Settings, metadata: &MetadataClient) -> Result<Region, AwsPollError> {
     for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
         if let Some(value) = env_var(name) {
             return check(name, value);
@@ -65,11 +62,11 @@ fn check(origin: &str, value: String) -> Result<Region, AwsPollError> {
     Err(AwsPollError::new(FailureKind::Rejected, &message))
 }
 
-async fn fetch_from_imds(metadata: &imds::Client) -> Result<Region, String> {
+async fn fetch_from_imds(metadata: &MetadataClient) -> Result<Region, String> {
     if env_var("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return Err("AWS_EC2_METADATA_DISABLED disables instance metadata".to_owned());
     }
-    let region = metadata.get(METADATA_PATH).await.map_err(|e| format_error_chain(&e))?;
+    let region = metadata.as_ref()?.get(METADATA_PATH).await.map_err(|e| format_error_chain(&e))?;
     Ok(Region::new(String::from(region)))
 }
 

@@ -1,7 +1,7 @@
 //! Defines the keys of `provider=aws`, and parses their values into a query: which machines to list, in which region,
 //! and with which credentials.
 
-use std::{collections::BTreeMap, num::NonZeroU16};
+use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16};
 
 use aws_sdk_ec2::types::InstanceStateName;
 
@@ -81,7 +81,7 @@ impl AwsQueryTarget {
     }
 }
 
-/// An AWS service that lists machines.
+/// An AWS service that the agent calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Service {
     /// EC2, which lists instances.
@@ -89,6 +89,8 @@ pub(crate) enum Service {
     Ec2,
     /// ECS, which lists tasks.
     Ecs,
+    /// Auto Scaling, which has the lifecycle hooks.
+    AutoScaling,
 }
 
 impl Service {
@@ -97,6 +99,7 @@ impl Service {
         match self {
             Self::Ec2 => "EC2",
             Self::Ecs => "ECS",
+            Self::AutoScaling => "Auto Scaling",
         }
     }
 
@@ -105,6 +108,9 @@ impl Service {
         match self {
             Self::Ec2 => "ec2:DescribeInstances",
             Self::Ecs => "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters",
+            Self::AutoScaling => {
+                "autoscaling:DescribeAutoScalingInstances and autoscaling:CompleteLifecycleAction"
+            }
         }
     }
 }
@@ -131,6 +137,8 @@ pub(crate) struct EcsTaskFilter {
     pub(crate) cluster: Option<String>,
     /// The task definition family; `None` for any.
     pub(crate) family: Option<String>,
+    /// The type of address to use as the seed.
+    pub(crate) addr_type: AddrType,
 }
 
 /// The source of AWS credentials.
@@ -181,6 +189,15 @@ pub(crate) enum AddrType {
 impl AddrType {
     const ALL: [Self; 4] = [Self::PrivateV4, Self::PublicV4, Self::PrivateV6, Self::PublicV6];
 
+    /// Returns true if `ip` can be an address of this type.
+    pub(crate) fn matches(self, ip: IpAddr) -> bool {
+        match (ip, self) {
+            (IpAddr::V4(_), Self::PrivateV4 | Self::PublicV4) | (IpAddr::V6(_), Self::PublicV6) => true,
+            (IpAddr::V6(ip), Self::PrivateV6) => ip.is_unique_local(),
+            _ => false,
+        }
+    }
+
     /// Returns the `addr_type` value that selects this type in a spec.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -228,15 +245,18 @@ impl Ec2InstanceFilter {
 impl EcsTaskFilter {
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
         reject_keys(keys, ["states", "page_size"], "ec2")?;
-        if addr_type(keys)? != AddrType::PrivateV4 {
-            return Err(keys.conflict("ECS tasks always use their private_v4 address: leave addr_type out"));
+        let addr_type = addr_type(keys)?;
+        if addr_type == AddrType::PublicV4 {
+            return Err(
+                keys.conflict("ECS does not list the public IPv4 addresses of tasks: leave addr_type out")
+            );
         }
         let (tags, family) = (tags(keys)?, keys.take_optional("ecs_family"));
         if tags.is_empty() && family.is_none() {
             let problem = "no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE";
             return Err(keys.conflict(problem));
         }
-        Ok(Self { tags, cluster: keys.take_optional("ecs_cluster"), family })
+        Ok(Self { tags, cluster: keys.take_optional("ecs_cluster"), family, addr_type })
     }
 }
 

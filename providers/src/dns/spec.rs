@@ -19,6 +19,10 @@ pub(crate) const NAME: &str = "dns";
 pub(crate) const SCHEMA: Schema =
     Schema { provider: NAME, keys: &["name", "port", "resolver", "search"], secrets: &[] };
 
+/// The keys of `provider=srv`, which is go-discover's way to name SRV records.
+pub(crate) const SRV_SCHEMA: Schema =
+    Schema { provider: "srv", keys: &["service", "proto", "domain", "resolver"], secrets: &[] };
+
 /// The validated values of a DNS spec.
 #[derive(Clone)]
 pub(crate) struct DnsSourceSpec {
@@ -75,19 +79,41 @@ impl DnsSourceSpec {
             let remedy = format!("is an address, not a name: use provider=static addrs={text}");
             return Err(keys.bad_value("name", &text, remedy));
         }
-        text.parse::<HostName>().map_err(|e| keys.bad_value("name", &text, e))?;
-        let mut name = Name::from_ascii(&text)
-            .map_err(|e| keys.bad_value("name", &text, format!("is not a valid DNS name: {e}")))?;
-        name.set_fqdn(true);
+        let name = parse_name(&keys, "name", &text)?;
         let query = match keys.take_port()? {
             None if is_service(&text) => Query::Service(name),
             port => Query::Hosts(name, port),
         };
-        let resolver = keys.take_optional("resolver");
-        let resolver = resolver.map(|text| text.parse().map_err(|e| keys.bad_value("resolver", &text, e)));
-        let resolver = resolver.transpose()?;
-        Ok(Self { query, resolver, search_mode: parse_search_mode(&mut keys, &text)? })
+        Ok(Self {
+            query,
+            resolver: take_resolver(&mut keys)?,
+            search_mode: parse_search_mode(&mut keys, &text)?,
+        })
     }
+
+    /// Parses and validates the values of a `provider=srv` spec. As in go-discover, the search list applies.
+    pub(crate) fn read_srv(mut keys: Keys) -> Result<Self, SpecError> {
+        let service = keys.take_required("service", "service=chronik")?;
+        let protocol = keys.take_optional("proto").unwrap_or_else(|| "tcp".to_owned());
+        let domain = keys.take_required("domain", "domain=example.com")?;
+        let name = parse_name(&keys, "domain", &format!("_{service}._{protocol}.{domain}"))?;
+        let search_mode =
+            if domain.ends_with('.') { DnsSearchMode::FullyQualified } else { DnsSearchMode::Search };
+        Ok(Self { query: Query::Service(name), resolver: take_resolver(&mut keys)?, search_mode })
+    }
+}
+
+fn parse_name(keys: &Keys, key: &'static str, text: &str) -> Result<Name, SpecError> {
+    text.parse::<HostName>().map_err(|e| keys.bad_value(key, text, e))?;
+    let mut name = Name::from_ascii(text)
+        .map_err(|e| keys.bad_value(key, text, format!("is not a valid DNS name: {e}")))?;
+    name.set_fqdn(true);
+    Ok(name)
+}
+
+fn take_resolver(keys: &mut Keys) -> Result<Option<Address>, SpecError> {
+    let resolver = keys.take_optional("resolver");
+    resolver.map(|text| text.parse().map_err(|e| keys.bad_value("resolver", &text, e))).transpose()
 }
 
 fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecError> {

@@ -1,15 +1,12 @@
 //! Checks a spec's keys against those that the provider accepts, and gives access to their values.
 
-use std::collections::BTreeMap;
-#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
-use std::num::NonZeroU16;
+use std::{collections::BTreeMap, num::NonZeroU16};
 
 use super::{error::SpecError, pairs::Pair};
-#[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
-use crate::address::parse_port;
-use crate::suggest::nearest;
+use crate::{address::parse_port, suggest::nearest};
 
 /// The keys that a provider accepts.
+#[derive(Clone, Copy)]
 pub(crate) struct Schema {
     /// The provider's name, as in `provider=NAME`.
     pub(crate) provider: &'static str,
@@ -80,12 +77,45 @@ impl Keys {
         key: &'static str,
         example: &'static str,
     ) -> Result<String, SpecError> {
-        let provider = self.provider;
-        self.take_optional(key).ok_or(SpecError::MissingKey { provider, key, example })
+        self.take_optional(key).ok_or_else(|| self.missing(key, example))
+    }
+
+    /// Builds the error for a missing key. `example` is a sample `key=value` pair.
+    pub(crate) fn missing(&self, key: &'static str, example: &'static str) -> SpecError {
+        SpecError::MissingKey { provider: self.provider, key, example }
+    }
+
+    /// Removes and parses a Boolean value, in the spellings that go-discover accepts.
+    #[cfg(any(feature = "k8s", feature = "mdns"))]
+    pub(crate) fn take_bool(&mut self, key: &'static str) -> Result<Option<bool>, SpecError> {
+        match self.take_optional(key).as_deref() {
+            None => Ok(None),
+            Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(Some(true)),
+            Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(Some(false)),
+            Some(other) => Err(self.bad_value(key, other, "write true or false")),
+        }
+    }
+
+    /// Removes a value that names one of `choices`, and returns what it stands for. The first choice is the default.
+    #[cfg(feature = "clouds")]
+    pub(crate) fn take_choice<T: Copy>(
+        &mut self,
+        key: &'static str,
+        choices: &[(&str, T)],
+    ) -> Result<T, SpecError> {
+        let given = self.take_optional(key);
+        let chosen = choices.iter().find(|(name, _)| given.as_ref().is_none_or(|given| given == name));
+        chosen.map(|(_, value)| *value).ok_or_else(|| {
+            let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
+            self.bad_value(
+                key,
+                &given.unwrap_or_default(),
+                format!("is unknown: write {}", names.join(" or ")),
+            )
+        })
     }
 
     /// Removes and parses the value of `port`.
-    #[cfg(any(feature = "aws", feature = "dns", feature = "exec", feature = "file", feature = "k8s"))]
     pub(crate) fn take_port(&mut self) -> Result<Option<NonZeroU16>, SpecError> {
         let Some(text) = self.take_optional("port") else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Formats an SDK error together with its chain of causes, which the SDK's own message omits.
+//! Formats a library's error together with its chain of causes, which its own message omits.
 
 use std::error::Error;
 

@@ -1,0 +1,77 @@
+//! Defines the parts of Azure Resource Manager's responses that discovery reads.
+
+use std::collections::BTreeMap;
+
+use reqwest::Url;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::{
+    clouds::{api::Page, listing::instance},
+    provider_trait::Instance,
+};
+
+/// One page of resources.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Resources {
+    pub(super) value: Vec<Resource>,
+    next_link: Option<String>,
+}
+
+impl Page for Resources {
+    fn next(&self, _: &Url) -> Option<String> {
+        self.next_link.clone()
+    }
+}
+
+/// A network interface or a virtual machine.
+#[derive(Deserialize)]
+pub(super) struct Resource {
+    id: String,
+    tags: Option<BTreeMap<String, Value>>,
+    zones: Option<Vec<String>>,
+    properties: Value,
+}
+
+impl Resource {
+    /// Returns the resource's path. Azure varies its case, so it is in lower case.
+    pub(super) fn path(&self) -> String {
+        self.id.to_lowercase()
+    }
+
+    /// Returns the path of the resource that a property refers to, in lower case.
+    pub(super) fn reference(&self, property: &str) -> Option<String> {
+        self.properties[property]["id"].as_str().map(str::to_lowercase)
+    }
+
+    pub(super) fn has_tag(&self, name: &str, value: &str) -> bool {
+        self.tags.as_ref().and_then(|tags| tags.get(name)).is_some_and(|it| it == value)
+    }
+
+    /// Returns the private addresses of a network interface.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
+        let configurations = self.properties["ipConfigurations"].as_array().into_iter().flatten();
+        configurations.filter_map(|it| it["properties"]["privateIPAddress"].as_str())
+    }
+
+    /// Returns a virtual machine's unique id, which a new machine of the same name does not share.
+    pub(super) fn vm_id(&self) -> Option<&str> {
+        self.properties["vmId"].as_str().filter(|id| !id.is_empty())
+    }
+
+    /// Describes a virtual machine. Its id is `SUBSCRIPTION/GROUP/NAME/VMID`, or `SUBSCRIPTION/GROUP/SET/INDEX/VMID` in a
+    /// uniform scale set.
+    pub(super) fn instance(&self) -> Option<Instance> {
+        let names = match self.id.split('/').collect::<Vec<_>>()[..] {
+            ["", _, subscription, _, group, _, _, _, name] => [subscription, group, name].join("/"),
+            ["", _, subscription, _, group, _, _, _, set, _, index] => {
+                [subscription, group, set, index].join("/")
+            }
+            _ => return None,
+        };
+        let state = self.properties["provisioningState"].as_str().unwrap_or_default();
+        let zone = self.zones.iter().flatten().next().map(String::as_str);
+        Some(instance(&format!("{names}/{}", self.vm_id()?), state, zone))
+    }
+}

@@ -1,0 +1,112 @@
+//! Implements `provider=digitalocean`, which finds Droplets by tag, with go-discover's keys.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use reqwest::Url;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    api::{Api, ApiError, Page},
+    listing::{Listing, instance},
+    provider::{self, Cloud},
+    token::{ApiToken, TokenSource},
+};
+use crate::{
+    provider_interface::Registration,
+    spec::{
+        error::SpecError,
+        keys::{Keys, Schema},
+    },
+};
+
+/// This provider's entry in the registry.
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &Schema {
+        provider: DigitalOcean::PROVIDER,
+        keys: &["tag_name", "region", "api_token", "endpoint", "port"],
+        secrets: &["api_token"],
+    },
+    read: provider::read::<DigitalOcean>,
+};
+
+#[derive(Clone)]
+struct DigitalOcean {
+    tag: String,
+    region: Option<String>,
+    token: ApiToken,
+}
+
+#[derive(Deserialize)]
+struct Droplets {
+    droplets: Vec<Droplet>,
+    #[serde(default)]
+    links: Value,
+}
+
+#[derive(Deserialize)]
+struct Droplet {
+    id: u64,
+    status: String,
+    region: Region,
+    networks: Networks,
+}
+
+#[derive(Deserialize)]
+struct Region {
+    slug: String,
+}
+
+#[derive(Deserialize)]
+struct Networks {
+    #[serde(default)]
+    v4: Vec<Network>,
+}
+
+#[derive(Deserialize)]
+struct Network {
+    ip_address: String,
+    r#type: String,
+}
+
+impl Page for Droplets {
+    fn next(&self, _: &Url) -> Option<String> {
+        self.links["pages"]["next"].as_str().map(str::to_owned)
+    }
+}
+
+#[async_trait]
+impl Cloud for DigitalOcean {
+    const PROVIDER: &'static str = "digitalocean";
+    const API: &'static str = "DigitalOcean";
+    const ENDPOINT: &'static str = "https://api.digitalocean.com";
+    const PERMISSION: &'static str = "the scopes droplet:read and tag:read";
+
+    fn read(keys: &mut Keys) -> Result<Self, SpecError> {
+        let tag = keys.take_required("tag_name", "tag_name=TAG")?;
+        Ok(Self { tag, region: keys.take_optional("region"), token: ApiToken::take(keys, None)? })
+    }
+
+    fn check_secrets(&self) -> Result<(), SpecError> {
+        self.token.read().map(drop)
+    }
+
+    fn token_source(&self, _: &Url) -> Result<Arc<dyn TokenSource>, String> {
+        Ok(Arc::new(self.token.clone()))
+    }
+
+    async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
+        let url = api.url(&["v2", "droplets"], &[("tag_name", &self.tag), ("per_page", "200")]);
+        let mut listing = Listing::default();
+        for droplet in api.pages::<Droplets>(url).await?.iter().flat_map(|page| &page.droplets) {
+            let region = &droplet.region.slug;
+            if droplet.status == "active" && self.region.as_ref().is_none_or(|wanted| wanted == region) {
+                let private = droplet.networks.v4.iter().find(|network| network.r#type == "private");
+                let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
+                listing.add(private.map(|network| network.ip_address.as_str()), Some(instance));
+            }
+        }
+        Ok(listing)
+    }
+}

@@ -1,0 +1,83 @@
+//! Finds Google credentials, and the project of the machine that the agent runs on.
+
+use std::path::Path;
+
+use async_trait::async_trait;
+use google_cloud_auth::credentials::{
+    AccessTokenCredentials, Builder, external_account, impersonated, service_account, user_account,
+};
+use reqwest::Url;
+use serde_json::Value;
+
+use crate::{
+    clouds::{
+        api::{self, Api},
+        token::TokenSource,
+    },
+    environment::env_var,
+    error_chain::format_error_chain,
+    secret::Secret,
+    text,
+};
+
+const SCOPES: [&str; 1] = ["https://www.googleapis.com/auth/compute.readonly"];
+
+/// Returns the Application Default Credentials, or those in `file`.
+pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String> {
+    let built = match file.map(read_file).transpose()? {
+        None => Builder::default().with_scopes(SCOPES).build_access_token_credentials(),
+        Some(json) => match json["type"].as_str().unwrap_or_default() {
+            "service_account" => service_account::Builder::new(json)
+                .with_access_specifier(service_account::AccessSpecifier::from_scopes(SCOPES))
+                .build_access_token_credentials(),
+            "authorized_user" => user_account::Builder::new(json).build_access_token_credentials(),
+            "external_account" => external_account::Builder::new(json).build_access_token_credentials(),
+            "impersonated_service_account" => {
+                impersonated::Builder::new(json).build_access_token_credentials()
+            }
+            _ => return Err("credentials_file has no supported `type`: use a service account key".to_owned()),
+        },
+    };
+    built.map_err(|error| {
+        let cause = format_error_chain(&error);
+        format!(
+            "cannot load the credentials ({cause}): check credentials_file or GOOGLE_APPLICATION_CREDENTIALS"
+        )
+    })
+}
+
+/// Reads a credentials file. An error does not quote it.
+pub(super) fn read_file(path: &Path) -> Result<Value, String> {
+    let shown = path.display();
+    let text =
+        text::read(path, text::SECRET_LIMIT).map_err(|error| format!("{shown} cannot be read: {error}"))?;
+    serde_json::from_str(&text).map_err(|_| format!("{shown} is not JSON: use a service account key"))
+}
+
+#[async_trait]
+impl TokenSource for AccessTokenCredentials {
+    async fn token(&self) -> Result<Secret, String> {
+        self.access_token().await.map(|token| Secret::new(token.token)).map_err(|error| {
+            let cause = format_error_chain(&error);
+            format!("no token for GCE: attach a service account to the instance, or set credentials_file ({cause})")
+        })
+    }
+}
+
+/// Asks the metadata server for this machine's project.
+pub(super) async fn own_project() -> Result<String, String> {
+    let host = env_var("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
+    let api = Api {
+        client: api::client_without_proxy()?,
+        name: "the metadata server",
+        permission: "access to it",
+        base: Url::parse(&format!("http://{host}"))
+            .map_err(|_| format!("GCE_METADATA_HOST={host} is not HOST:PORT"))?,
+        token: None,
+        header: Some(("Metadata-Flavor", "Google".to_owned())),
+    };
+    let body = api.get(api.url(&["computeMetadata", "v1", "project", "project-id"], &[])).await;
+    let body = body
+        .map_err(|error| format!("the project is unknown: add project_name=PROJECT ({})", error.message))?;
+    Ok(String::from_utf8_lossy(&body).trim().to_owned())
+}

@@ -1,0 +1,108 @@
+//! Implements `provider=hcloud`, which finds Hetzner Cloud servers by label.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use reqwest::Url;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    api::{Api, ApiError, Page, with_parameter},
+    listing::{Listing, instance},
+    provider::{self, Cloud},
+    token::{ApiToken, TokenSource},
+};
+use crate::{
+    provider_interface::Registration,
+    spec::{
+        error::SpecError,
+        keys::{Keys, Schema},
+    },
+};
+
+/// This provider's entry in the registry.
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &Schema {
+        provider: Hetzner::PROVIDER,
+        keys: &["label_selector", "location", "address_type", "api_token", "endpoint", "port"],
+        secrets: &["api_token"],
+    },
+    read: provider::read::<Hetzner>,
+};
+
+/// The values of `address_type`, each with the JSON pointer to that address in a server. The first is the default.
+const ADDRESS_TYPES: [(&str, &str); 2] =
+    [("private_v4", "/private_net/0/ip"), ("public_v4", "/public_net/ipv4/ip")];
+
+#[derive(Clone)]
+struct Hetzner {
+    selector: Option<String>,
+    location: Option<String>,
+    address_pointer: &'static str,
+    token: ApiToken,
+}
+
+#[derive(Deserialize)]
+struct Servers {
+    servers: Vec<Server>,
+    #[serde(default)]
+    meta: Value,
+}
+
+#[derive(Deserialize)]
+struct Server {
+    id: u64,
+    status: String,
+    #[serde(flatten)]
+    details: Value,
+}
+
+impl Page for Servers {
+    fn next(&self, current: &Url) -> Option<String> {
+        let page = self.meta["pagination"]["next_page"].as_u64()?;
+        Some(with_parameter(current, "page", &page.to_string()).into())
+    }
+}
+
+#[async_trait]
+impl Cloud for Hetzner {
+    const PROVIDER: &'static str = "hcloud";
+    const API: &'static str = "Hetzner Cloud";
+    const ENDPOINT: &'static str = "https://api.hetzner.cloud";
+    const PERMISSION: &'static str = "the permission Read in the project";
+
+    fn read(keys: &mut Keys) -> Result<Self, SpecError> {
+        Ok(Self {
+            selector: keys.take_optional("label_selector"),
+            location: keys.take_optional("location"),
+            address_pointer: keys.take_choice("address_type", &ADDRESS_TYPES)?,
+            token: ApiToken::take(keys, Some("HCLOUD_TOKEN"))?,
+        })
+    }
+
+    fn check_secrets(&self) -> Result<(), SpecError> {
+        self.token.read().map(drop)
+    }
+
+    fn token_source(&self, _: &Url) -> Result<Arc<dyn TokenSource>, String> {
+        Ok(Arc::new(self.token.clone()))
+    }
+
+    async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
+        let mut parameters = vec![("per_page", "50")];
+        parameters.extend(self.selector.as_deref().map(|selector| ("label_selector", selector)));
+        let pages = api.pages::<Servers>(api.url(&["v1", "servers"], &parameters)).await?;
+        let mut listing = Listing::default();
+        for server in pages.iter().flat_map(|page| &page.servers) {
+            let text = |pointer| server.details.pointer(pointer).and_then(Value::as_str);
+            let location = text("/location/name");
+            if server.status == "running" && (self.location.is_none() || self.location.as_deref() == location)
+            {
+                let instance = instance(&server.id.to_string(), &server.status, location);
+                listing.add(text(self.address_pointer), Some(instance));
+            }
+        }
+        Ok(listing)
+    }
+}

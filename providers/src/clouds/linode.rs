@@ -1,0 +1,127 @@
+//! Implements `provider=linode`, which finds Linodes by tag and region, with go-discover's keys.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::future::try_join_all;
+use reqwest::Url;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::{
+    api::{Api, ApiError, Page, with_parameter},
+    listing::{Listing, instance},
+    provider::{self, Cloud},
+    token::{ApiToken, TokenSource},
+};
+use crate::{
+    provider_interface::Registration,
+    spec::{
+        error::SpecError,
+        keys::{Keys, Schema},
+    },
+};
+
+/// This provider's entry in the registry.
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &Schema {
+        provider: Linode::PROVIDER,
+        keys: &["tag_name", "region", "address_type", "api_token", "endpoint", "port"],
+        secrets: &["api_token"],
+    },
+    read: provider::read::<Linode>,
+};
+
+/// The values of `address_type`, each with the JSON pointer to those addresses in a Linode's networking information. The
+/// first is the default.
+const ADDRESS_TYPES: [(&str, &str); 5] = [
+    ("private_v4", "/ipv4/private"),
+    ("public_v4", "/ipv4/public"),
+    ("vpc_v4", "/ipv4/vpc"),
+    ("private_v6", "/ipv6/link_local"),
+    ("public_v6", "/ipv6/slaac"),
+];
+/// Number of Linodes whose addresses are requested at once.
+const CONCURRENT_REQUESTS: usize = 8;
+
+#[derive(Clone)]
+struct Linode {
+    /// The value of the header `X-Filter`.
+    filter: String,
+    address_pointer: &'static str,
+    token: ApiToken,
+}
+
+#[derive(Deserialize)]
+struct Machines {
+    data: Vec<Machine>,
+    page: u32,
+    pages: u32,
+}
+
+#[derive(Deserialize)]
+struct Machine {
+    id: u64,
+    status: String,
+    region: String,
+}
+
+/// Returns the first address in one entry or a list of them. The list of VPC addresses also has ranges, and the
+/// addresses of inactive configurations.
+fn first_address(entries: &Value) -> Option<&str> {
+    let entries = entries.as_array().map_or(std::slice::from_ref(entries), Vec::as_slice);
+    entries.iter().filter(|entry| entry["active"] != false).find_map(|entry| entry["address"].as_str())
+}
+
+impl Page for Machines {
+    fn next(&self, current: &Url) -> Option<String> {
+        (self.page < self.pages).then(|| with_parameter(current, "page", &(self.page + 1).to_string()).into())
+    }
+}
+
+#[async_trait]
+impl Cloud for Linode {
+    const PROVIDER: &'static str = "linode";
+    const API: &'static str = "Linode";
+    const ENDPOINT: &'static str = "https://api.linode.com";
+    const PERMISSION: &'static str = "the scope linodes:read_only";
+
+    fn read(keys: &mut Keys) -> Result<Self, SpecError> {
+        let term = |(key, field): (_, &str)| Some((field.to_owned(), keys.take_optional(key)?.into()));
+        let filter: Map<_, _> =
+            [("region", "region"), ("tag_name", "tags")].into_iter().filter_map(term).collect();
+        Ok(Self {
+            filter: Value::from(filter).to_string(),
+            address_pointer: keys.take_choice("address_type", &ADDRESS_TYPES)?,
+            token: ApiToken::take(keys, Some("LINODE_TOKEN"))?,
+        })
+    }
+
+    fn check_secrets(&self) -> Result<(), SpecError> {
+        self.token.read().map(drop)
+    }
+
+    fn token_source(&self, _: &Url) -> Result<Arc<dyn TokenSource>, String> {
+        Ok(Arc::new(self.token.clone()))
+    }
+
+    async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
+        let filtered = Api { header: Some(("X-Filter", self.filter.clone())), ..api.clone() };
+        let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
+        let machines = filtered.pages::<Machines>(url).await?.into_iter().flat_map(|page| page.data);
+        let running: Vec<_> = machines.filter(|machine| machine.status == "running").collect();
+        let mut listing = Listing::default();
+        for batch in running.chunks(CONCURRENT_REQUESTS) {
+            let url = |machine: &Machine| {
+                api.url(&["v4", "linode", "instances", &machine.id.to_string(), "ips"], &[])
+            };
+            let networks: Vec<Value> =
+                try_join_all(batch.iter().map(|machine| api.json(url(machine)))).await?;
+            for (machine, network) in batch.iter().zip(&networks) {
+                let instance = instance(&machine.id.to_string(), &machine.status, Some(&machine.region));
+                listing.add(network.pointer(self.address_pointer).and_then(first_address), Some(instance));
+            }
+        }
+        Ok(listing)
+    }
+}

@@ -1,0 +1,179 @@
+//! Turns a [`Cloud`] into a provider: keeps its credentials between polls, and renews them after a rejection.
+
+use std::{collections::BTreeMap, num::NonZeroU16, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use reqwest::{Client, Url};
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    api::{self, Api, ApiError},
+    listing::Listing,
+    token::TokenSource,
+};
+use crate::{
+    provider_interface::Source,
+    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    spec::{REDACTED, error::SpecError, keys::Keys},
+};
+
+/// As for AWS: all agents share the account's rate limit.
+const CADENCE: Cadence =
+    Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
+/// Timeout for getting a token. The credential libraries retry for much longer.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The validated keys of a spec for one cloud, and the requests that they lead to.
+#[async_trait]
+pub(super) trait Cloud: Clone + Send + Sync + 'static {
+    /// The name in `provider=NAME`.
+    const PROVIDER: &'static str;
+    /// The API's name in messages.
+    const API: &'static str;
+    /// The default of `endpoint`.
+    const ENDPOINT: &'static str;
+    /// The permission that the requests need.
+    const PERMISSION: &'static str;
+    /// True if [`Self::presence`] is implemented.
+    const CONFIRMS_TERMINATION: bool = false;
+
+    /// Parses the keys other than `endpoint` and `port`.
+    fn read(keys: &mut Keys) -> Result<Self, SpecError>;
+
+    /// Reads the secrets that the spec refers to, so that a missing one is reported at startup.
+    fn check_secrets(&self) -> Result<(), SpecError>;
+
+    /// Finds the credentials for the API at `endpoint`.
+    fn token_source(&self, endpoint: &Url) -> Result<Arc<dyn TokenSource>, String>;
+
+    /// Lists the machines that match the spec.
+    async fn list(&self, api: &Api) -> Result<Listing, ApiError>;
+
+    /// Looks up one machine by the id that [`Self::list`] gives it.
+    async fn presence(&self, _api: &Api, _id: &str) -> Result<Presence, ApiError> {
+        Ok(Presence::Unknown)
+    }
+}
+
+/// Parses a spec for the cloud `C`.
+pub(super) fn read<C: Cloud>(mut keys: Keys) -> Result<Arc<dyn Source>, SpecError> {
+    let endpoint = keys.take_optional("endpoint").unwrap_or_else(|| C::ENDPOINT.to_owned());
+    let endpoint = parse_url(&keys, "endpoint", &endpoint)?;
+    Ok(Arc::new(CloudSpec { cloud: C::read(&mut keys)?, endpoint, port: keys.take_port()? }))
+}
+
+/// Parses the value of `key` as an HTTP URL. Specs are printed, so it must not contain a password.
+pub(super) fn parse_url(keys: &Keys, key: &'static str, text: &str) -> Result<Url, SpecError> {
+    match Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")) {
+        Some(url) if url.username().is_empty() && url.password().is_none() => Ok(url),
+        _ if text.contains('@') => {
+            Err(keys.bad_value(key, REDACTED, "contains a user name or password: use a token instead"))
+        }
+        _ => {
+            Err(keys.bad_value(key, text, "is not a valid URL: write https://HOST[:PORT][/PATH] or http://…"))
+        }
+    }
+}
+
+/// Splits an instance id into the segments of a URL path. The id comes from another agent, so it is validated.
+pub(super) fn id_segments(id: &str) -> Vec<&str> {
+    let segments: Vec<_> = id.split('/').collect();
+    if segments.iter().any(|segment| matches!(*segment, "" | "." | "..")) { Vec::new() } else { segments }
+}
+
+#[derive(Clone)]
+struct CloudSpec<C> {
+    cloud: C,
+    endpoint: Url,
+    port: Option<NonZeroU16>,
+}
+
+impl<C: Cloud> Source for CloudSpec<C> {
+    fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
+        self.cloud.check_secrets()?;
+        Ok(Box::new(Provider { spec: self.clone(), default_port, session: watch::Sender::new(None) }))
+    }
+}
+
+struct Provider<C> {
+    spec: CloudSpec<C>,
+    default_port: u16,
+    /// The client and credentials, created by the first poll.
+    session: watch::Sender<Option<(Client, Arc<dyn TokenSource>)>>,
+}
+
+impl<C: Cloud> Provider<C> {
+    async fn open(&self) -> Result<Api, ApiError> {
+        let CloudSpec { cloud, endpoint, .. } = &self.spec;
+        let rejected = |message| ApiError::new(FailureKind::Rejected, message);
+        let cached = self.session.borrow().clone();
+        let (client, tokens) = match cached {
+            Some(session) => session,
+            None => (api::client().map_err(rejected)?, cloud.token_source(endpoint).map_err(rejected)?),
+        };
+        let timed_out = |_| {
+            let seconds = TOKEN_TIMEOUT.as_secs();
+            Err(format!(
+                "no token for {} within {seconds} s: give the machine an identity, or set credentials",
+                C::API
+            ))
+        };
+        let token =
+            timeout(TOKEN_TIMEOUT, tokens.token()).await.unwrap_or_else(timed_out).map_err(rejected)?;
+        self.session.send_replace(Some((client.clone(), tokens)));
+        let (name, permission) = (C::API, C::PERMISSION);
+        Ok(Api { client, name, permission, base: endpoint.clone(), token: Some(token), header: None })
+    }
+
+    fn fail(&self, error: ApiError) -> DiscoverError {
+        if error.kind == FailureKind::Rejected {
+            self.session.send_replace(None);
+        }
+        DiscoverError { provider: C::PROVIDER, kind: error.kind, message: error.message }
+    }
+}
+
+#[async_trait]
+impl<C: Cloud> Discover for Provider<C> {
+    async fn discover(&self) -> Result<Seeds, DiscoverError> {
+        let listing = async { self.spec.cloud.list(&self.open().await?).await };
+        let listing = listing.await.map_err(|error| self.fail(error))?;
+        Ok(listing.into_seeds(self.spec.port.map_or(self.default_port, NonZeroU16::get)))
+    }
+
+    fn cadence(&self) -> Cadence {
+        CADENCE
+    }
+
+    fn confirms_termination(&self) -> bool {
+        C::CONFIRMS_TERMINATION
+    }
+
+    async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
+        let api = self.open().await.map_err(|error| self.fail(error))?;
+        let results = join_all(ids.iter().map(|id| self.spec.cloud.presence(&api, id))).await;
+        let (mut found, mut failure) = (BTreeMap::new(), None);
+        for (id, result) in ids.iter().zip(results) {
+            match result {
+                Ok(presence) => drop(found.insert(id.clone(), presence)),
+                Err(error) => failure = Some(error),
+            }
+        }
+        // A machine that cannot be read, for example in another project, must not hide the others.
+        failure.filter(|_| found.is_empty()).map_or(Ok(found), |error| Err(self.fail(error)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instance_id_cannot_leave_its_path() {
+        assert_eq!(id_segments("project/zone/7"), ["project", "zone", "7"]);
+        for id in ["", "a//b", "a/../b", "a/./b"] {
+            assert!(id_segments(id).is_empty(), "{id}");
+        }
+    }
+}

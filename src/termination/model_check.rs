@@ -1,0 +1,149 @@
+//! Model check of confirmed termination. One node runs on a cloud instance that is stopped, partitioned or terminated,
+//! and its volume may move to a second instance. The checker and an observer each have their own, possibly outdated, view
+//! of it. Every interleaving is explored.
+//!
+//! A member counts as terminated only if its instance is, and never while the observer sees it run.
+
+use super::{
+    tests::{member, start},
+    *,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Machine {
+    Running,
+    Stopped,
+    Terminated,
+}
+
+/// An injected bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutant {
+    /// An instance that is missing from the response counts as gone.
+    OmissionIsGone,
+    StoppedIsGone,
+    /// The confirmation applies to the node, wherever it runs.
+    FollowsTheVolume,
+    /// The cloud is believed even while gossip sees the member alive.
+    IgnoresGossip,
+}
+
+/// An agent's view of the node: the instance that it last published, and whether it is alive.
+type View = (usize, bool);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct State {
+    machines: [Machine; 2],
+    /// The instance that has the node's volume.
+    host: usize,
+    checker_view: View,
+    observer_view: View,
+    checks: InstanceChecks,
+    /// The checker's tag as the observer last saw it.
+    heard: String,
+}
+
+fn name(instance: usize) -> String {
+    format!("aws:i-{instance}")
+}
+
+fn members((instance, is_active): View, confirmations: &str) -> [CloudMember; 3] {
+    let checker = CloudMember { confirmations: confirmations.to_owned(), ..member(0, "aws:checker", true) };
+    [checker, member(1, "aws:observer", true), member(2, &name(instance), is_active)]
+}
+
+impl State {
+    fn successors(&self, mutant: Option<Mutant>, now: Instant) -> Vec<Self> {
+        let mut next = Vec::new();
+        let mut step = |change: &dyn Fn(&mut Self)| {
+            let mut state = self.clone();
+            change(&mut state);
+            next.push(state);
+        };
+        let machine = self.machines[self.host];
+        if machine == Machine::Terminated {
+            step(&|state| state.host = 1);
+        } else {
+            for to in [Machine::Running, Machine::Stopped, Machine::Terminated] {
+                step(&|state| state.machines[state.host] = to);
+            }
+        }
+        // A partition can make the node look failed at any time.
+        step(&|state| state.checker_view.1 = false);
+        step(&|state| state.observer_view.1 = false);
+        if machine == Machine::Running {
+            step(&|state| state.checker_view = (state.host, true));
+            step(&|state| state.observer_view = (state.host, true));
+        }
+        step(&|state| state.heard = state.checks.confirmations().unwrap_or_default());
+        for response in self.responses(mutant) {
+            step(&|state| {
+                let members = members(state.checker_view, "");
+                let due = state.checks.due(&members, members[0].id, now);
+                state.checks.record(due, response.as_ref(), now);
+                // Time does not pass in the model, so the rate limit is lifted.
+                state.checks.not_before = None;
+            });
+        }
+        next
+    }
+
+    /// Returns what the cloud can answer: an error, nothing, or the truth about both instances.
+    fn responses(&self, mutant: Option<Mutant>) -> [Option<BTreeMap<String, Presence>>; 3] {
+        let truth = |instance: usize| match self.machines[instance] {
+            Machine::Terminated => Presence::Gone,
+            Machine::Stopped if mutant == Some(Mutant::StoppedIsGone) => Presence::Gone,
+            Machine::Stopped | Machine::Running => Presence::Exists,
+        };
+        let omitted = (0..2).filter(|_| mutant == Some(Mutant::OmissionIsGone));
+        let omitted = omitted.map(|instance| (name(instance), Presence::Gone)).collect();
+        [None, Some(omitted), Some((0..2).map(|instance| (name(instance), truth(instance))).collect())]
+    }
+
+    fn counts_as_terminated(&self, mutant: Option<Mutant>) -> bool {
+        let (instance, is_active) = self.observer_view;
+        let instance = if mutant == Some(Mutant::FollowsTheVolume) { 0 } else { instance };
+        let is_active = is_active && mutant != Some(Mutant::IgnoresGossip);
+        !terminated(&members((instance, is_active), &self.heard)).is_empty()
+    }
+}
+
+/// Returns the number of reachable states in which the node counts as terminated, or the first such state that is wrong.
+fn check(mutant: Option<Mutant>) -> Result<usize, Box<State>> {
+    let first = State {
+        machines: [Machine::Running, Machine::Stopped],
+        host: 0,
+        checker_view: (0, true),
+        observer_view: (0, true),
+        checks: InstanceChecks::default(),
+        heard: String::new(),
+    };
+    let (now, mut seen, mut pending, mut confirmed) = (start(), BTreeSet::new(), vec![first], 0);
+    while let Some(state) = pending.pop() {
+        if !seen.insert(state.clone()) {
+            continue;
+        }
+        if state.counts_as_terminated(mutant) {
+            let (instance, is_active) = state.observer_view;
+            if is_active || state.machines[instance] != Machine::Terminated {
+                return Err(Box::new(state));
+            }
+            confirmed += 1;
+        }
+        pending.extend(state.successors(mutant, now));
+    }
+    Ok(confirmed)
+}
+
+#[test]
+fn only_a_member_that_is_down_on_a_terminated_instance_counts() {
+    assert!(check(None).unwrap() > 0, "no termination was ever confirmed");
+}
+
+#[test]
+fn each_mutant_is_caught() {
+    use Mutant::{FollowsTheVolume, IgnoresGossip, OmissionIsGone, StoppedIsGone};
+    for mutant in [OmissionIsGone, StoppedIsGone, FollowsTheVolume, IgnoresGossip] {
+        assert!(check(Some(mutant)).is_err(), "{mutant:?}");
+    }
+}
