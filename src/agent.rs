@@ -1,6 +1,8 @@
 //! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
 
 mod address_watch;
+#[cfg(feature = "aws")]
+mod aws_lifecycle;
 mod core_settings;
 mod error;
 pub(crate) mod event_hooks;
@@ -14,8 +16,10 @@ mod per_source_cpu_limit;
 mod persist;
 mod publish_snapshots;
 mod reload;
+mod reserved_tags;
 mod seed_polling;
 mod snapshot_diff;
+mod termination_watch;
 mod timerfd;
 mod wait_reason_log;
 
@@ -285,9 +289,7 @@ impl Agent {
             transport::accept(self.streams, self.requests, quotas).await;
             FinishedTask::Other("stream")
         });
-        let removals = removal_watch::watch(self.handle.clone(), self.configuration.clone());
-        let replicas = statefulset::watch(config.draft.statefulset.clone(), self.handle.clone());
-        tasks.spawn(async move { match tokio::join!(removals, replicas).0 {} });
+        tasks.spawn(watch_environment(self.handle.clone(), self.configuration.clone()));
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
@@ -372,6 +374,18 @@ struct StartupState {
     fault: Option<StateError>,
 }
 
+/// Runs the watchers of the server's removal, the StatefulSet and the cloud. None of them stops the agent by ending.
+async fn watch_environment(handle: Handle, configuration: LiveConfig) -> FinishedTask {
+    let removals = removal_watch::watch(handle.clone(), configuration.clone());
+    let replicas = statefulset::watch(configuration.now().config.draft.statefulset.clone(), handle.clone());
+    #[cfg(feature = "aws")]
+    let notices = aws_lifecycle::watch(handle.clone(), configuration.clone());
+    #[cfg(not(feature = "aws"))]
+    let notices = std::future::ready(());
+    let terminations = termination_watch::watch(handle, configuration);
+    match tokio::join!(removals, replicas, notices, terminations).0 {}
+}
+
 /// Creates the `Handle` through which other tasks query and control `event_loop`. Also connects it to the data that is
 /// published separately from `Snapshot`: server health, agent versions and data loss.
 fn connect_handle(
@@ -384,6 +398,7 @@ fn connect_handle(
     handle.versions = event_loop.versions();
     handle.data_loss = event_loop.data_loss();
     handle.maintenance = event_loop.maintenance();
+    handle.terminations = event_loop.terminations();
     handle
 }
 

@@ -104,6 +104,7 @@ impl Config {
         let draft = with_default_endpoints(draft);
         let node_name = node_name(&draft, host)?;
         check_pod_name(&draft, &node_name)?;
+        check_aws_support(&draft)?;
         Ok(Self {
             state_dir: state_dir(&draft, host)?,
             retry_join: retry_join(&draft)?,
@@ -141,6 +142,19 @@ fn with_default_endpoints(mut draft: ParsedFlags) -> ParsedFlags {
         }
     }
     draft
+}
+
+/// Rejects `--aws-lifecycle-hook` in a build that could not act on it.
+fn check_aws_support(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    match &draft.aws_lifecycle_hook {
+        Some(hook) if !cfg!(feature = "aws") => Err(ConfigError::Value {
+            flag: "aws-lifecycle-hook",
+            value: hook.clone(),
+            origin: String::new(),
+            problem: "needs a build with the `aws` feature".to_owned(),
+        }),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.

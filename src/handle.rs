@@ -26,6 +26,7 @@ use crate::{
     node::{NodeId, PersonName},
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{LostVoters, MemberVersions, Snapshot},
+    termination::Terminations,
     wire::{KeyChange, Keyring, MemberKeys},
 };
 
@@ -209,6 +210,8 @@ pub struct Handle {
     pub(crate) maintenance: watch::Sender<Maintenance>,
     /// The last known replicas of the `--statefulset`, other than zero.
     pub(crate) replicas: watch::Sender<Option<u32>>,
+    /// The members whose cloud instances are terminated. The event loop acts on a change with its next snapshot.
+    pub(crate) terminations: watch::Sender<Terminations>,
 }
 
 impl Handle {
@@ -223,6 +226,7 @@ impl Handle {
             repairs: Default::default(),
             maintenance: Default::default(),
             replicas: Default::default(),
+            terminations: Default::default(),
         }
     }
 

@@ -427,8 +427,7 @@ impl EventLoop {
         self.liveness.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
         if !leaving {
             self.publisher.maintenance.sync(&mut self.machine, now);
-            let shrink_target = self.publisher.server_health.borrow().shrink_target;
-            crate::reconciler::shrink_request::announce(&mut self.machine, shrink_target, now);
+            self.publisher.apply_results(&mut self.machine, now);
         }
         self.machine.refresh_contact();
         let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();

@@ -8,18 +8,23 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{maintenance_relay::MaintenanceRelay, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
+use super::{
+    maintenance_relay::MaintenanceRelay, reserved_tags, snapshot_diff::SnapshotDiffer,
+    wait_reason_log::ReasonLog,
+};
 use crate::{
     api::diagnosis::voter_states::Observations,
     gossip::DialStats,
     machine::{Machine, Seed},
     membership::Membership,
     os::quota::QuotaUsage,
+    reconciler::shrink_request,
     retry_join::Update,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{
         AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
     },
+    termination::{INSTANCE_TAG, TERMINATED_TAG, Terminations},
 };
 
 /// Interval at which the agent's state is published even if nothing has changed, to keep `last_heard` current.
@@ -43,6 +48,7 @@ pub(super) struct Publisher {
     pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
     pub(super) maintenance: MaintenanceRelay,
+    pub(super) terminations: watch::Sender<Terminations>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
     reason_log: ReasonLog,
@@ -73,6 +79,7 @@ impl Publisher {
                 versions,
                 data_loss: watch::Sender::default(),
                 maintenance: MaintenanceRelay::default(),
+                terminations: watch::Sender::default(),
                 snapshots,
                 differ,
                 reason_log,
@@ -90,6 +97,21 @@ impl Publisher {
     /// Forces the agent's state to be published in this loop iteration.
     pub(super) fn refresh(&mut self, now: Instant) {
         self.refresh_at = now;
+    }
+
+    /// Publishes the results of the reconciler and the termination watch in gossip, and reaps terminated members.
+    pub(super) fn apply_results(&self, machine: &mut Machine, now: Instant) {
+        let shrink_target = self.server_health.borrow().shrink_target.map(|voters| voters.to_string());
+        let terminations = self.terminations.borrow();
+        for (key, value) in [
+            (shrink_request::TAG, &shrink_target),
+            (INSTANCE_TAG, &terminations.instance),
+            (TERMINATED_TAG, &terminations.confirmations),
+        ] {
+            reserved_tags::publish(machine, key, value.as_deref(), now);
+        }
+        let terminated: Vec<_> = terminations.current(machine.membership()).map(|member| member.id).collect();
+        terminated.into_iter().for_each(|id| machine.reap(id, now));
     }
 
     /// Stores the result of a discovery provider's latest poll.

@@ -185,6 +185,15 @@ pub const FLAGS: &[Flag] = &[
         show: |draft| to_strings(&draft.statefulset),
     },
     Flag {
+        name: "aws-lifecycle-hook",
+        arity: FlagArity::One("NAME"),
+        help: "On EC2, remove the server from its cluster before a spot interruption or an Auto Scaling termination, \
+               then complete this lifecycle hook and stop",
+        default: None,
+        set: |draft, given| given.store_optional(&mut draft.aws_lifecycle_hook, parse_value::lifecycle_hook),
+        show: |draft| to_strings(&draft.aws_lifecycle_hook),
+    },
+    Flag {
         name: "replace-failed",
         arity: FlagArity::One("DURATION|never"),
         help: "How long a voter must be down before it is replaced",
@@ -441,6 +450,7 @@ mod tests {
         ("server-secret-file", &["/secret"]),
         ("voters", &["5"]),
         ("statefulset", &["etcd"]),
+        ("aws-lifecycle-hook", &["chronik-agent"]),
         ("replace-failed", &["never"]),
         ("tag", &["rack=", "zone=a=b"]),
         ("bind", &["[::]:1"]),

@@ -141,6 +141,8 @@ pub(crate) struct ParsedFlags {
     builder: ConfigBuilder,
     /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
     pub(crate) statefulset: Option<String>,
+    /// `--aws-lifecycle-hook`: the Auto Scaling hook to complete once the server has left its cluster.
+    pub(crate) aws_lifecycle_hook: Option<String>,
     /// `--metrics`: the address of a listener that serves only the metrics and the liveness probe.
     pub(crate) metrics: Option<SocketAddr>,
 }

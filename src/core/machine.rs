@@ -275,6 +275,26 @@ impl Machine {
         self.bootstrap().forget(id, last, by, now)
     }
 
+    /// Removes a member that is permanently down from the local member list, without waiting for `--reap-failed`.
+    ///
+    /// A voter is kept, so that it shows as missing. So is a member that may have voted in an unfinished bootstrap: its
+    /// vote may have chosen a cluster that runs out of reach, and its volume may return on another host.
+    pub fn reap(&mut self, id: NodeId, now: Instant) {
+        let Some(member) = self.membership().members.get(&id).filter(|it| !it.status.is_active()) else {
+            return;
+        };
+        let is_needed = match self.bootstrap.cluster() {
+            Some(cluster) if cluster.established => cluster.has_voter(id),
+            Some(_) => true,
+            None => member.founding.may_vote || member.founding.has_voted,
+        };
+        if let Some(peer) = self.gossip.peer(id).filter(|_| !is_needed) {
+            self.gossip.forget(peer, now);
+            self.sync_membership();
+            self.update_peer_view(now);
+        }
+    }
+
     /// Returns the bootstrap state machine, so that the caller can pass it the local server's data status and voter
     /// list, and operator commands.
     pub fn bootstrap(&mut self) -> &mut Bootstrap {

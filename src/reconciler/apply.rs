@@ -107,8 +107,7 @@ impl ChangeApplier {
         let observed = self.observe(capabilities, response, cluster, is_leader).await?;
         let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
         let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
-        let agents = &self.handle.snapshot().membership;
-        let repair = self.decider.plan_repair(observation, safeguards, agents, now());
+        let repair = self.decider.plan_repair(observation, safeguards, &self.handle, now());
         let is_changing =
             outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
         self.is_in_progress = is_changing || !outcome.waits.is_empty();

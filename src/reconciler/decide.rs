@@ -110,13 +110,15 @@ impl ChangeDecider {
         &mut self,
         observation: &ClusterObservation,
         safeguards: &Safeguards,
-        agents: &Membership,
+        handle: &Handle,
         now: Instant,
     ) -> Option<Repair> {
+        let agents = &handle.snapshot().membership;
         let empty = agents.members.values().filter(|agent| agent.founding.attestation == Attestation::Blank);
         let mut inputs = RepairInputs::default();
         inputs.is_timeout_explicit = self.policy.is_timeout_explicit;
         inputs.empty_servers = empty.map(|agent| agent.id).collect();
+        inputs.terminated = handle.terminations.borrow().current(agents).map(|agent| agent.id).collect();
         self.admission.plan_repair(observation, safeguards, &inputs, now)
     }
 

@@ -46,6 +46,9 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::HostFailed => "its server was unreachable and the other voters saw its agent as failed",
         RepairCause::HostStopped => "its server was unreachable and its agent had left",
         RepairCause::ServerDown => "its server stayed down or kept crashing while its agent was alive",
+        RepairCause::InstanceTerminated => {
+            "its host was down and the cloud confirmed that its instance is terminated"
+        }
         RepairCause::DataLost => "its host reported an empty data directory",
         RepairCause::AboveTarget => "its host was down and the cluster had more voters than --voters",
         RepairCause::ScaleDown => {

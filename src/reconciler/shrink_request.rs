@@ -1,17 +1,16 @@
 //! Announces in a reserved gossip tag that this agent wants fewer voters. The leader's agent removes a running voter
 //! only if all voters' agents do, so neither a half-finished rollout nor an older agent can shrink the cluster.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::collections::BTreeMap;
 
 use crate::{
     admission::VoterCount,
-    machine::Machine,
     membership::Membership,
-    node::{MAX_TAGS, NodeId, TagKey},
+    node::{NodeId, TagKey},
 };
 
 /// The key of the reserved tag. Its value is the agent's `--voters`.
-const TAG: &str = "chronik.voters";
+pub(crate) const TAG: &str = "chronik.voters";
 
 /// Decides whether this agent asks for the cluster to shrink.
 #[derive(Debug, Default)]
@@ -32,23 +31,6 @@ impl ShrinkRequest {
 pub(super) fn requests(membership: &Membership) -> BTreeMap<NodeId, usize> {
     let key = tag_key();
     membership.active().filter_map(|member| Some((member.id, member.tags.get(&key)?.parse().ok()?))).collect()
-}
-
-/// Sets or removes this agent's tag.
-pub(crate) fn announce(machine: &mut Machine, target: Option<usize>, now: Instant) {
-    let (own, key, value) = (machine.gossip().own_metadata(), tag_key(), target.map(|it| it.to_string()));
-    let has_room = own.tags.len() < MAX_TAGS || own.tags.contains_key(&key);
-    if own.tags.get(&key) == value.as_ref() || !has_room {
-        return;
-    }
-    let mut tags = own.tags.clone();
-    match value {
-        Some(value) => tags.insert(key, value),
-        None => tags.remove(&key),
-    };
-    if let Err(error) = machine.announce(own.endpoints.clone(), tags, now) {
-        tracing::debug!(%error, "cannot tell other agents that --voters was lowered");
-    }
 }
 
 fn tag_key() -> TagKey {

@@ -14,6 +14,7 @@ use crate::{
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
     snapshot::{Clock, LostVoters, MemberVersions},
+    termination::Terminations,
 };
 
 /// Maximum number of concurrent join requests from API clients. A request has up to 64 addresses, so this many requests
@@ -41,6 +42,11 @@ impl EventLoop {
     /// Returns the channel that holds the maintenance window.
     pub(crate) fn maintenance(&self) -> watch::Sender<Maintenance> {
         self.publisher.maintenance.state.clone()
+    }
+
+    /// Returns the channel that holds the confirmed terminations.
+    pub(crate) fn terminations(&self) -> watch::Sender<Terminations> {
+        self.publisher.terminations.clone()
     }
 
     /// Handles one command.

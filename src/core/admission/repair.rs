@@ -24,6 +24,8 @@ use crate::{
 /// Default wait before a running spare replaces a failed host. It outlasts a brief network fault, and leaves time for
 /// failure detection and an election within a total of 20 s.
 const HOST_FAILED_TIMEOUT: Duration = Duration::from_secs(12);
+/// Default wait before a voter on a terminated instance is replaced. It only lets the other voters elect a leader.
+const TERMINATED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default wait before a voter without data is replaced. It gives a volume that is mounted late time to appear.
 const DATA_LOST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
@@ -52,6 +54,8 @@ pub enum RepairCause {
     ScaleDown,
     /// The member is running, but a spare in another zone would spread the voters more evenly.
     ZoneImbalance,
+    /// The server and its agent are down, and the cloud confirms that their instance is terminated.
+    InstanceTerminated,
 }
 
 impl RepairCause {
@@ -64,6 +68,7 @@ impl RepairCause {
         Self::AboveTarget,
         Self::ScaleDown,
         Self::ZoneImbalance,
+        Self::InstanceTerminated,
     ];
 
     /// Returns the name used in logs and metrics.
@@ -76,6 +81,7 @@ impl RepairCause {
             Self::AboveTarget => "above_target",
             Self::ScaleDown => "scale_down",
             Self::ZoneImbalance => "zone_imbalance",
+            Self::InstanceTerminated => "instance_terminated",
         }
     }
 
@@ -93,6 +99,8 @@ pub struct RepairInputs {
     pub is_timeout_explicit: bool,
     /// The agents that announce in gossip that their server has no data.
     pub empty_servers: BTreeSet<NodeId>,
+    /// The agents whose cloud instances are confirmed to be terminated.
+    pub terminated: BTreeSet<NodeId>,
 }
 
 /// A planned repair. It is carried out at `due` unless the voter recovers first.
@@ -158,10 +166,12 @@ impl RepairRules<'_> {
         let agent = observation.agent_of(voter)?;
         let is_above_target =
             observation.settings.voters.is_some_and(|max| self.policy.tally.voters > max.get());
+        let is_terminated = voter.node.is_some_and(|node| self.inputs.terminated.contains(&node));
         match agent.life {
             AgentLiveness::Alive => agent.is_proven.then_some(RepairCause::ServerDown),
             AgentLiveness::AwayForSome(_) => None,
             AgentLiveness::AwayForAll(_) if is_above_target => Some(RepairCause::AboveTarget),
+            AgentLiveness::AwayForAll(_) if is_terminated => Some(RepairCause::InstanceTerminated),
             AgentLiveness::AwayForAll(AbsenceReason::Failed) => Some(RepairCause::HostFailed),
             AgentLiveness::AwayForAll(_) => Some(RepairCause::HostStopped),
         }
@@ -210,13 +220,23 @@ impl RepairRules<'_> {
             (RepairCause::HostFailed, Some(spare)) => (Some(spare), HOST_FAILED_TIMEOUT),
             (RepairCause::ServerDown, Some(spare)) => (Some(spare), RESTART_TIMEOUT),
             (RepairCause::HostStopped, Some(spare)) => (Some(spare), replace_failed),
-            // The voter may come back with its data, and a waiting server has yet to show that it can start.
-            (RepairCause::HostFailed | RepairCause::HostStopped | RepairCause::ServerDown, None) => {
+            (RepairCause::InstanceTerminated, Some(spare)) => (Some(spare), TERMINATED_TIMEOUT),
+            // The voter's data may come back, even on a new instance, and a waiting server has yet to show that it can
+            // start.
+            (
+                RepairCause::HostFailed
+                | RepairCause::HostStopped
+                | RepairCause::ServerDown
+                | RepairCause::InstanceTerminated,
+                None,
+            ) => {
+                let is_terminated = cause == RepairCause::InstanceTerminated;
+                let timeout = if is_terminated { TERMINATED_TIMEOUT } else { replace_failed };
                 let joiner = policy.joiners().next().map(|(_, agent)| agent.name.clone());
                 let has_joiner = joiner.is_some() || self.disabled == Some(RepairRule::Replacement);
                 let is_complete =
                     self.is_otherwise_complete(id) || self.disabled == Some(RepairRule::FullStrength);
-                (has_joiner && is_complete && self.must_remove_first()).then_some((joiner, replace_failed))?
+                (has_joiner && is_complete && self.must_remove_first()).then_some((joiner, timeout))?
             }
         };
         let swap = policy.swap(id, voter).filter(|_| cause != RepairCause::AboveTarget);

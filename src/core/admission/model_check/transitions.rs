@@ -248,9 +248,15 @@ impl<'a> AdmissionModel<'a> {
                     DisabledSafetyRule::Repair(rule) => Some(rule),
                     _ => None,
                 };
-                steps.extend(
-                    RepairRules { policy, inputs: &RepairInputs::default(), disabled }.allowed_steps(),
-                );
+                // The cloud may report any instance as terminated, even one whose volume later returns.
+                let terminated = policy.observation.agents.keys().copied().collect();
+                for inputs in
+                    [RepairInputs::default(), RepairInputs { terminated, ..RepairInputs::default() }]
+                {
+                    let allowed = RepairRules { policy, inputs: &inputs, disabled }.allowed_steps();
+                    let new: Vec<_> = allowed.into_iter().filter(|step| !steps.contains(step)).collect();
+                    steps.extend(new);
+                }
             }
         }
         self.step_cache.insert(key, steps.clone());

@@ -86,6 +86,22 @@ fn each_cause_has_its_default_timeout() {
 }
 
 #[test]
+fn terminated_voter_is_replaced_at_once_but_only_if_it_is_down_and_a_host_waits() {
+    let run = |observation: ClusterObservation| {
+        let mut poller = Poller::new();
+        poller.inputs.terminated.insert(id(2));
+        poller.run(&observation, 100).map(|(seconds, cause, _)| (seconds, cause))
+    };
+    for reason in [AbsenceReason::Failed, AbsenceReason::Left] {
+        for observation in [with_spare(), fixture::look(ETCD, 3, 1), fixture::look(CHRONIK, 3, 1)] {
+            assert_eq!(run(absent(observation, reason)), Some((5, RepairCause::InstanceTerminated)));
+        }
+        assert_eq!(run(absent(fixture::look(ETCD, 3, 0), reason)), None, "its volume may return");
+    }
+    assert_eq!(run(crashed(fixture::look(ETCD, 3, 1))), None);
+}
+
+#[test]
 fn spare_is_swapped_in_atomically_if_the_server_supports_it() {
     let mut observation = absent(with_spare(), AbsenceReason::Failed);
     observation.list.kind = ZOOKEEPER;

@@ -1,0 +1,102 @@
+//! Implements `--aws-lifecycle-hook`: when EC2 announces the termination of this instance, the agent removes its server
+//! from the cluster, completes the lifecycle hook and stops.
+
+use std::time::Duration;
+
+use chronik_providers::{Ec2Lifecycle, TerminationNotice};
+use tokio::time::sleep;
+
+use crate::{
+    config::Config,
+    handle::{Handle, change_request, live_config::LiveConfig},
+    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind},
+    storage::removal_record,
+};
+
+/// Interval between reads of the instance metadata, as AWS recommends for spot instances.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between the steps of the removal.
+const STEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits for a termination notice and handles it. Returns at once if the flag is not set.
+pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
+    let Some(hook) = configuration.now().config.draft.aws_lifecycle_hook.clone() else { return };
+    let (instance, notice) = wait_for_notice().await;
+    tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
+    let mut last_error = None;
+    loop {
+        remove_local_server(&handle, &configuration).await;
+        match instance.complete_hook(&hook).await {
+            Ok(()) => break tracing::info!(hook, "completed the lifecycle hook"),
+            // No hook waits for a spot interruption.
+            Err(_) if notice == TerminationNotice::SpotInterruption => break,
+            // The hook starts only after the load balancers have drained the instance.
+            Err(error) if last_error.is_none() => {
+                tracing::warn!(hook, error, "cannot complete the lifecycle hook yet; retrying");
+                last_error = Some(error);
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    // This fails only if the agent is already stopping.
+    handle.leave().await.ok();
+}
+
+async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
+    let (mut cached, mut was_failing) = (None, false);
+    loop {
+        let result = async {
+            let instance = match cached.take() {
+                Some(instance) => instance,
+                None => Ec2Lifecycle::new().await?,
+            };
+            Ok::<_, String>((instance.termination_notice().await?, instance))
+        };
+        match result.await {
+            Ok((Some(notice), instance)) => return (instance, notice),
+            Ok((None, instance)) => (cached, was_failing) = (Some(instance), false),
+            Err(error) if !std::mem::replace(&mut was_failing, true) => {
+                tracing::warn!(error, "cannot read termination notices from the EC2 instance metadata");
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Removes the local server as `leave --for-good` does. There is no timeout: a voter that cannot be removed safely is
+/// most useful if it runs until the hook expires.
+async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
+    let mut logged = String::new();
+    while let Some(progress) = removal_step(handle, &configuration.now().config.clone()).await {
+        if progress != logged {
+            tracing::info!(progress, "removing the local server before the instance is terminated");
+            logged = progress;
+        }
+        sleep(STEP_INTERVAL).await;
+    }
+}
+
+/// Takes the next step of the removal and describes it. Returns `None` once the server is not a member.
+async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
+    config.server.as_ref()?;
+    let me = handle.snapshot().about.id;
+    let node = me.to_string();
+    let send = |ticket| change_request::forward(handle, (ChangeOperation::Remove, &node), ticket);
+    let response = match send(None).await {
+        Ok(ChangeResponse { verdict: ChangeResultKind::Plan, ticket: ticket @ Some(_), .. }) => {
+            send(ticket).await
+        }
+        other => other,
+    };
+    let Ok(ChangeResponse { verdict, text, .. }) = response else {
+        let cluster = handle.snapshot().founding.cluster.clone();
+        let is_voter = cluster.is_some_and(|cluster| cluster.established && cluster.has_voter(me));
+        return is_voter.then(|| "waiting for the leader's agent".to_owned());
+    };
+    if verdict == ChangeResultKind::Made {
+        removal_record::write(config);
+    }
+    (verdict != ChangeResultKind::Done).then_some(text)
+}

@@ -1,0 +1,107 @@
+//! Asks the cloud about the instances of members that are down, and passes the results to the event loop.
+//! [`crate::termination`] has the rules.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    time::{Duration, Instant},
+};
+
+use chronik_providers::{Discover, Presence};
+
+use crate::{
+    config::{Config, DEFAULT_GOSSIP_PORT},
+    handle::{Handle, live_config::LiveConfig},
+    membership::Member,
+    snapshot::Snapshot,
+    termination::{self, CloudMember, InstanceChecks, Terminations},
+};
+
+/// Interval between evaluations while a member with a known instance is down.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The provider that lists this agent's own instance, and that can confirm terminations.
+struct OwnCloud {
+    /// The provider's spec, with its secrets masked.
+    spec: String,
+    name: &'static str,
+    provider: Box<dyn Discover>,
+    /// This agent's instance, as `PROVIDER:ID`.
+    instance: String,
+}
+
+impl OwnCloud {
+    /// Finds the instance that has this agent's address in the providers' latest results.
+    fn find(config: &Config, snapshot: &Snapshot) -> Option<Self> {
+        let me = snapshot.about.advertised;
+        config.retry_join.iter().find_map(|spec| {
+            let report = snapshot.discovery.providers.iter().find(|it| it.spec == spec.to_string())?;
+            // Another agent on the same host may have the listed port.
+            let (_, instance) =
+                report.instances.iter().find(|(addr, it)| addr.ip() == me.ip() && !it.id.is_empty())?;
+            let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok().filter(|it| it.confirms_termination())?;
+            let name = spec.provider();
+            Some(Self {
+                spec: report.spec.clone(),
+                name,
+                provider,
+                instance: format!("{name}:{}", instance.id),
+            })
+        })
+    }
+
+    async fn presence(&self, instances: &[String]) -> Result<BTreeMap<String, Presence>, String> {
+        let ids: Vec<_> = instances.iter().filter_map(|it| Some(it.split_once(':')?.1.to_owned())).collect();
+        let found = self.provider.presence(&ids).await.map_err(|error| error.message)?;
+        Ok(found.into_iter().map(|(id, presence)| (format!("{}:{id}", self.name), presence)).collect())
+    }
+}
+
+/// Keeps [`Handle::terminations`] up to date for as long as the agent runs.
+pub(super) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
+    let (mut checks, mut cloud, mut last_error) = (InstanceChecks::default(), None::<OwnCloud>, None);
+    let mut discovery_index = 0;
+    loop {
+        let snapshot = handle.snapshot();
+        if std::mem::replace(&mut discovery_index, snapshot.discovery.index) != discovery_index {
+            // A process never moves to another instance, so its identity outlasts a removed tag.
+            let is_configured =
+                |it: &OwnCloud| snapshot.discovery.providers.iter().any(|report| report.spec == it.spec);
+            cloud = cloud
+                .filter(is_configured)
+                .or_else(|| OwnCloud::find(&configuration.now().config, &snapshot));
+        }
+        let members: Vec<_> = snapshot.membership.members.values().filter_map(CloudMember::of).collect();
+        let due = checks.due(&members, snapshot.about.id, now());
+        if let Some(cloud) = cloud.as_ref().filter(|_| !due.is_empty()) {
+            let response = cloud.presence(&due).await;
+            let error = response.as_ref().err().cloned();
+            if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
+                tracing::warn!(error, "cannot ask the cloud whether a member's instance is terminated");
+            }
+            last_error = error;
+            for instance in checks.record(due, response.as_ref().ok(), now()) {
+                tracing::info!(instance, "the cloud confirms that the instance is terminated");
+            }
+        }
+        let confirmations = checks.confirmations();
+        let is_idle = checks.is_idle();
+        let instance = cloud.as_ref().map(|cloud| cloud.instance.clone());
+        let members = termination::terminated(&members);
+        handle.terminations.send_replace(Terminations { instance, confirmations, members });
+        tokio::time::sleep(INTERVAL).await;
+        let is_in_doubt = |member: &Member| !member.status.is_active() && CloudMember::of(member).is_some();
+        let has_work = |snapshot: &Snapshot| {
+            snapshot.discovery.index != discovery_index
+                || snapshot.membership.members.values().any(is_in_doubt)
+        };
+        if is_idle && handle.wait_for(has_work).await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
+fn now() -> Instant {
+    Instant::now()
+}
