@@ -1,0 +1,244 @@
+"""AWS for the test hosts: moto, behind a double for the instance metadata and the lifecycle action that moto lacks."""
+
+import io
+import json
+import logging
+import subprocess
+import threading
+from collections import namedtuple
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from urllib.parse import parse_qsl, urlsplit
+from uuid import uuid4
+
+import boto3
+import pytest
+from botocore.config import Config
+from botocore.validate import ParamValidator
+from cluster import documented
+from hosts import AGENT, REPO, eventually
+from werkzeug import Request, Response
+from werkzeug.serving import make_server
+
+ADDRESS, PORT = "10.0.0.254", 5000
+URL = f"http://{ADDRESS}:{PORT}"
+# The region in moto's instance metadata.
+REGION = "us-east-1"
+SPEC = "provider=aws tag_key=chronik tag_value=server"
+GROUP, HOOK = "etcd", "chronik-terminate"
+TEMPLATE = REPO / "deploy/aws/cluster.yaml"
+METADATA = "/latest/meta-data/"
+TOKEN, TOKEN_TTL = "imds-token", "X-aws-ec2-metadata-token-ttl-seconds"
+
+# `action` is written as in an IAM policy.
+Call = namedtuple("Call", "caller action parameters")
+
+
+def require_aws():
+    """Skips the test if the agent was built without AWS."""
+    command = [AGENT, "--check", "--bind", "127.0.0.1:0", "--retry-join", f"{SPEC} endpoint={URL}"]
+    if "is not in this build" in subprocess.run(command, capture_output=True, text=True, check=False).stderr:
+        pytest.skip("NOT TESTED: the agent was built without the feature aws")
+
+
+@contextmanager
+def serve_aws():
+    """Serves an empty account on the test network's bridge. Afterwards, asserts that no request was malformed."""
+    require_aws()
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)
+    aws = Aws()
+    server = make_server(ADDRESS, PORT, Request.application(aws.handle), threaded=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    try:
+        yield aws
+    finally:
+        server.shutdown()
+        server.server_close()
+    assert not aws.violations
+
+
+class Aws:
+    """One account. Hosts are told apart by their source address."""
+
+    def __init__(self):
+        # Imported here because it is slow, and most runs of the suite select no AWS test.
+        from moto.moto_api._internal.models import moto_api_backend
+        from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
+
+        moto_api_backend.reset()
+        self.moto, self.lock = DomainDispatcherApplication(create_backend_app), threading.Lock()
+        self.session = boto3.Session("test", "test", region_name=REGION)
+        self.autoscaling = self.client("autoscaling")
+        # The hosts' API calls, the metadata paths that they have read, and their malformed requests.
+        self.calls, self.metadata_reads, self.violations = [], set(), []
+        # By address: the metadata that moto lacks.
+        self.metadata = {}
+        # By instance id: an event that is set when the instance's termination hook is completed.
+        self.lifecycle_actions = {}
+
+    def client(self, service):
+        return self.session.client(service, endpoint_url=URL, config=Config(proxies={}))
+
+    def connect(self, host):
+        """Points a host's API calls and metadata requests at the double."""
+        host.env |= {"AWS_ENDPOINT_URL": URL, "AWS_EC2_METADATA_SERVICE_ENDPOINT": URL}
+        return host
+
+    def actions(self):
+        return {call.action for call in self.calls}
+
+    def handle(self, request):
+        body = request.get_data(as_text=True)
+        caller = request.remote_addr
+        if (request.method, request.path) == ("PUT", "/latest/api/token"):
+            # moto omits this header, which the SDK requires.
+            return Response(TOKEN, headers={TOKEN_TTL: request.headers[TOKEN_TTL]})
+        if request.path.startswith(METADATA):
+            if response := self.read_metadata(request):
+                return response
+        elif request.path == "/" and caller != ADDRESS:
+            target = request.headers.get("X-Amz-Target")
+            parameters = json.loads(body) if target else dict(parse_qsl(body, keep_blank_values=True))
+            operation = target.split(".")[-1] if target else parameters.pop("Action")
+            # The credential scope of the signature is KEY/DATE/REGION/SERVICE/aws4_request.
+            service = request.headers["Authorization"].split("/")[3]
+            self.calls.append(Call(caller, f"{service}:{operation}", dict(parameters)))
+            if operation == "CompleteLifecycleAction":
+                return self.complete_lifecycle_action(parameters)
+        environ = request.environ | {"wsgi.input": io.BytesIO(request.get_data())}
+        with self.lock:
+            return Response.from_app(self.moto, environ, buffered=True)
+
+    def read_metadata(self, request):
+        """Requires IMDSv2, and answers for the paths that depend on the instance. Returns None for moto's paths."""
+        path = request.path.removeprefix(METADATA)
+        if request.headers.get("X-aws-ec2-metadata-token") != TOKEN:
+            self.violations.append(f"{path} was read without an IMDSv2 token")
+            return Response(status=401)
+        self.metadata_reads.add(path)
+        if path not in ("instance-id", "spot/instance-action", "autoscaling/target-lifecycle-state"):
+            return None
+        value = self.metadata.get(request.remote_addr, {}).get(path)
+        return Response(value, status=200 if value else 404)
+
+    def complete_lifecycle_action(self, parameters):
+        model = self.autoscaling.meta.service_model
+        version = parameters.pop("Version", None)
+        report = ParamValidator().validate(parameters, model.operation_model("CompleteLifecycleAction").input_shape)
+        expected = {"AutoScalingGroupName": GROUP, "LifecycleHookName": HOOK, "LifecycleActionResult": "CONTINUE"}
+        if report.has_errors() or version != model.api_version or not expected.items() <= parameters.items():
+            self.violations.append(f"CompleteLifecycleAction {version} {parameters} {report.generate_report()}")
+            return validation_error("The request is not valid")
+        action = self.lifecycle_actions.get(parameters.get("InstanceId"))
+        if not action or action.is_set():
+            return validation_error(f"No active Lifecycle Action found with instance ID {parameters.get('InstanceId')}")
+        action.set()
+        return xml("CompleteLifecycleActionResponse", "<CompleteLifecycleActionResult/>", 200)
+
+
+def xml(root, content, status):
+    namespace = "http://autoscaling.amazonaws.com/doc/2011-01-01/"
+    return Response(f'<{root} xmlns="{namespace}">{content}</{root}>', status, mimetype="text/xml")
+
+
+def validation_error(message):
+    error = f"<Error><Type>Sender</Type><Code>ValidationError</Code><Message>{message}</Message></Error>"
+    return xml("ErrorResponse", error, 400)
+
+
+class Group:
+    """An Auto Scaling group whose instances are the cluster's hosts. The test decides when they start and end."""
+
+    def __init__(self, aws, cluster):
+        self.aws, self.cluster, self.ec2 = aws, cluster, aws.client("ec2")
+        self.instance_ids = {}
+        self.image = self.ec2.describe_images()["Images"][0]["ImageId"]
+        self.ec2.create_launch_template(LaunchTemplateName=GROUP, LaunchTemplateData={"ImageId": self.image})
+        aws.autoscaling.create_auto_scaling_group(
+            AutoScalingGroupName=GROUP,
+            LaunchTemplate={"LaunchTemplateName": GROUP, "Version": "1"},
+            AvailabilityZones=[REGION + zone for zone in "abc"],
+            MinSize=0,
+            MaxSize=10,
+        )
+
+    def launch(self, zone=None):
+        """Adds a host with the agent's command from the guide, and its instance. Nothing is started."""
+        host = self.aws.connect(self.cluster.add_host())
+        host.commands["agent"] = documented("docs/how-to/autoscaling.md", "## Use your own group").replace("\\\n", "")
+        host.write("/etc/machine-id", uuid4().hex + "\n")
+        (instance,) = self.ec2.run_instances(
+            ImageId=self.image,
+            MinCount=1,
+            MaxCount=1,
+            PrivateIpAddress=host.ip,
+            Placement={"AvailabilityZone": zone or REGION + "abc"[len(self.instance_ids) % 3]},
+            TagSpecifications=[{"ResourceType": "instance", "Tags": [{"Key": "chronik", "Value": "server"}]}],
+        )["Instances"]
+        instance_id = self.instance_ids[host] = instance["InstanceId"]
+        self.aws.autoscaling.attach_instances(AutoScalingGroupName=GROUP, InstanceIds=[instance_id])
+        self.aws.metadata[host.ip] = {"instance-id": instance_id, "autoscaling/target-lifecycle-state": "InService"}
+        return host
+
+    def start(self, host):
+        """Starts a host's services, and restarts them as the units in deploy/systemd do."""
+        host.start().services["server"].restart_always = True
+        return host
+
+    def launch_successor(self, host):
+        """Launches an instance in the zone of `host`, as a group does to stay balanced."""
+        (reservation,) = self.ec2.describe_instances(InstanceIds=[self.instance_ids[host]])["Reservations"]
+        return self.launch(reservation["Instances"][0]["Placement"]["AvailabilityZone"])
+
+    def bootstrap(self):
+        """Starts three instances, and waits until they vote and know each other's instance ids."""
+        hosts = [self.launch() for _ in range(3)]
+        for host in hosts:
+            self.start(host)
+        self.cluster.wait_for_voters()
+        tags = [f"aws:{self.instance_ids[host]}" for host in hosts]
+        eventually(lambda: all(tag in json.dumps(host.api("/v1/members")) for host in hosts for tag in tags))
+        return hosts
+
+    def begin_termination(self, host):
+        """Puts an instance into Terminating:Wait. Returns the event that completing the hook sets."""
+        action = self.aws.lifecycle_actions[self.instance_ids[host]] = threading.Event()
+        self.aws.metadata[host.ip]["autoscaling/target-lifecycle-state"] = "Terminated"
+        return action
+
+    def announce_spot_interruption(self, host, action="terminate"):
+        time = (datetime.now(UTC) + timedelta(minutes=2)).strftime("%Y-%m-%dT%H:%M:%SZ")
+        self.aws.metadata[host.ip]["spot/instance-action"] = json.dumps({"action": action, "time": time})
+
+    def terminate(self, host):
+        host.destroy()
+        self.aws.autoscaling.terminate_instance_in_auto_scaling_group(
+            InstanceId=self.instance_ids[host], ShouldDecrementDesiredCapacity=True
+        )
+
+    def inquiries(self, host):
+        """Returns the caller of each EC2 request about the instance of `host`."""
+        calls = (call for call in self.aws.calls if call.action == "ec2:DescribeInstances")
+        return [call.caller for call in calls if self.instance_ids[host] in call.parameters.values()]
+
+    def voters(self, host):
+        """Returns the id of each voter by its peer address, according to the etcd on `host`."""
+        members = json.loads(self.cluster.kind.etcdctl(host, "member list -w json"))["members"]
+        return {urlsplit(it["peerURLs"][0]).hostname: it["ID"] for it in members if not it.get("isLearner")}
+
+
+def role_actions():
+    """Returns the actions that the template's role allows."""
+    from cfnlint.decode import cfn_yaml
+
+    (policy,) = cfn_yaml.load(str(TEMPLATE))["Resources"]["Role"]["Properties"]["Policies"]
+    return {str(action) for statement in policy["PolicyDocument"]["Statement"] for action in statement["Action"]}
+
+
+@contextmanager
+def etcd_group(new_cluster):
+    """Creates an empty group. Afterwards, asserts that the template's role allows every call that its agents made."""
+    cluster = new_cluster("etcd")
+    with serve_aws() as aws:
+        yield Group(aws, cluster)
+    assert aws.actions() <= role_actions()

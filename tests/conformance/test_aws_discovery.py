@@ -1,0 +1,125 @@
+"""provider=aws against moto: ECS tasks, and the settings that select an endpoint."""
+
+import json
+
+import pytest
+from aws_double import REGION, SPEC, URL, Group, serve_aws
+from hosts import REPO
+
+pytestmark = pytest.mark.nightly
+
+ECS = "provider=aws service=ecs ecs_family=etcd"
+
+
+@pytest.fixture
+def cluster(new_cluster):
+    return new_cluster("etcd")
+
+
+@pytest.fixture
+def aws(cluster):
+    with serve_aws() as aws:
+        yield aws
+
+
+@pytest.fixture
+def host(aws, cluster):
+    return aws.connect(cluster.add_host())
+
+
+@pytest.fixture
+def instance(aws, cluster):
+    """A host that is a tagged instance."""
+    return Group(aws, cluster).launch()
+
+
+@pytest.fixture
+def run_task(aws):
+    """Returns a function that adds a task with a status and addresses, which moto's API cannot set."""
+    from moto.core import DEFAULT_ACCOUNT_ID
+    from moto.ecs.models import ecs_backends
+
+    ecs, ec2 = aws.client("ecs"), aws.client("ec2")
+    container = {"name": "etcd", "image": "etcd", "memory": 512}
+    ecs.register_task_definition(family="etcd", networkMode="awsvpc", containerDefinitions=[container])
+    subnet = ec2.describe_subnets()["Subnets"][0]["SubnetId"]
+    security_group = ec2.describe_security_groups()["SecurityGroups"][0]["GroupId"]
+    network = {"awsvpcConfiguration": {"subnets": [subnet], "securityGroups": [security_group]}}
+
+    def run(status="RUNNING", cluster="main", **addresses):
+        ecs.create_cluster(clusterName=cluster)
+        reply = ecs.run_task(cluster=cluster, taskDefinition="etcd", launchType="FARGATE", networkConfiguration=network)
+        task = ecs_backends[DEFAULT_ACCOUNT_ID][REGION].tasks[cluster][reply["tasks"][0]["taskArn"]]
+        # moto moves a task towards STOPPED each time that it is described.
+        task.last_status, task.advance = status, lambda: None
+        task.attachments[0]["details"] = [{"name": name, "value": value} for name, value in addresses.items()]
+
+    return run
+
+
+def discover(host, spec):
+    return json.loads(host.check(f"chronik-agent discover --format json '{spec}'"))
+
+
+def test_ecs_lists_starting_tasks_that_have_an_address(aws, host, run_task):
+    for number, status in enumerate(["PENDING", "ACTIVATING", "RUNNING", "DEACTIVATING", "STOPPED"], 1):
+        run_task(status, privateIPv4Address=f"10.0.0.{number}")
+    run_task("PROVISIONING")
+    found = discover(host, ECS)
+    assert (found["addrs"], found["warnings"]) == (["10.0.0.1:7946", "10.0.0.2:7946", "10.0.0.3:7946"], [])
+
+    required, optional = json.loads((REPO / "deploy/aws/ecs-policy.json").read_text())["Statement"]
+    assert aws.actions() == {*required["Action"], optional["Action"]}
+    aws.calls.clear()
+    assert discover(host, f"{ECS} ecs_cluster=main")["addrs"] == found["addrs"]
+    assert aws.actions() == set(required["Action"])
+
+
+def test_ecs_ipv6(host, run_task):
+    run_task(privateIPv4Address="10.0.0.1", ipv6Address="2001:db8::1")
+    run_task(ipv6Address="fd00::2")
+    assert discover(host, f"{ECS} addr_type=public_v6")["addrs"] == ["[2001:db8::1]:7946", "[fd00::2]:7946"]
+    assert discover(host, f"{ECS} addr_type=private_v6")["addrs"] == ["[fd00::2]:7946"]
+    found = discover(host, ECS)
+    assert found["addrs"] == ["10.0.0.1:7946"]
+    (warning,) = found["warnings"]
+    assert "addr_type" in warning
+
+
+def test_ecs_with_too_many_clusters_advises_ecs_cluster(host, run_task):
+    for number in range(1, 102):
+        run_task(cluster=f"cluster-{number:03}", privateIPv4Address=f"10.0.0.{number}")
+    result = host.run(f"chronik-agent discover '{ECS}'")
+    assert result.returncode == 4 and "ecs_cluster" in result.stderr, result.text
+    assert discover(host, f"{ECS} ecs_cluster=cluster-007")["addrs"] == ["10.0.0.7:7946"]
+
+
+@pytest.mark.parametrize("section", ["default", "profile other"], ids=["default", "named"])
+def test_metadata_endpoint_from_the_profile(aws, instance, section):
+    del instance.env["AWS_EC2_METADATA_SERVICE_ENDPOINT"]
+    config = instance.write("/etc/aws-config", f"[{section}]\nec2_metadata_service_endpoint = {URL}\n")
+    instance.env["AWS_CONFIG_FILE"] = config
+    if section != "default":
+        instance.env["AWS_PROFILE"] = "other"
+    assert discover(instance, SPEC)["addrs"] == [f"{instance.ip}:7946"]
+    assert {"placement/region", "iam/security-credentials/default-role"} <= aws.metadata_reads
+
+
+@pytest.mark.parametrize("variable", ["AWS_USE_DUALSTACK_ENDPOINT", "AWS_USE_FIPS_ENDPOINT"])
+def test_custom_endpoint_overrides_endpoint_variants(aws, instance, run_task, variable):
+    run_task(privateIPv4Address="10.0.0.9")
+    expected = [f"{instance.ip}:7946"]
+    instance.env[variable] = "true"
+    assert discover(instance, SPEC)["addrs"] == expected
+    assert discover(instance, ECS)["addrs"] == ["10.0.0.9:7946"]
+
+    profiles = (
+        "[profile keys]\naws_access_key_id = test\naws_secret_access_key = test\n"
+        "[profile role]\nrole_arn = arn:aws:iam::123456789012:role/agent\nsource_profile = keys\n"
+    )
+    instance.env["AWS_CONFIG_FILE"] = instance.write("/etc/aws-config", profiles)
+    assert discover(instance, f"{SPEC} profile=role")["addrs"] == expected
+    assert "sts:AssumeRole" in aws.actions()
+
+    del instance.env["AWS_ENDPOINT_URL"]
+    assert discover(instance, f"{SPEC} endpoint={URL}")["addrs"] == expected
