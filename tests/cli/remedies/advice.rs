@@ -356,7 +356,6 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("agent {0} is not alive: start it first", counted()),
         ("agent {0} is leaving permanently: restart it", counted()),
         ("no new server without data is waiting to", refusals()),
-        ("if the old {voter} still has its data, start it", Test("failed_voter_is_replaced_automatically")),
         ("; start those that are not alive", None),
         ("; see the server's log if this persists", None),
         ("plan has expired: ask", Test("applying_plan_requires_its_single_use_ticket")),
