@@ -34,12 +34,12 @@ pub use self::{
 };
 use crate::{
     bootstrap::{
-        self, Author, Bootstrap, Certificate, Decision, ForgetRefused, LastNodeGeneration, NodeRecord,
-        Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
+        self, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused, LastNodeGeneration,
+        NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
     counters::Counters,
     gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Transmit},
-    membership::Membership,
+    membership::{Member, Membership},
     membership_rpc::{MembershipRpc, RpcDispatch},
     node::NodeId,
     quorum::Quorum,
@@ -280,15 +280,9 @@ impl Machine {
     /// A voter is kept, so that it shows as missing. So is a member that may have voted in an unfinished bootstrap: its
     /// vote may have chosen a cluster that runs out of reach, and its volume may return on another host.
     pub fn reap(&mut self, id: NodeId, now: Instant) {
-        let Some(member) = self.membership().members.get(&id).filter(|it| !it.status.is_active()) else {
-            return;
-        };
-        let is_needed = match self.bootstrap.cluster() {
-            Some(cluster) if cluster.established => cluster.has_voter(id),
-            Some(_) => true,
-            None => member.founding.may_vote || member.founding.has_voted,
-        };
-        if let Some(peer) = self.gossip.peer(id).filter(|_| !is_needed) {
+        let member = self.membership().members.get(&id);
+        let is_allowed = member.is_some_and(|member| may_reap(member, self.bootstrap.cluster()));
+        if let Some(peer) = self.gossip.peer(id).filter(|_| is_allowed) {
             self.gossip.forget(peer, now);
             self.sync_membership();
             self.update_peer_view(now);
@@ -535,6 +529,15 @@ impl Machine {
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         self.gossip.ask_keys(change, now)
     }
+}
+
+/// Returns true if a member is down, and neither the known `cluster` nor an unfinished bootstrap counts on it.
+fn may_reap(member: &Member, cluster: Option<&Cluster>) -> bool {
+    !member.status.is_active()
+        && match cluster {
+            Some(cluster) => cluster.established && !cluster.has_voter(member.id),
+            None => !member.founding.may_vote && !member.founding.has_voted,
+        }
 }
 
 #[cfg(test)]

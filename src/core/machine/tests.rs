@@ -429,3 +429,20 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
         assert_eq!(machine.rpc.poll_event().is_some(), is_accepted);
     }
 }
+
+#[test]
+fn member_is_reaped_only_if_no_vote_depends_on_it() {
+    let now = now();
+    let failed = |votes| member(2, MemberStatus::Failed, votes, now);
+    assert!(may_reap(&failed([false, false]), None));
+    assert!(!may_reap(&failed([true, false]), None) && !may_reap(&failed([false, true]), None));
+    let running = Cluster { established: true, ..established(now).founding().cluster.clone().unwrap() };
+    assert!(may_reap(&failed([true, true]), Some(&running)));
+    assert!(!may_reap(&member(2, MemberStatus::Suspect, [false, false], now), Some(&running)));
+    let voter = bootstrap::Voter { id: Some(id(2)), ordinal: None, name: None, endpoints: Endpoints::new() };
+    for cluster in
+        [Cluster { established: false, ..running.clone() }, Cluster { voters: vec![voter], ..running }]
+    {
+        assert!(!may_reap(&failed([false, false]), Some(&cluster)));
+    }
+}
