@@ -107,7 +107,8 @@ impl ChangeApplier {
         let observed = self.observe(capabilities, response, cluster, is_leader).await?;
         let ReconcileInputs { cluster: observation, safeguards, .. } = &observed;
         let (outcome, holds) = self.decider.reconcile(observation, safeguards, now());
-        let repair = self.decider.plan_repair(observation, safeguards, &self.handle, now());
+        let planned_at = now();
+        let repair = self.decider.plan_repair(observation, safeguards, &self.handle, planned_at);
         let is_changing =
             outcome.step.is_some() || observation.list.members.values().any(|member| !member.is_voter);
         self.is_in_progress = is_changing || !outcome.waits.is_empty();
@@ -124,7 +125,7 @@ impl ChangeApplier {
             return Ok(members);
         }
         members.waits = decide::waiting_servers(observation, &outcome.waits, &holds);
-        let due = repair.as_ref().filter(|repair| repair.due <= now()).map(|repair| &repair.step);
+        let due = repair.as_ref().filter(|repair| repair.due <= planned_at).map(|repair| &repair.step);
         if let Some(step) = outcome.step.as_ref().or(due) {
             if self.apply_and_record(&step.change, &observed).await.is_ok() {
                 if let Some(repair) = repair.as_ref().filter(|repair| repair.step == *step) {

@@ -214,6 +214,10 @@ impl LayoutTimer {
         let since = self.planned.filter(|(before, ..)| *before == cause).map_or(now, |(_, since, _)| since);
         self.planned = Some((cause, since, now));
         let due = (since + timeout).max(not_before.filter(|_| !timeout.is_zero()).unwrap_or(since));
+        // The move has not begun. If the learner gets a vote now, that is for another reason, such as a departure.
+        if now < due {
+            self.handover = None;
+        }
         let step = rules.policy.conditional_step(change);
         Some(Repair { voter: removed, cause, replacement, since, due, step })
     }

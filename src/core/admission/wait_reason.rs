@@ -138,7 +138,7 @@ impl MembershipWaitReason {
             Self::LearnerFirst { learner } => format!("{learner} is catching up as a learner, and no other learner \
                 can be added meanwhile"),
             Self::AddressListed { member } => format!("existing member {member} has the same address"),
-            Self::CatchingUp => "it is a learner and has not caught up".to_owned(),
+            Self::CatchingUp => "the joining server is a learner and has not caught up".to_owned(),
             Self::NotUpYet { member, .. } => format!("{member} was added to the cluster but is not running"),
             Self::SingleVoter => {
                 "the cluster has one voter, so admitting a second would leave it without quorum until that server \

@@ -68,6 +68,18 @@ fn move_between_zones_spares_the_leader_and_finishes_without_a_second_wait() {
 }
 
 #[test]
+fn promotion_of_a_successor_is_not_taken_for_a_move_between_zones() {
+    let ((mut admission, now), mut observation) = (policy("xxyz", 1), cluster(4, 0));
+    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
+    let mut cause = |observation: &_| {
+        let plan = admission.plan_repair(observation, &Safeguards::default(), &RepairInputs::default(), now);
+        plan.map(|plan| (plan.cause, plan.due > now))
+    };
+    assert_eq!(cause(&observation), Some((RepairCause::ZoneImbalance, true)));
+    assert_eq!(cause(&cluster(4, 0)), Some((RepairCause::ScaleDown, true)));
+}
+
+#[test]
 fn departure_stops_waiting_for_a_successor_that_never_starts() {
     let (mut admission, start) = policy("", 0);
     let mut observation = cluster(3, 1);
