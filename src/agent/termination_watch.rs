@@ -35,7 +35,8 @@ impl OwnCloud {
     fn find(config: &Config, snapshot: &Snapshot) -> Option<Self> {
         let me = snapshot.about.advertised;
         config.retry_join.iter().find_map(|spec| {
-            let report = snapshot.discovery.providers.iter().find(|it| it.spec == spec.to_string())?;
+            let mut reports = snapshot.discovery.providers.iter().filter(|it| !it.instances.is_empty());
+            let report = reports.find(|it| it.spec == spec.to_string())?;
             // Another agent on the same host may have the listed port.
             let (_, instance) =
                 report.instances.iter().find(|(addr, it)| addr.ip() == me.ip() && !it.id.is_empty())?;
@@ -73,6 +74,8 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         }
         let members: Vec<_> = snapshot.membership.members.values().filter_map(CloudMember::of).collect();
         let due = checks.due(&members, snapshot.about.id, now());
+        // The waits below must not keep an old snapshot in memory.
+        drop(snapshot);
         if let Some(cloud) = cloud.as_ref().filter(|_| !due.is_empty()) {
             let response = cloud.presence(&due).await;
             let error = response.as_ref().err().cloned();

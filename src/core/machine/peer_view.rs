@@ -49,10 +49,18 @@ impl From<SocketAddr> for Seed {
 /// it was first listed.
 pub(super) fn build_seed_list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: Instant) -> Seeds {
     let mut listed = Seeds::new();
+    // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
+    let mut only_provider = Arc::new(BTreeSet::new());
     for Seed { addr, by } in seeds {
+        if let Some(listing) = listed.get_mut(&addr) {
+            Arc::make_mut(&mut listing.by).insert(by);
+            continue;
+        }
+        if !only_provider.contains(&by) {
+            only_provider = Arc::new(BTreeSet::from([by]));
+        }
         let since = known.get(&addr).map_or(now, |known| known.since);
-        let names = &mut listed.entry(addr).or_insert_with(|| SeedListing { since, by: Arc::default() }).by;
-        Arc::make_mut(names).insert(by);
+        listed.insert(addr, SeedListing { since, by: only_provider.clone() });
     }
     listed
 }
