@@ -103,7 +103,7 @@ impl Registry {
     /// Adds `provider=NAME`, which replaces any provider of that name. Its specs may use `keys`, of which `secrets` are
     /// never printed.
     ///
-    /// `connect` creates the provider at startup and on each reload, and must not use the network. Its error message
+    /// `connect` creates the provider, may be called more than once, and must not use the network. Its error message
     /// should name the invalid value and the fix. The results are validated like those of a built-in provider.
     pub fn register<D: Discover + 'static>(
         &mut self,

@@ -23,7 +23,7 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
     let Some(hook) = configuration.now().config.draft.aws_lifecycle_hook.clone() else { return };
     let (instance, notice) = wait_for_notice().await;
     tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
-    let mut last_error = None;
+    let mut has_warned = false;
     loop {
         remove_local_server(&handle, &configuration).await;
         match instance.complete_hook(&hook).await {
@@ -31,9 +31,9 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
             // No hook waits for a spot interruption.
             Err(_) if notice == TerminationNotice::SpotInterruption => break,
             // The hook starts only after the load balancers have drained the instance.
-            Err(error) if last_error.is_none() => {
+            Err(error) if !has_warned => {
                 tracing::warn!(hook, error, "cannot complete the lifecycle hook yet; retrying");
-                last_error = Some(error);
+                has_warned = true;
             }
             Err(_) => {}
         }

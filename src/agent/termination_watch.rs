@@ -2,7 +2,7 @@
 //! [`crate::termination`] has the rules.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     time::{Duration, Instant},
 };
@@ -31,16 +31,23 @@ struct OwnCloud {
 }
 
 impl OwnCloud {
-    /// Finds the instance that has this agent's address in the providers' latest results.
-    fn find(config: &Config, snapshot: &Snapshot) -> Option<Self> {
+    /// Finds the instance that has this agent's address in the providers' latest results. `unsupported` remembers the
+    /// specs that cannot confirm terminations, so that their providers are not created again after every poll.
+    fn find(config: &Config, snapshot: &Snapshot, unsupported: &mut BTreeSet<String>) -> Option<Self> {
         let me = snapshot.about.advertised;
         config.retry_join.iter().find_map(|spec| {
-            let mut reports = snapshot.discovery.providers.iter().filter(|it| !it.instances.is_empty());
+            let reports = snapshot.discovery.providers.iter();
+            let mut reports =
+                reports.filter(|it| !it.instances.is_empty() && !unsupported.contains(&it.spec));
             let report = reports.find(|it| it.spec == spec.to_string())?;
             // Another agent on the same host may have the listed port.
             let (_, instance) =
                 report.instances.iter().find(|(addr, it)| addr.ip() == me.ip() && !it.id.is_empty())?;
-            let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok().filter(|it| it.confirms_termination())?;
+            let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok()?;
+            if !provider.confirms_termination() {
+                unsupported.insert(report.spec.clone());
+                return None;
+            }
             let name = spec.provider();
             Some(Self {
                 spec: report.spec.clone(),
@@ -60,8 +67,8 @@ impl OwnCloud {
 
 /// Keeps [`Handle::terminations`] up to date for as long as the agent runs.
 pub(super) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
-    let (mut checks, mut cloud, mut last_error) = (InstanceChecks::default(), None::<OwnCloud>, None);
-    let mut discovery_index = 0;
+    let (mut checks, mut cloud) = (InstanceChecks::default(), None::<OwnCloud>);
+    let (mut discovery_index, mut unsupported, mut was_failing) = (0, BTreeSet::new(), false);
     loop {
         let snapshot = handle.snapshot();
         if std::mem::replace(&mut discovery_index, snapshot.discovery.index) != discovery_index {
@@ -70,7 +77,7 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
                 |it: &OwnCloud| snapshot.discovery.providers.iter().any(|report| report.spec == it.spec);
             cloud = cloud
                 .filter(is_configured)
-                .or_else(|| OwnCloud::find(&configuration.now().config, &snapshot));
+                .or_else(|| OwnCloud::find(&configuration.now().config, &snapshot, &mut unsupported));
         }
         let members: Vec<_> = snapshot.membership.members.values().filter_map(CloudMember::of).collect();
         let due = checks.due(&members, snapshot.about.id, now());
@@ -78,11 +85,10 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         drop(snapshot);
         if let Some(cloud) = cloud.as_ref().filter(|_| !due.is_empty()) {
             let response = cloud.presence(&due).await;
-            let error = response.as_ref().err().cloned();
-            if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
+            if let (Err(error), false) = (&response, was_failing) {
                 tracing::warn!(error, "cannot ask the cloud whether a member's instance is terminated");
             }
-            last_error = error;
+            was_failing = response.is_err();
             for instance in checks.record(due, response.as_ref().ok(), now()) {
                 tracing::info!(instance, "the cloud confirms that the instance is terminated");
             }

@@ -28,7 +28,8 @@ pub(crate) enum ForwardError {
     Stopped(Stopped),
 }
 
-/// Forwards a request to the leader's agent, and returns its response. See [`Handle::wish`] for `ticket`.
+/// Forwards a request to the leader's agent, and returns its response. Without `ticket` it is a dry run, which
+/// returns the plan and a single-use ticket. Passing that ticket applies the plan.
 pub(crate) async fn forward(
     handle: &Handle,
     (operation, node): (ChangeOperation, &str),
