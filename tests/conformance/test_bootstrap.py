@@ -100,7 +100,10 @@ def test_agent_restart_and_majority_restart(new_cluster):
 
 @pytest.mark.parametrize(
     ("report", "reason"),
-    [({"has_state": True, "starts": 10}, "server_state_old"), ({"has_state": False}, "server_state_lost")],
+    [
+        ({"has_state": True, "starts": 10}, "server_state_old"),
+        pytest.param({"has_state": False}, "server_state_lost", marks=pytest.mark.nightly),
+    ],
     ids=["with-data", "empty"],
 )
 def test_reverted_polling_server_is_held_back(new_cluster, report, reason):
@@ -132,7 +135,9 @@ def test_reverted_agent_asks_its_server_to_report(new_cluster):
     wait_for("bootstrap", reverted)
 
 
-@pytest.mark.parametrize("keys", ["none", "same", "different"])
+@pytest.mark.parametrize(
+    "keys", [*(pytest.param(keys, marks=pytest.mark.nightly) for keys in ("none", "same")), "different"]
+)
 def test_two_clusters_share_a_seed_list(new_cluster, keys):
     cluster = new_cluster("etcd")
     flags = f"--bootstrap-expect 3 --seed-gate strict {'' if keys == 'none' else KEY}"
@@ -154,7 +159,7 @@ def test_two_clusters_share_a_seed_list(new_cluster, keys):
         assert {founder["name"] for founder in founders} == {host.name for host in hosts}
 
 
-@pytest.mark.parametrize("key", ["", KEY], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("key", [pytest.param("", marks=pytest.mark.nightly), KEY], ids=["plain", "encrypted"])
 def test_outsider_cannot_override_or_join_with_unknown_data(new_cluster, key):
     cluster = new_cluster("etcd")
     founders = add_agents(cluster, 3, f"--bootstrap-expect 3 {key}")

@@ -214,7 +214,7 @@ def test_gce_reports_unreachable_zones(cloud):
     assert "asia-east1-a" in run(cloud, "discover", cloud.spec()).stderr
 
 
-@each(PROVIDERS)
+@each(PROVIDERS, in_ci=[Azure, HttpSd])
 def test_throttling(cloud):
     cloud.intercept = lambda request: cloud.throttled()
     assert "is throttling requests" in failure(cloud)
@@ -222,7 +222,7 @@ def test_throttling(cloud):
 
 
 @each(PROVIDERS)
-@pytest.mark.parametrize("status", [401, 403])
+@pytest.mark.parametrize("status", [pytest.param(401, marks=pytest.mark.nightly), 403])
 def test_refused_credentials_name_the_permission_and_not_the_token(cloud, status):
     cloud.intercept = lambda request: cloud.error(status, f"Refused {request.token} today")
     message = failure(cloud)
@@ -285,7 +285,7 @@ def test_next_link_to_another_origin_is_refused(cloud, isolated):
     assert not other.requests
 
 
-@each(PROVIDERS)
+@each(PROVIDERS, in_ci=[Azure, HttpSd])
 def test_redirect_is_not_followed(cloud, isolated):
     other = isolated(Server(lambda request: Reply([])))
     cloud.intercept = lambda request: Reply(b"", 307, {"Location": other.url + request.path})

@@ -75,13 +75,14 @@ def gateway_port(host):
     host.cluster.kind.install_certificate(host, "/etc/chronik-agent/agent", subject="/O=agents")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("layout", "client"),
     [
         pytest.param(auto_tls, ("https", "--insecure-transport=false --insecure-skip-tls-verify"), id="auto_tls"),
-        pytest.param(peer_tls_only, ("http", ""), id="peer_tls_only", marks=pytest.mark.nightly),
+        pytest.param(peer_tls_only, ("http", ""), id="peer_tls_only"),
         *(
-            pytest.param(layout, None, id=layout.__name__, marks=pytest.mark.nightly)
+            pytest.param(layout, None, id=layout.__name__)
             for layout in (client_tls_only, certificate_user, gateway_port)
         ),
     ],

@@ -1,21 +1,25 @@
 """The scenarios that every driver must pass, for each server version, in plain text and with TLS and authentication."""
 
 import time
+from collections.abc import Callable
 from contextlib import contextmanager
 
 import pytest
-from hosts import eventually
+from cluster import Cluster, Writer
+from hosts import Host, eventually
 from packages import VERSIONS
 
 # Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenario in test_chronik.py.
 KINDS = [kind for kind in VERSIONS if kind != "chronik"]
+# These take minutes to replace every host, so CI runs only the first steps of that scenario.
+SLOW_KINDS = ["rabbitmq", "redis", "zookeeper"]
 MATRIX = [
     pytest.param(
         kind,
         version.name,
         secure,
         id=f"{kind}-{version.name}-{'secure' if secure else 'plain'}",
-        marks=[] if secure and version is VERSIONS[kind][0] else [pytest.mark.nightly],
+        marks=[] if secure and version is VERSIONS[kind][0] and kind not in SLOW_KINDS else [pytest.mark.nightly],
     )
     for kind in KINDS
     for version in VERSIONS[kind]
@@ -36,6 +40,37 @@ def step(record_property):
     return timed
 
 
+def replace(cluster: Cluster, writer: Writer, host: Host) -> None:
+    host.destroy()
+    cluster.add_host().start()
+    cluster.wait_for_voters()
+    writer.wait_for_progress()
+
+
+def remove_and_replace_leader(cluster: Cluster, writer: Writer) -> None:
+    leader = cluster.leader()
+    other = next(host for host in cluster.hosts if host is not leader)
+    other.check(f"chronik-agent voters remove {leader.name} --yes")
+    replace(cluster, writer, leader)
+
+
+def replace_one_of(cluster: Cluster, writer: Writer, hosts: list[Host]) -> None:
+    """Destroys and replaces one of `hosts`: the leader, if it is among them."""
+    leader = cluster.leader()
+    replace(cluster, writer, leader if leader in hosts else hosts[0])
+
+
+@pytest.mark.parametrize("kind", SLOW_KINDS)
+def test_replace_two_hosts_with_tls(new_cluster: Callable[..., Cluster], kind: str) -> None:
+    cluster = new_cluster(kind, secure=True)
+    originals = cluster.bootstrap()
+    writer = cluster.start_writer()
+    remove_and_replace_leader(cluster, writer)
+    replace_one_of(cluster, writer, [host for host in originals if host.alive])
+    writer.verify()
+    eventually(cluster.kind.check_replicas, errors=(AssertionError, *cluster.kind.errors))
+
+
 @pytest.mark.parametrize(("kind", "version", "secure"), MATRIX)
 def test_replace_every_host(new_cluster, step, record_property, kind, version, secure):
     cluster = new_cluster(kind, version, secure=secure)
@@ -44,23 +79,12 @@ def test_replace_every_host(new_cluster, step, record_property, kind, version, s
     record_property("version", originals[0].api("/v1/self")["driver"]["version"])
     writer = cluster.start_writer()
 
-    def replace(host):
-        host.destroy()
-        cluster.add_host().start()
-        cluster.wait_for_voters()
-        writer.wait_for_progress()
-
     with step("leader removed"):
-        leader = cluster.leader()
-        other = next(host for host in originals if host is not leader)
-        other.check(f"chronik-agent voters remove {leader.name} --yes")
-        replace(leader)
+        remove_and_replace_leader(cluster, writer)
 
-    # A remaining original host that leads goes first.
     while remaining := [host for host in originals if host.alive]:
         with step("dead host replaced"):
-            leader = cluster.leader()
-            replace(leader if leader in remaining else remaining[0])
+            replace_one_of(cluster, writer, remaining)
 
     with step("lost disk"):
         cluster.hosts[0].lose_disk()

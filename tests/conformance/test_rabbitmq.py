@@ -4,7 +4,7 @@ import pytest
 from hosts import consistently, eventually
 
 
-@pytest.mark.parametrize("secure", [False, True], ids=["plain", "secure"])
+@pytest.mark.parametrize("secure", [pytest.param(False, marks=pytest.mark.nightly), True], ids=["plain", "secure"])
 def test_connection_errors_name_their_cause(new_cluster, secure):
     cluster = new_cluster("rabbitmq", secure=secure)
     cluster.size = 1

@@ -30,7 +30,7 @@ def test_readme_example(new_cluster):
     fourth.check("etcdctl endpoint health --cluster")
 
 
-@pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.parametrize("announced", [True, pytest.param(False, marks=pytest.mark.nightly)])
 def test_server_in_a_cluster_of_its_own(new_cluster, announced):
     cluster = new_cluster("etcd")
     first, _, stray = cluster.bootstrap()

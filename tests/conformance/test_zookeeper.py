@@ -22,7 +22,8 @@ def restart_server(host, config):
     host.start("server")
 
 
-@pytest.mark.parametrize("version", ["current", pytest.param("system", marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("version", ["current", "system"])
 def test_connection_errors_are_unknown(new_cluster, version):
     cluster = new_cluster("zookeeper", version, secure=True)
     cluster.bootstrap()

@@ -62,7 +62,7 @@ def trio(cloud, isolated, tmp_path):
     return Trio(cloud, isolated, tmp_path)
 
 
-@each(WITH_TERMINATION, in_ci=[Gce, UniformScaleSet])
+@each(WITH_TERMINATION, in_ci=[Gce])
 def test_deleted_instance_is_reaped(cloud, trio, record_property):
     trio.victim.kill()
     cloud.machines.remove(trio.machine)
