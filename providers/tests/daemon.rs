@@ -2,8 +2,14 @@
 
 use std::{
     io::{BufRead, BufReader},
+    mem,
     net::{TcpListener, UdpSocket},
-    process::{Child, Command, Stdio},
+    ops::Range,
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+    process::{self, Child, Command, Stdio},
     sync::mpsc::sync_channel,
     thread,
     time::Duration,
@@ -11,6 +17,8 @@ use std::{
 
 /// The startup timeout. moto, the slowest server, takes 3 s on an idle machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Ports below the kernel's ephemeral range, which no connection or listener on port 0 takes before a server binds them.
+const RESERVABLE_PORTS: Range<u16> = 10_000..20_000;
 
 /// A running server, which is killed when it is dropped.
 pub(crate) struct Daemon(Child);
@@ -71,12 +79,16 @@ impl Drop for Daemon {
     }
 }
 
-/// Finds a port that is free on loopback, for both UDP and TCP.
+/// Finds a port that is free on loopback, for both UDP and TCP, and reserves it until this process exits.
 pub(crate) fn free_port() -> u16 {
-    for _ in 0..100 {
-        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = tcp.local_addr().unwrap().port();
-        if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+    // Starting at an offset makes it unlikely that a port is reused straight after another test released it.
+    let offset = process::id() as usize % RESERVABLE_PORTS.len();
+    for port in RESERVABLE_PORTS.cycle().skip(offset).take(RESERVABLE_PORTS.len()) {
+        // An abstract socket name is a lock between test processes that the kernel releases on exit.
+        let name = SocketAddr::from_abstract_name(format!("chronik-agent-test-port-{port}")).unwrap();
+        let Ok(reservation) = UnixDatagram::bind_addr(&name) else { continue };
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+            mem::forget(reservation);
             return port;
         }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::support::{
     cluster::{all_list_members, loopback, start},
+    limits,
     process::{AgentProcess, request_over_unix},
     wait::poll_until,
 };
@@ -21,7 +22,9 @@ fn cluster_forms_over_ipv6() {
     assert!(addr(&a).starts_with("[::1]:"), "{}", addr(&a));
     let b = start("b", "[::1]:0", &["--join", &addr(&a)]);
     let c = start("c", "[::1]:0", &["--join", &addr(&a)]);
-    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")]));
+    poll_until(limits::timeout(TIMEOUT), || {
+        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+    });
 }
 
 #[test]
@@ -30,11 +33,15 @@ fn dual_stack_socket_reaches_ipv4_and_ipv6_peers() {
     let four = start("four", &loopback().to_string(), &[]);
     let six = start("six", "[::1]:0", &["--join", &addr(&both)]);
     // `four` does not join: it has IPv4 alone, and could not answer `both` at the IPv6 address that `both` advertises.
-    poll_until(TIMEOUT, || all_list_members([&both, &six], &[("both", "alive"), ("six", "alive")]));
+    poll_until(limits::timeout(TIMEOUT), || {
+        all_list_members([&both, &six], &[("both", "alive"), ("six", "alive")])
+    });
     drop((four, six));
     let four = start("four", &loopback().to_string(), &[]);
     let mapped = start("mapped", "[::]:0", &["--advertise", "127.0.0.1", "--join", &addr(&four)]);
-    poll_until(TIMEOUT, || all_list_members([&four, &mapped], &[("four", "alive"), ("mapped", "alive")]));
+    poll_until(limits::timeout(TIMEOUT), || {
+        all_list_members([&four, &mapped], &[("four", "alive"), ("mapped", "alive")])
+    });
     assert!(addr(&mapped).starts_with("127.0.0.1:"), "{}", addr(&mapped));
 }
 
@@ -46,7 +53,7 @@ fn advertise_accepts_interface_name_or_network() {
     assert!(addr(&b).starts_with("127.0.0.1:"), "{}", addr(&b));
     let why = b.get("/v1/self").json()["addr_because"].clone();
     assert_eq!(why, "the address of lo in 127.0.0.0/8, selected by --advertise");
-    poll_until(TIMEOUT, || all_list_members([&a, &b], &BOTH_ALIVE));
+    poll_until(limits::timeout(TIMEOUT), || all_list_members([&a, &b], &BOTH_ALIVE));
 }
 
 #[test]
@@ -82,15 +89,19 @@ fn clusters_with_shared_seeds_never_merge_and_log_why() {
         )
     };
     for (agent, theirs, there) in [(&a, "other", &other), (&b, "one", &one)] {
-        poll_until(TIMEOUT, || agent.log().contains(&why(theirs)).then_some(()).ok_or_else(|| agent.log()));
+        poll_until(limits::timeout(TIMEOUT), || {
+            agent.log().contains(&why(theirs)).then_some(()).ok_or_else(|| agent.log())
+        });
         let answer = agent.post("/v1/join", &format!("{{\"addrs\":[\"{there}\"]}}")).json();
         assert_eq!((&answer["joined"], &answer["results"][0]["error"]), (&0.into(), &why(theirs).into()));
     }
     assert_eq!(all_list_members([&a], &[("a", "alive")]), Ok(()));
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     // The counters are published once a second.
-    poll_until(TIMEOUT, || match a.get("/v1/info").json()["counters"]["foreign"].as_u64().unwrap() {
-        0 => Err("no packet from the other cluster was counted".to_owned()),
-        _ => Ok(()),
+    poll_until(limits::timeout(TIMEOUT), || {
+        match a.get("/v1/info").json()["counters"]["foreign"].as_u64().unwrap() {
+            0 => Err("no packet from the other cluster was counted".to_owned()),
+            _ => Ok(()),
+        }
     });
 }

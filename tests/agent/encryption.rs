@@ -10,10 +10,13 @@ use std::{
 
 use chronik_agent::wire::{self, Kind};
 
-use crate::support::{
-    cluster::{addrs, all_list_members, loopback},
-    process::{AgentProcess, CliOutput, TestDir, run},
-    wait::poll_until,
+use crate::{
+    simulation::malicious_packets::assert_none_declared_failed,
+    support::{
+        cluster::{addrs, all_list_members, loopback},
+        process::{AgentProcess, CliOutput, TestDir, run},
+        wait::poll_until,
+    },
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -142,7 +145,7 @@ fn member_with_unwritable_key_file_reports_error_and_stays() {
     fs::remove_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
     let answer = a.post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}")).json();
     assert_eq!(answer["done"], true, "{answer}");
-    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+    assert_none_declared_failed(&[&a, &b, &c]);
 }
 
 #[test]
@@ -161,7 +164,7 @@ fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
     let CliOutput { code, stdout: text, .. } =
         run(["join", &d.http_flag(), seeds.split(',').next().unwrap()]);
     assert!(code == 1 && text.contains("wrong key, or no chronik-agent there"), "{text}");
-    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+    assert_none_declared_failed(&[&a, &b, &c]);
     all_list_members([&d], &[("d", "alive")]).unwrap();
     // A bad file changes nothing; a good one lets it join, without a restart.
     write_keys(&d.dir, &["nonsense"]);
@@ -221,7 +224,7 @@ fn peer_without_key_gets_no_response() {
     socket.set_nonblocking(true).unwrap();
     let answered = socket.recv_from(&mut [0; 2048]);
     assert!(answered.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a datagram was answered");
-    all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+    assert_none_declared_failed(&[&a, &b, &c]);
 }
 
 #[test]

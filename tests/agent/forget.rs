@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::support::{
     cluster::{addrs, all_list_members, start},
+    limits,
     process::{AgentProcess, CliOutput, run},
     wait::{now, poll_until},
 };
@@ -48,7 +49,7 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
     let began = now();
     poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
     let took = began.elapsed();
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    limits::check(took < Duration::from_secs(1), &format!("forgotten after {took:?}"));
     // The removal survives a restart, and anti-entropy does not undo it.
     a.kill();
     a.restart();

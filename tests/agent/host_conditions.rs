@@ -9,6 +9,7 @@ use std::{
 
 use crate::support::{
     cluster::{addrs, all_list_members, loopback, start},
+    limits,
     process::{AgentProcess, TestDir, agent_command},
     wait::poll_until,
 };
@@ -35,7 +36,7 @@ fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
     (0..20).for_each(|_| assert_eq!(answers(), 200));
     rustix::process::kill_process(rustix::process::Pid::from_child(&agent), rustix::process::Signal::TERM)
         .unwrap();
-    let (status, _) = poll_until(5 * SECOND, || {
+    let (status, _) = poll_until(limits::timeout(5 * SECOND), || {
         agent.try_wait().unwrap().ok_or_else(|| "the agent is still running".to_owned())
     });
     assert_eq!(status.code(), Some(0));
@@ -80,7 +81,9 @@ fn duplicate_stop_signal_counts_as_one() {
         agent.signal(first);
         agent.signal(second);
         assert_eq!(agent.wait_for_exit(), 0, "{}", agent.log());
-        poll_until(2 * SECOND, || all_list_members([&peer_agent], &[("peer", "alive"), ("n", "left")]));
+        poll_until(limits::timeout(2 * SECOND), || {
+            all_list_members([&peer_agent], &[("peer", "alive"), ("n", "left")])
+        });
         agent.restart();
     }
 }
@@ -119,7 +122,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
         });
         assert_eq!((suspicions(agent), warnings(agent)), (lines, 1), "{}", agent.log());
         let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
-        poll_until(SECOND, || all_list_members([agent], &wanted));
+        poll_until(limits::timeout(SECOND), || all_list_members([agent], &wanted));
     }
     drop(mute);
 }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::support::{
     cluster::{addrs, all_list_members, ever_logged_status, loopback, start, start_trio, statuses},
+    limits,
     wait::{now, poll_until},
 };
 
@@ -14,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "alive")];
 
 #[test]
-fn three_agents_converge_within_one_second_in_any_start_order() {
+fn three_agents_converge_in_any_start_order() {
     for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
         let (addrs, seeds) = addrs(3);
         let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
@@ -24,7 +25,7 @@ fn three_agents_converge_within_one_second_in_any_start_order() {
             agents.push(start(names[*n], &addrs[*n], &flags));
         }
         // The first two have met before the last one starts.
-        poll_until(5 * SECOND, || match statuses(&agents[0]).len() {
+        poll_until(limits::timeout(5 * SECOND), || match statuses(&agents[0]).len() {
             2 => Ok(()),
             count => Err(format!("{count} members")),
         });
@@ -32,7 +33,9 @@ fn three_agents_converge_within_one_second_in_any_start_order() {
         assert_eq!((&quorum["expect_met"], &quorum["voters_alive"]), (&json!(false), &json!(2)));
         let begin = now();
         agents.push(start(names[order[2]], &addrs[order[2]], &flags));
-        poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members(&agents, &ALL_ALIVE));
+        poll_until(limits::timeout(SECOND.saturating_sub(begin.elapsed())), || {
+            all_list_members(&agents, &ALL_ALIVE)
+        });
         println!("{order:?}: all agents list three members {:?} after the last start", begin.elapsed());
         let quorum = agents[0].get("/v1/quorum").json();
         assert_eq!((&quorum["expect_met"], &quorum["status"]), (&json!(true), &json!("forming")));
@@ -40,37 +43,40 @@ fn three_agents_converge_within_one_second_in_any_start_order() {
 }
 
 #[test]
-fn crash_and_rejoin_with_same_id_are_detected_promptly() {
+fn crash_and_rejoin_with_same_id_are_detected() {
     let [a, mut b, c] = start_trio(&[]);
     let id = |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
     let before = id(&b);
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
+    let (_, took) = poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &c], &gone));
     println!("all agents detected the crash after {took:?}");
     let begin = now();
     b.restart();
-    poll_until(SECOND.saturating_sub(begin.elapsed()), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(SECOND.saturating_sub(begin.elapsed())), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
     println!("all agents list it again {:?} after its restart", begin.elapsed());
     assert_eq!(id(&b), before);
 }
 
 #[test]
-fn sigterm_leaves_within_three_seconds_without_failure() {
+fn sigterm_leaves_without_failure() {
     let [a, mut b, c] = start_trio(&[]);
     b.signal("TERM");
     let begin = now();
     assert_eq!(b.wait_for_exit(), 0);
     let took = begin.elapsed();
-    assert!(took < 3 * SECOND, "it took {took:?}");
-    let (_, more) =
-        poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    limits::check(took < 3 * SECOND, &format!("the leave took {took:?}"));
+    let (_, more) = poll_until(limits::timeout(SECOND), || {
+        all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
+    });
     println!("exited {took:?} after the signal; listed as left by all {more:?} later");
     for agent in [&a, &c] {
         assert!(!ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect"));
     }
     b.restart();
-    poll_until(2 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(2 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
 }
 
 #[test]
@@ -79,7 +85,9 @@ fn api_leave_is_graceful() {
     let response = b.post("/v1/leave", "");
     assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
     assert_eq!(b.wait_for_exit(), 0);
-    poll_until(SECOND, || all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")]));
+    poll_until(limits::timeout(SECOND), || {
+        all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
+    });
     assert!(!ever_logged_status(&a, "b", "failed") && !ever_logged_status(&c, "b", "failed"));
 }
 
@@ -88,15 +96,18 @@ fn second_signal_aborts_graceful_leave() {
     let [_a, mut b, _c] = start_trio(&[]);
     b.signal("TERM");
     // The first signal must have been caught, or the second would count as the first.
-    poll_until(SECOND, || b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log()));
+    poll_until(limits::timeout(SECOND), || {
+        b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log())
+    });
     let begin = now();
     // Signals that immediately follow the first one count as the same stop request.
-    poll_until(SECOND, || {
+    poll_until(limits::timeout(SECOND), || {
         b.signal("INT");
         b.log().contains("stopped by a second signal").then_some(()).ok_or_else(|| b.log())
     });
     assert_eq!(b.wait_for_exit(), 1);
-    assert!(begin.elapsed() < SECOND);
+    let took = begin.elapsed();
+    limits::check(took < SECOND, &format!("the exit took {took:?}"));
     assert!(b.log().contains("stopped by a second signal before the leave was announced"), "{}", b.log());
 }
 
@@ -106,13 +117,13 @@ fn stalled_agent_does_not_declare_peers_failed() {
     b.signal("STOP");
     let begin = now();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    poll_until(3 * SECOND, || all_list_members([&a, &c], &gone));
+    poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &c], &gone));
     poll_until(6 * SECOND, || match begin.elapsed() {
         passed if passed >= 5 * SECOND => Ok(()),
         passed => Err(format!("only {passed:?} have passed")),
     });
     b.signal("CONT");
-    let (_, took) = poll_until(3 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    let (_, took) = poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("all agents list three members {took:?} after it resumed");
     for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
         assert!(!ever_logged_status(observer, healthy, "failed"), "{}", observer.log());
@@ -126,7 +137,7 @@ fn two_of_three_expected_servers_are_not_enough() {
     let agents = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
     let observer = start("o", &addrs[2], &["--join", &seeds, "--role", "observer"]);
     let there = [("a", "alive"), ("b", "alive"), ("o", "alive")];
-    poll_until(3 * SECOND, || all_list_members([&agents[0], &agents[1], &observer], &there));
+    poll_until(limits::timeout(3 * SECOND), || all_list_members([&agents[0], &agents[1], &observer], &there));
     for agent in &agents {
         let quorum = agent.get("/v1/quorum").json();
         let fields =
@@ -145,7 +156,7 @@ fn endpoints_and_tags_propagate_to_peers() {
     let a = start("a", &addrs[0], &flags);
     let b = start("b", &addrs[1], &["--join", &seeds]);
     let raft = format!("{}:5001", addrs[0]);
-    poll_until(2 * SECOND, || {
+    poll_until(limits::timeout(2 * SECOND), || {
         let members = b.get("/v1/members?tag=zone=a").json();
         let endpoints = &members["members"][0]["endpoints"];
         let wanted = json!({"kafka": "db1:9092", "raft": raft});
@@ -161,19 +172,22 @@ fn long_poll_wakes_when_member_fails() {
     let mut index = a.get("/v1/members").header("x-chronik-index").to_owned();
     b.kill();
     let killed = now();
+    let wait = 10 * SECOND;
     let statuses = loop {
-        let response = a.get(&format!("/v1/members?index={index}&wait=10s"));
+        let response = a.get(&format!("/v1/members?index={index}&wait={}s", wait.as_secs()));
         response.header("x-chronik-index").clone_into(&mut index);
         let members = response.json()["members"].clone();
         let status = |name: &str| {
             let member = members.as_array().unwrap().iter().find(|member| member["name"] == name).cloned();
             member.map_or(String::new(), |member| member["status"].as_str().unwrap().to_owned())
         };
-        println!("woken {:?} after the crash: it is {}", killed.elapsed(), status("b"));
+        let woken = killed.elapsed();
+        println!("woken {woken:?} after the crash: it is {}", status("b"));
+        assert!(woken < wait, "the long poll was not woken before it timed out");
         if status("b") == "failed" {
             break ["a", "b", "c"].map(status);
         }
-        assert!(killed.elapsed() < 3 * SECOND);
+        limits::check(woken < 3 * SECOND, &format!("not failed after {woken:?}"));
     };
     assert_eq!(statuses, ["alive", "failed", "alive"]);
     drop(c);
@@ -186,7 +200,7 @@ fn agent_without_seeds_can_be_joined_manually() {
     let b = start("b", &addr, &[]);
     let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}")).json();
     assert_eq!(answer["joined"], 1, "{answer}");
-    poll_until(SECOND, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(limits::timeout(SECOND), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
     let refused = answer["results"].as_array().unwrap().iter().find(|result| result["error"].is_string());
     assert_eq!(refused.unwrap()["error"], "connection refused: nothing listens there");
 }

@@ -10,6 +10,7 @@ use crate::{
     cli::remedies::wait_reasons::has_new_id,
     support::{
         cluster::{addrs, all_list_members, loopback, start, start_trio, statuses},
+        limits,
         process::{AgentProcess, CliOutput, TestDir, agent_command},
         wait::poll_until,
     },
@@ -140,15 +141,20 @@ fn node_without_seeds_rejoins_via_peer_cache() {
     let a = start("a", &addrs[0], &["--join", &seeds]);
     let mut b = start("b", &addrs[1], &[]);
     let both = [("a", "alive"), ("b", "alive")];
-    poll_until(Duration::from_secs(5), || all_list_members([&a, &b], &both));
+    poll_until(limits::timeout(Duration::from_secs(5)), || all_list_members([&a, &b], &both));
     let peers = b.dir.0.join("state/peers.json");
     poll_until(Duration::from_secs(15), || {
         peers.exists().then_some(()).ok_or_else(|| "no peers.json".to_owned())
     });
     b.signal("TERM");
     assert_eq!(b.wait_for_exit(), 0);
+    // The agent that takes over the cached address has no seeds, so only the cache can connect the two.
+    drop(a);
+    let c = start("c", &addrs[0], &[]);
     b.restart();
-    poll_until(Duration::from_secs(1), || all_list_members([&a, &b], &both));
+    poll_until(limits::timeout(Duration::from_secs(1)), || {
+        all_list_members([&b, &c], &[("b", "alive"), ("c", "alive")])
+    });
 }
 
 #[test]
@@ -246,9 +252,9 @@ fn sighup_polls_providers_again() {
     let settled = || {
         let (answered, next) = (asked("answered"), asked("next"));
         let wait = time(&next).duration_since(time(&answered));
-        if wait.as_secs() >= 10 { Ok(answered) } else { Err(format!("the next poll is in {wait:?}")) }
+        if wait.as_secs() >= 10 { Ok((answered, next)) } else { Err(format!("the next poll is in {wait:?}")) }
     };
-    let (before, _) = poll_until(Duration::from_secs(30), settled);
+    let ((before, scheduled), _) = poll_until(Duration::from_secs(30), settled);
     a.signal("HUP");
     let again = || {
         if asked("answered") == before {
@@ -257,5 +263,6 @@ fn sighup_polls_providers_again() {
             Ok(())
         }
     };
-    poll_until(Duration::from_secs(3), again);
+    poll_until(limits::timeout(Duration::from_secs(3)), again);
+    assert!(time(&asked("answered")) < time(&scheduled), "the provider was not polled ahead of schedule");
 }

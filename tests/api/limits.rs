@@ -10,6 +10,7 @@ use std::{
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::support::{
+    limits,
     memory::resident_kb,
     process::AgentProcess,
     wait::{now, poll_until},
@@ -38,6 +39,11 @@ pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
         .collect();
     took.sort();
     took[requests * 99 / 100 - 1]
+}
+
+#[track_caller]
+fn check_memory_growth(before_kb: u64, during_kb: u64) {
+    limits::check(during_kb < before_kb + MAX_GROWTH_KB, &format!("RSS {before_kb} -> {during_kb} kB"));
 }
 
 fn connect(agent: &AgentProcess) -> TcpStream {
@@ -104,7 +110,8 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
     eprintln!(
         "1,000 long polls: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}, 512 woken and read in {woken:?}"
     );
-    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
+    check_memory_growth(before, during);
+    limits::check(busy < MAX_LATENCY, &format!("p99 {busy:?}"));
 }
 
 #[test]
@@ -126,7 +133,8 @@ fn slow_clients_time_out_without_delaying_others() {
     let busy = p99(&agent, 200);
     let during = resident_kb(agent.pid());
     eprintln!("960 slow clients: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}");
-    assert!(during < before + MAX_GROWTH_KB && busy < MAX_LATENCY);
+    check_memory_growth(before, during);
+    limits::check(busy < MAX_LATENCY, &format!("p99 {busy:?}"));
     for body in &mut bodies {
         let answer = read_rest(body);
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
@@ -174,6 +182,6 @@ fn connections_over_limit_wait_and_are_eventually_served() {
         "1,100 idle connections: RSS {before} -> {during} kB, the next was served after {:?}",
         begin.elapsed()
     );
-    assert!(during < before + MAX_GROWTH_KB);
+    check_memory_growth(before, during);
     drop(idle);
 }

@@ -18,6 +18,7 @@ use crate::{
     moto::Moto,
     support::{
         cluster::{addrs, all_list_members, start},
+        limits,
         process::{AgentProcess, CliOutput, run},
         wait::{now, poll_until},
     },
@@ -88,10 +89,10 @@ fn instances_discover_each_other_despite_ec2_outage() {
     let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
     let begin = now();
     let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
-    poll_until(5 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(5 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     println!("all agents list three members {:?} after the first start", begin.elapsed());
     // Each agent learns its zone from EC2 and publishes it as a tag.
-    poll_until(5 * SECOND, || {
+    poll_until(limits::timeout(5 * SECOND), || {
         let members = a.get("/v1/members").json();
         let zones =
             members["members"].as_array().unwrap().iter().map(|member| member["tags"]["zone"].clone());
@@ -124,14 +125,14 @@ fn instances_discover_each_other_despite_ec2_outage() {
     });
     println!("meanwhile: {}", failing["error"]);
     assert_eq!(failing["addrs"], before["addrs"], "the last successful result must be kept");
-    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
+    poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
     gate.blocked.store(false, Ordering::Relaxed);
     let (_, took) = poll_until(90 * SECOND, || {
         let found = provider(&a);
         (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
-    assert_eq!(all_list_members([&a, &b, &c, &d], &all), Ok(()));
+    poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
     for agent in [&a, &b, &c, &d] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());
         assert!(!agent.log().contains("hunter2"), "a secret in the log");

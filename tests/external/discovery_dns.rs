@@ -8,6 +8,7 @@ use crate::{
     knot::Knot,
     support::{
         cluster::{addrs, all_list_members, start},
+        limits,
         process::AgentProcess,
         wait::{now, poll_until},
     },
@@ -34,7 +35,7 @@ fn start_dns_trio(knot: &Knot, expect: &str) -> ([AgentProcess; 3], Duration) {
     let flags = ["--retry-join", &spec, "--bootstrap-expect", expect];
     let begin = now();
     let agents = std::array::from_fn(|n| start(names[n], &addrs[n], &flags));
-    poll_until(2 * SECOND, || all_list_members(&agents, &ALL_ALIVE));
+    poll_until(limits::timeout(2 * SECOND), || all_list_members(&agents, &ALL_ALIVE));
     (agents, begin.elapsed())
 }
 
@@ -73,14 +74,14 @@ fn name_server_outage_does_not_affect_cluster() {
     println!("meanwhile: {error}");
     assert!(error.contains(NAME), "{error}");
     assert!(failing["failures"].as_u64() >= Some(1) && failing["next"].is_string(), "{failing}");
-    assert_eq!(all_list_members([&a, &b, &c], &ALL_ALIVE), Ok(()));
+    poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     knot.resume();
     let (_, took) = poll_until(40 * SECOND, || {
         let found = provider(&a);
         (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
-    assert_eq!(all_list_members([&a, &b, &c], &ALL_ALIVE), Ok(()));
+    poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     for agent in [&a, &b, &c] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     api::bootstrap::{PEEK_DECISION_PATH, wait_until},
     support::{
-        cluster,
+        cluster, limits,
         process::{TestDir, run},
         wait::poll_until,
     },
@@ -113,7 +113,7 @@ fn fourth_server_is_promoted_automatically() {
     let writer = start_writer(&pairs.iter().collect::<Vec<_>>());
     let mut fourth = site.start_extra_host("d");
     fourth.exec_with(&[]);
-    let took = wait_for_voters(&pairs[0], &["a", "b", "c", "d"], Duration::from_secs(15));
+    let took = wait_for_voters(&pairs[0], &["a", "b", "c", "d"], limits::timeout(Duration::from_secs(15)));
     println!("the fourth server was promoted after {took:?}");
     wait_until(&fourth.agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "resume"
@@ -270,7 +270,7 @@ fn one_command_readmits_founder_after_disk_loss() {
         println!("the command took {took:?}: {did}");
         let plan = "first remove c, then start the server of c, then promote c to voter";
         assert!(did.starts_with(plan), "{did}");
-        assert!(took < Duration::from_secs(20), "{took:?}");
+        limits::check(took < Duration::from_secs(20), &format!("the command took {took:?}"));
         assert_eq!(voters(&pairs[0]), Ok(["a", "b", "c"].map(str::to_owned).to_vec()));
         check_writes(writer, &pairs[2]);
         wait_until(&pairs[2].agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "resume");

@@ -1,13 +1,12 @@
 //! Interrupted bootstraps of real RabbitMQ servers. The conformance suite covers everything after the bootstrap.
 
-use std::net::TcpListener;
-
 use super::{
     documented_cluster::{DocumentedCluster, DocumentedHost, TIMEOUT},
     require_commands,
 };
 use crate::{
     api::bootstrap::{PEEK_DECISION_PATH, wait_until},
+    daemon::free_port,
     support::{process::run, wait::poll_until},
 };
 
@@ -28,7 +27,7 @@ fn site(more: &[&str]) -> DocumentedCluster {
 /// Starts the server on this host for the first time. A host normally has one epmd, in which only one node may be
 /// called `rabbit`. Here each server has its own epmd, and its peers reach it on the documented port.
 fn start(host: &mut DocumentedHost) {
-    let names = TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port();
+    let names = free_port();
     let addr = host.addr.replace('.', ",");
     let erlang = format!(
         "+S 1:1 +SDcpu 1:1 -start_epmd false -erl_epmd_port 25672 -kernel inet_dist_use_interface {{{addr}}}"

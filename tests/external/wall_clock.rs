@@ -7,6 +7,7 @@ use jiff::Timestamp;
 
 use crate::support::{
     cluster::{addrs, all_list_members, ever_logged_status, start},
+    limits,
     process::{AgentProcess, TestDir},
     wait::{now, poll_until},
 };
@@ -107,7 +108,7 @@ fn wall_clock_jumps_have_no_effect() {
         // A new line in the log shows that the agent has seen the jump.
         b.signal("TERM");
         assert_eq!(b.wait_for_exit(), 0);
-        poll_until(Duration::from_secs(5), || {
+        poll_until(limits::timeout(Duration::from_secs(5)), || {
             all_list_members([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
         });
         assert!(

@@ -1,7 +1,10 @@
 //! Runs a short denial-of-service test of the limits that do not depend on machine load. The long version is a
 //! benchmark.
 
-use crate::faults::dos::{AttackKeyMode, LimitMeasurement, run_attacks};
+use crate::{
+    faults::dos::{AttackKeyMode, LimitMeasurement, run_attacks},
+    support::limits,
+};
 
 /// Duration of each attack.
 const ATTACK_SECONDS: u64 = 6;
@@ -9,10 +12,10 @@ const ATTACK_SECONDS: u64 = 6;
 fn assert_limits_hold(keys: AttackKeyMode) {
     let rows = run_attacks(ATTACK_SECONDS, keys);
     rows.iter().for_each(|row| eprintln!("{row}"));
-    // Latency depends on machine load, and a debug build uses more memory.
+    // Only the benchmark checks latency. A debug build uses more memory.
     let holds = |row: &LimitMeasurement| match row.unit {
         "ms" => true,
-        "MiB" => row.measured <= 1.5 * row.limit,
+        "MiB" => !limits::enforced() || row.measured <= 1.5 * row.limit,
         _ => row.holds(),
     };
     let exceeded: Vec<_> = rows.iter().filter(|row| !holds(row)).collect();

@@ -5,6 +5,7 @@ use std::{fs, net::TcpStream, time::Duration};
 
 use crate::support::{
     cluster::{addrs, all_list_members, ever_logged_status, start},
+    limits,
     process::{AgentProcess, TestDir},
     wait::{now, poll_until},
 };
@@ -48,7 +49,7 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     let (before, begin) = (cpu_ticks(&c), now());
     while begin.elapsed() < OBSERVATION_TIME {
         // Gossip needs no new descriptor: datagrams share one.
-        poll_until(Duration::from_secs(2), || all_list_members([&a, &b], &ALL_ALIVE));
+        poll_until(limits::timeout(Duration::from_secs(2)), || all_list_members([&a, &b], &ALL_ALIVE));
     }
     let share = (cpu_ticks(&c) - before) as f64 / begin.elapsed().as_secs_f64();
     let lines = c.log().matches("cannot accept").count();
@@ -57,14 +58,14 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
         count_open_fds(&c),
         clients.len()
     );
-    assert!(share < 30.0, "a busy loop: {share:.1} %");
+    limits::check(share < 30.0, &format!("a busy loop: {share:.1} %"));
     assert!(lines <= 2, "{}", c.log());
     drop(clients);
     poll_until(Duration::from_secs(15), || {
         let answers = TcpStream::connect(c.http).is_ok() && c.get("/livez").status() == 200;
         if answers { Ok(()) } else { Err("no answer".to_owned()) }
     });
-    poll_until(Duration::from_secs(5), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(5)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     // Bootstrap votes could not be saved without a free descriptor; now they can.
     poll_until(Duration::from_secs(60), || {
         let response = c.get("/v1/bootstrap").json();

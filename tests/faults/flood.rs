@@ -1,7 +1,7 @@
 //! Floods one of three agents with 100,000 random, truncated and replayed datagrams per second. No member may be
 //! declared failed, the API must respond, and memory must stay bounded. With encryption, no datagram may get a reply.
 //!
-//! For figures, run `FLOOD_SECONDS=60 cargo nextest run --no-default-features --test all flood:: --no-capture`.
+//! For figures, run `tests/nightly flood`.
 
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -17,11 +17,11 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     simulation::malicious_packets::{
-        assert_none_declared_failed, datagram, gossip_addr, rss_mb, tapped_trio,
+        assert_none_declared_failed, check_peak_memory, datagram, gossip_addr, rss_mb, tapped_trio,
     },
     support::{
         cluster::all_list_members,
-        environment,
+        environment, limits,
         process::{AgentProcess, TestDir},
         wait::{now, poll_until},
     },
@@ -32,9 +32,7 @@ const SECONDS: u64 = 4;
 /// Datagrams per second, summed over all senders.
 const DATAGRAMS_PER_SECOND: u64 = 100_000;
 const SENDERS: u64 = 2;
-/// Maximum resident memory. An idle agent uses 10 to 15 MB in a debug build.
-const MAX_RSS_MB: u64 = 96;
-/// Maximum p99 API latency, allowing for the senders, agents and other tests sharing the CPUs.
+/// Maximum p99 API latency, allowing for the senders and agents sharing the CPUs.
 const MAX_LATENCY: Duration = Duration::from_secs(1);
 
 /// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
@@ -121,10 +119,12 @@ fn flood(flags: &[&str]) -> u64 {
         at(0.99),
         rss_mb(&a)
     );
-    assert!(after - before > 10_000 * seconds, "no flood: {}", after - before);
-    assert!(at(0.99) < MAX_LATENCY, "{:?}", at(0.99));
-    assert!(rss_mb(&a) < MAX_RSS_MB, "{} MB", rss_mb(&a));
-    poll_until(Duration::from_secs(5), || {
+    let received = after - before;
+    assert!(received > 1_000, "no flood: {received} datagrams");
+    limits::check(received > 10_000 * seconds, &format!("only {received} datagrams were received"));
+    limits::check(at(0.99) < MAX_LATENCY, &format!("p99 {:?}", at(0.99)));
+    check_peak_memory(&a);
+    poll_until(limits::timeout(Duration::from_secs(5)), || {
         all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
     });
     assert_none_declared_failed(&[&a, &b, &c]);

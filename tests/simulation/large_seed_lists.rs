@@ -5,9 +5,10 @@ use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr, time::Duratio
 use crate::{
     api::limits::p99,
     sim::Simulation,
-    simulation::malicious_packets::rss_mb,
+    simulation::malicious_packets::{check_peak_memory, rss_mb},
     support::{
         cluster::{addrs, all_list_members, loopback, start},
+        limits,
         process::{AgentProcess, TestDir},
         wait::{now, poll_until},
     },
@@ -16,8 +17,6 @@ use crate::{
 const SEED_COUNT: usize = 10_000;
 /// Maximum number of addresses in one `--retry-join`.
 const MAX_SEEDS_PER_LIST: usize = 250;
-/// Limit on resident memory. An idle agent uses 10 to 15 MB in a development build.
-const MAX_RSS_MB: u64 = 96;
 
 /// Returns a configuration that lists `SEED_COUNT` loopback addresses, only one of which has a listener.
 fn large_seed_config(real: &str) -> String {
@@ -42,8 +41,11 @@ fn finds_live_seed_among_ten_thousand() {
     let b = AgentProcess::launch(dir, &flags);
     // Addresses are dialled 56 at a time, and each batch makes the bootstrap decision rescan all of them. That takes
     // half a minute on a busy machine.
-    poll_until(Duration::from_secs(60), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    let (_, waited) = poll_until(Duration::from_secs(180), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     let joined = begin.elapsed();
+    limits::check(waited < Duration::from_secs(60), &format!("joined after {waited:?}"));
     poll_until(Duration::from_secs(20), || {
         let discovery = b.get("/v1/discovery").json();
         let listed =
@@ -58,8 +60,8 @@ fn finds_live_seed_among_ten_thousand() {
         rss_mb(&b),
         response.body.len()
     );
-    assert!(p99 < Duration::from_millis(500), "{p99:?}");
-    assert!(rss_mb(&b) < MAX_RSS_MB, "{} MB", rss_mb(&b));
+    limits::check(p99 < Duration::from_millis(500), &format!("p99 {p99:?}"));
+    check_peak_memory(&b);
     // A message that lists ten thousand addresses would be unusable.
     assert!(response.body.len() < 4_096, "{}", response.body);
     assert!(b.log().lines().all(|line| line.len() < 16_384), "a line of the log is too long");

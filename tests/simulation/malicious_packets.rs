@@ -12,7 +12,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::support::{
     cluster::{addrs, all_list_members, ever_logged_status, loopback, start, start_trio},
-    memory,
+    limits, memory,
     process::AgentProcess,
     wait::{now, poll_until},
 };
@@ -21,9 +21,18 @@ const ALL_ALIVE: [(&str, &str); 3] = [("a", "alive"), ("b", "alive"), ("c", "ali
 const DATAGRAMS: u32 = 100_000;
 /// Limit on resident memory. An idle agent uses 10 to 15 MB in a development build.
 const MAX_RSS_MB: u64 = 96;
+/// Time after which the agent closes any TCP connection from a peer.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn rss_mb(agent: &AgentProcess) -> u64 {
     memory::peak_kb(agent.pid()) / 1024
+}
+
+/// Checks the agent's peak resident memory against its limit.
+#[track_caller]
+pub(crate) fn check_peak_memory(agent: &AgentProcess) {
+    let peak = rss_mb(agent);
+    limits::check(peak < MAX_RSS_MB, &format!("{peak} MB of resident memory"));
 }
 
 fn refused(agent: &AgentProcess) -> u64 {
@@ -42,7 +51,9 @@ pub(crate) fn assert_none_declared_failed(agents: &[&AgentProcess]) {
             assert!(!ever_logged_status(agent, name, "failed"), "{}", agent.log());
         }
     }
-    poll_until(Duration::from_secs(5), || all_list_members(agents.iter().copied(), &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(5)), || {
+        all_list_members(agents.iter().copied(), &ALL_ALIVE)
+    });
 }
 
 /// Forwards TCP connections in both directions indefinitely, so that a TCP probe of the tap's address reaches the agent
@@ -142,16 +153,16 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
         }
     }
     println!("{DATAGRAMS} datagrams sent in {:?}", begin.elapsed());
-    poll_until(Duration::from_secs(5), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(5)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
     // The counters are published once a second.
-    let refused = poll_until(Duration::from_secs(5), || {
+    let refused = poll_until(limits::timeout(Duration::from_secs(5)), || {
         let refused = refused(&a) - before;
         (refused > u64::from(DATAGRAMS) / 6).then_some(refused).ok_or_else(|| format!("{refused} refused"))
     });
     println!("refused by the first: {refused:?} of {}", DATAGRAMS / 3);
     for agent in [&a, &b, &c] {
         println!("peak of resident memory: {} MB", rss_mb(agent));
-        assert!(rss_mb(agent) < MAX_RSS_MB);
+        check_peak_memory(agent);
     }
     assert_none_declared_failed(&[&a, &b, &c]);
 }
@@ -176,17 +187,18 @@ fn api_responds_during_datagram_flood() {
     let floods: Vec<_> = (0..2).map(flood).collect();
     let taken_in = || a.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap();
     let pouring = || Some(taken_in()).filter(|count| *count > 10_000).ok_or_else(|| "no flood".to_owned());
-    let (before, _) = poll_until(Duration::from_secs(10), pouring);
+    let (before, _) = poll_until(limits::timeout(Duration::from_secs(10)), pouring);
     for _ in 0..5 {
         let begin = now();
         let response = a.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
         assert_eq!(response.status(), 200);
-        println!("a join was answered in {:?}", begin.elapsed());
-        assert!(begin.elapsed() < Duration::from_secs(2));
+        let took = begin.elapsed();
+        println!("a join was answered in {took:?}");
+        limits::check(took < Duration::from_secs(2), &format!("a join took {took:?}"));
     }
     // The counters are published once a second.
     let more = || Some(taken_in()).filter(|count| *count > before).ok_or_else(|| "no flood".to_owned());
-    let (after, _) = poll_until(Duration::from_secs(5), more);
+    let (after, _) = poll_until(limits::timeout(Duration::from_secs(5)), more);
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     floods.into_iter().for_each(|flood| flood.join().unwrap());
     println!("{} datagrams meanwhile", after - before);
@@ -240,14 +252,15 @@ fn untrusted_connections_are_closed_cheaply() {
         let mut stream = TcpStream::connect(to).unwrap();
         stream.write_all(payload).unwrap();
         let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| format!("open after {payload:?}"));
-        poll_until(Duration::from_secs(2), end);
+        let (_, took) = poll_until(EXCHANGE_TIMEOUT / 2, end);
+        limits::check(took < Duration::from_secs(2), &format!("closed after {took:?}"));
     }
     // The counters are published once a second.
     let counted = || match refused(&a) - before {
         count if count == payloads.len() as u64 => Ok(()),
         count => Err(format!("{count} of {} refused", payloads.len())),
     };
-    poll_until(Duration::from_secs(3), counted);
+    poll_until(limits::timeout(Duration::from_secs(3)), counted);
     // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one
     // host would use up all connection slots.
     let slow = |host, count: usize| -> Vec<_> {
@@ -268,15 +281,17 @@ fn untrusted_connections_are_closed_cheaply() {
         276 => Ok(()),
         count => Err(format!("{count} of 300 streams of one host are closed")),
     });
+    let opened = now();
     let slow: Vec<_> = greedy.into_iter().chain(slow(other, 64)).collect();
     // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    poll_until(Duration::from_secs(3), || all_list_members([&a, &c], &gone));
+    poll_until(limits::timeout(Duration::from_secs(3)), || all_list_members([&a, &c], &gone));
     b.restart();
-    poll_until(Duration::from_secs(3), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(3)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    assert!(opened.elapsed() < EXCHANGE_TIMEOUT, "the member rejoined only after the slow streams timed out");
     println!("peak of resident memory after {} slow streams: {} MB", slow.len(), rss_mb(&a));
-    assert!(rss_mb(&a) < MAX_RSS_MB);
+    check_peak_memory(&a);
     for mut stream in slow {
         let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| "a slow stream is open".to_owned());
         poll_until(Duration::from_secs(15), end);
@@ -301,6 +316,6 @@ fn maximum_size_frames_do_not_exhaust_memory() {
         .collect();
     let streams: Vec<_> = senders.into_iter().map(|sender| sender.join().unwrap()).collect();
     println!("peak of resident memory with {} long frames: {} MB", streams.len(), rss_mb(&a));
-    assert!(rss_mb(&a) < MAX_RSS_MB, "{} MB", rss_mb(&a));
+    check_peak_memory(&a);
     assert_none_declared_failed(&[&a, &b, &c]);
 }

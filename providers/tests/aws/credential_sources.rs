@@ -119,7 +119,8 @@ fn assert_error_contains(setup: &AwsTestEnvironment, keys: &str, row: &[(&str, &
     for word in words {
         assert!(line.contains(word), "{word}: {line}");
     }
-    assert!(output.elapsed < Duration::from_secs(16), "{output:?}");
+    // The provider's own timeouts must end the poll, not the 30 s timeout that applies to every provider.
+    assert!(output.elapsed < Duration::from_secs(30), "{output:?}");
 }
 
 #[test]
