@@ -1,6 +1,7 @@
 """Measures gossip agents side by side on one Linux machine; one line of JSON for each set of figures, on standard output.
 
-Needs Python 3.11, root, iproute2 (`ip`), nftables (`nft`), and the agents to measure.
+Needs Python 3.11, root, iproute2 (`ip`), nftables (`nft`), etcd, and the agents to measure. The wan_* scenarios also
+need `vde_switch` and `wirefilter`.
 
 Every agent is a real process in a network namespace of its own. The namespaces have no names: they vanish with this
 process, even after SIGKILL. A veth joins each to a bridge in one more namespace, which leads nowhere. Neighbour tables
@@ -8,8 +9,8 @@ are static, and IPv6 and offloading are off, so that the counters of the veth ho
 else. Loss and partitions are nft rules on the bridge; the agents' APIs are asked on the 127.0.0.1 of their namespaces.
 
     python3 benches/peers --agent serf
-    python3 benches/peers --agent chronik --bin target/release/chronik-agent
-    python3 benches/peers --agent chronik --bin target/release/chronik-agent --scenarios join,crash --sizes 3,10
+    python3 benches/peers --agent production --bin target/release/chronik-agent
+    python3 benches/peers --agent bare --bin target/release/chronik-agent --scenarios join --sizes 3,10
 """
 import argparse
 import os
@@ -19,9 +20,14 @@ import sys
 from agents import ChronikAdapter, EquippedAdapter
 from scenarios import Bench, log
 from serf import SerfAdapter
+from wan import WanBench
 
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
-ALL = ["start", "join", "crash", "crash_host", "leave", "steady", "api", "partition", "pause", "loss", "busy"]
+ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
+       "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
+       "wan_soak"]
+UNSUPPORTED = {"production": [], "serf": ["crash_server"],
+               "bare": ["crash_server", *(x for x in ALL if x.startswith("wan_"))]}
 
 
 def ints(text):
@@ -33,33 +39,47 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
-    p.add_argument("--scenarios", default=ALL, type=lambda s: s.split(","), help=",".join(ALL))
-    p.add_argument("--sizes", type=ints, default=[3, 10, 60], help="members, for join")
-    p.add_argument("--crash-sizes", type=ints, default=[10, 60], help="members, for crash and crash_host")
-    p.add_argument("--steady-sizes", type=ints, default=[10, 60], help="members, for steady")
+    p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
+    p.add_argument("--sizes", type=ints, default=[60], help="members, for join")
+    p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash, crash_host and crash_server")
+    p.add_argument("--steady-sizes", type=ints, default=[60], help="members, for steady")
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
-    p.add_argument("--reps", type=int, default=16, help="repetitions of crash, crash_host and leave")
+    p.add_argument("--busy-size", type=int, default=60, help="members, for busy")
+    p.add_argument("--reps", type=int, default=16, help="repetitions of every kind of crash, and of leave")
+    p.add_argument("--reps-api", type=int, default=3)
     p.add_argument("--reps-join", type=int, default=16)
     p.add_argument("--reps-pause", type=int, default=3)
     p.add_argument("--reps-start", type=int, default=15)
     p.add_argument("--settle", type=float, default=40, help="seconds before steady")
     p.add_argument("--settle-short", type=float, default=12, help="seconds before the other scenarios")
     p.add_argument("--steady-s", type=float, default=60, help="seconds of steady and of busy")
-    p.add_argument("--api-s", type=float, default=5, help="seconds of api, each way")
+    p.add_argument("--api-s", type=float, default=2, help="seconds of api, each way")
     p.add_argument("--loss-s", type=float, default=180, help="seconds of loss, each rate")
-    p.add_argument("--partitions", default="3:30,3:90,10:30,10:90", help="members:seconds",
+    p.add_argument("--partitions", default="10:30,10:90", help="members:seconds",
                    type=lambda s: [tuple(map(int, x.split(":"))) for x in s.split(",")])
     p.add_argument("--phase", type=float, default=30, help="seconds of random wait before a partition, at most")
     p.add_argument("--pauses", type=lambda s: [float(x) for x in s.split(",")], default=[0.5, 1, 5, 20],
                    help="seconds")
     p.add_argument("--losses", type=ints, default=[10, 25, 40, 50], help="per cent")
     p.add_argument("--pause-tail", type=float, default=30, help="seconds of watching after a pause")
+    p.add_argument("--cap-join-s", type=float, default=10, help="a longer join or leave is recorded as null")
+    p.add_argument("--cap-crash-s", type=float, default=30, help="likewise for a crash")
+    p.add_argument("--cap-heal-s", type=float, default=60, help="likewise for the recovery from a partition or loss")
+    p.add_argument("--per-site", type=int, default=3, help="members in each of the three sites, for wan_*")
+    p.add_argument("--reps-wan", type=int, default=8, help="repetitions of wan_bootstrap")
+    p.add_argument("--reps-cut", type=int, default=5, help="repetitions of wan_partition")
+    p.add_argument("--cut-s", type=float, default=20, help="seconds for which wan_partition cuts off a site")
+    p.add_argument("--soak-s", type=float, default=180, help="seconds of wan_soak")
+    p.add_argument("--no-datacenter", action="store_true", help="do not pass --datacenter in wan_*")
     p.add_argument("--max-load", type=float, default=3.0, help="wait, for 90 s at most, until the load is below")
     p.add_argument("--max-minutes", type=float, default=120, help="the whole run ends then")
     p.add_argument("--keep", action="store_true", help="keep the agents' logs in the folder for temporary files")
-    p.add_argument("--serf-profile", default="lan")
+    p.add_argument("--serf-profile", default="lan", help="wan_* always uses wan between sites")
     opt = p.parse_args()
+    opt.scenarios = opt.scenarios or [x for x in ALL if x not in UNSUPPORTED[opt.agent]]
     for x in opt.scenarios:
+        if x in UNSUPPORTED[opt.agent]:
+            p.error(f"--scenarios: {x} does not apply to --agent {opt.agent}")
         if x not in ALL:
             p.error(f"--scenarios: there is no scenario {x!r}; these there are: {', '.join(ALL)}")
     if os.geteuid():
@@ -80,7 +100,7 @@ def main():
     for x in opt.scenarios:
         log(f"{opt.agent}: {x} (load {os.getloadavg()[0]:.2f})")
         try:
-            getattr(bench, x)()
+            getattr(WanBench(bench) if x.startswith("wan_") else bench, x)()
         except Exception as e:
             failed.append(x)
             log(f"scenario {x} failed: {type(e).__name__}: {e}")

@@ -27,6 +27,9 @@ class Client:
     def alive_count(self):
         return sum(s in UP for s in self.members().values())
 
+    def sync(self, ip):
+        """Exchanges the full state with the agent at `ip`, if the agent needs such help to converge."""
+
     def close(self):
         with contextlib.suppress(OSError):
             self.s.close()
@@ -40,6 +43,7 @@ class Adapter:
     fail_re = None      # regex over the agent's log: group 1 = member just declared failed
     suspect_re = None   # likewise for suspicions (informative only)
     gone_means_left = False
+    quiet_poll_s = 0    # polling interval until the first member reports a crash, if longer than the usual one
 
     def __init__(self, opt):
         self.opt = opt
@@ -56,6 +60,9 @@ class Adapter:
 
     def server_argv(self, node, ip, data):
         """The command of the server beside this node's agent; None if it has none."""
+
+    def wait_servers(self, cluster):
+        """Waits until every agent lists every server as up."""
 
     def scrape(self, cluster):
         """Reads what monitoring would, once."""
@@ -86,6 +93,16 @@ class ChronikClient(Client):
     def members(self):
         return {m["name"]: m["status"] for m in json.loads(self.get("/v1/members"))["members"]}
 
+    def servers(self):
+        """{name: 'up'|'silent'|None}"""
+        return {m["name"]: m.get("server") for m in json.loads(self.get("/v1/members"))["members"]}
+
+    def server(self, name):
+        return self.servers().get(name)
+
+    def decision(self):
+        return json.loads(self.get("/v1/bootstrap"))["decision"]
+
     def get(self, path):
         self.s.sendall(self.REQUEST.replace(b"/v1/members", path.encode()))
         first = self.f.readline()
@@ -104,7 +121,7 @@ class ChronikClient(Client):
 class ChronikAdapter(Adapter):
     """Ours: the members by `GET /v1/members`, a goodbye by SIGTERM, what it called failed from its log too."""
 
-    name = "chronik"
+    name = "bare"
     fail_re = re.compile(r" name=(\S+) .* status=failed")
     suspect_re = re.compile(r" name=(\S+) .* status=suspect")
     gone_means_left = True
@@ -139,13 +156,13 @@ class ChronikAdapter(Adapter):
 class EquippedAdapter(ChronikAdapter):
     """Ours as in production: encrypted, scraped, and the first three drive a real etcd each. The others are observers."""
 
-    name = "equipped"
+    name = "production"
     SERVERS = ("n0", "n1", "n2")
 
     def __init__(self, opt):
         super().__init__(opt)
         if not shutil.which("etcd"):
-            sys.exit("--agent equipped: etcd is not in the PATH: install it")
+            sys.exit("--agent production: etcd is not in the PATH: install it")
         self.key = subprocess.run([self.bin, "keygen"], capture_output=True, check=True, timeout=5).stdout
 
     def argv(self, node, ip, seeds, data):
@@ -158,6 +175,11 @@ class EquippedAdapter(ChronikAdapter):
         if node in self.SERVERS:
             return [self.bin, "exec", "--http", f"127.0.0.1:{self.api_port}", "--", "etcd", "--data-dir", f"{data}.etcd",
                     "--listen-peer-urls", f"http://{ip}:2380"]
+
+    def wait_servers(self, cluster):
+        for name in self.SERVERS:
+            if len(cluster.wait_status(range(cluster.n), name, {"up"}, 60, 0.1, "server")) < cluster.n:
+                raise RuntimeError(f"the etcd of {name} is not up; log:\n" + cluster.tail(cluster.names.index(name)))
 
     def scrape(self, cluster):
         for i in range(cluster.n):

@@ -21,13 +21,13 @@ def _pdeath():
 
 
 class Cluster:
-    def __init__(self, ad, n):
+    def __init__(self, ad, n, net=None):
         self.ad, self.n = ad, n
         self.names = [f"n{i}" for i in range(n)]
         self.procs = [None] * n
         self.servers = {}
         self.clients = [None] * n
-        self.net = Net(n)
+        self.net = net or Net(n)
         self.dir = tempfile.mkdtemp(prefix=f"peers-{os.getpid()}-")
 
     def __enter__(self):
@@ -61,15 +61,20 @@ class Cluster:
         if seeds is None:
             seeds = [] if i == 0 else [self.net.ip(0)]
         argv = self.ad.argv(self.names[i], self.net.ip(i), seeds, data)
-        server = self.ad.server_argv(self.names[i], self.net.ip(i), data)
-        with open(self.logfile(i), "ab") as out, self.net.inside(self.net.ns[i]):
-            how = dict(stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd=data, preexec_fn=_pdeath)
-            if server and i not in self.servers:
-                self.servers[i] = subprocess.Popen(server, **how)
-            t = now()
-            self.procs[i] = subprocess.Popen(argv, **how)
+        if i not in self.servers:
+            self.start_server(i)
+        t, self.procs[i] = self._spawn(i, argv)
         self.drop(i)
         return t
+
+    def start_server(self, i):
+        if argv := self.ad.server_argv(self.names[i], self.net.ip(i), f"{self.dir}/n{i}"):
+            _, self.servers[i] = self._spawn(i, argv)
+
+    def _spawn(self, i, argv):
+        with open(self.logfile(i), "ab") as out, self.net.inside(self.net.ns[i]):
+            return now(), subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=out, stderr=out,
+                                           cwd=f"{self.dir}/n{i}", preexec_fn=_pdeath)
 
     def drop(self, i):
         if self.clients[i]:
@@ -121,6 +126,25 @@ class Cluster:
         done, _ = self.wait_alive(range(self.n), timeout, interval=0.01)
         return t_first, t_last, done
 
+    def form(self):
+        """Starts the cluster for a scenario that does not measure the start."""
+        self.up(timeout=0)
+        self.converge()
+
+    def converge(self):
+        """Waits, outside any measurement, until all members and servers are up everywhere.
+
+        A Serf agent that missed a broadcast would wait a minute for its next full exchange, so it is told to make one.
+        """
+        end = now() + 120
+        while len(done := self.wait_alive(range(self.n), 2, 0.05)[0]) < self.n:
+            late = [i for i in range(self.n) if i not in done]
+            if now() > end:
+                raise RuntimeError(f"{len(late)} members do not list all others; log:\n" + self.tail(late[0]))
+            for i in late:
+                self.ask(i, "sync", self.net.ip(0 if i else 1))
+        self.ad.wait_servers(self)
+
     def wait_alive(self, nodes, timeout, interval=0.02, want=None):
         """{node: moment it first listed all `want` (default n) members alive}; and last counts."""
         want = want or self.n
@@ -146,7 +170,7 @@ class Cluster:
             time.sleep(max(0.001, interval - (now() - t)))
         return done, last
 
-    def wait_status(self, nodes, name, wanted, timeout, interval=0.02):
+    def wait_status(self, nodes, name, wanted, timeout, interval=0.02, what="status", quiet=0):
         """{node: seconds-moment it first listed `name` with a status in wanted}"""
         done = {}
         self.first_status = {}
@@ -156,11 +180,11 @@ class Cluster:
             t = now()
             for i in nodes:
                 if i not in done:
-                    st = self.ask(i, "status", name)
+                    st = self.ask(i, what, name)
                     self.first_status.setdefault(st, now())
                     if st in wanted:
                         done[i] = now()
-            time.sleep(max(0.001, interval - (now() - t)))
+            time.sleep(max(0.001, (interval if done else max(interval, quiet)) - (now() - t)))
         return done
 
     def tail(self, i, n=1500):

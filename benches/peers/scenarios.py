@@ -45,7 +45,7 @@ class Bench:
             reps = []
             for _ in range(self.opt.reps_join):
                 with Cluster(self.ad, n) as cl:
-                    t1, tl, done = cl.up(timeout=120)
+                    t1, tl, done = cl.up(timeout=self.opt.cap_join_s)
                     full = len(done) == n
                     reps.append({
                         "all_s": rnd(max(done.values()) - tl) if full else None,
@@ -55,7 +55,7 @@ class Bench:
                         "nodes_over_5s": len([x for x in done.values() if x - tl > 5])})
                     if not full:
                         log("join incomplete", n, len(done), cl.tail(0, 400))
-            self.emit("join", n, z, all_s=mmm([r["all_s"] for r in reps]),
+            self.emit("join", n, z, cap_s=self.opt.cap_join_s, all_s=mmm([r["all_s"] for r in reps]),
                       from_first_s=mmm([r["from_first_s"] for r in reps]), reps=reps)
 
     def crash(self, host=False):
@@ -63,7 +63,7 @@ class Bench:
             z = self.noise()
             reps = []
             with Cluster(self.ad, n) as cl:
-                cl.up(timeout=120)
+                cl.form()
                 time.sleep(self.opt.settle_short)
                 for k in range(self.opt.reps):
                     v = 1 + (k * 3 + 1) % (n - 1)
@@ -78,7 +78,7 @@ class Bench:
                     iv = 0.02 if n <= 10 else 0.05
                     w = Watch(cl)
                     bad = {"failed", "missing"} if self.ad.gone_means_left else {"failed"}
-                    done = cl.wait_status(rest, cl.names[v], bad, 90, iv)
+                    done = cl.wait_status(rest, cl.names[v], bad, self.opt.cap_crash_s, iv, quiet=self.ad.quiet_poll_s)
                     reps.append({"first_s": rnd(min(done.values()) - t) if done else None,
                                  "all_s": rnd(max(done.values()) - t) if len(done) == n - 1 else None,
                                  "first_suspect_s": rnd(cl.first_status["suspect"] - t)
@@ -89,21 +89,43 @@ class Bench:
                     if host:
                         cl.net.rules()
                     cl.start(v)
-                    d, _ = cl.wait_alive(range(n), 90, 0.05)
-                    reps[-1]["rejoined_by"] = len(d)
+                    cl.converge()
                     time.sleep(2)
-            self.emit("crash_host" if host else "crash", n, z, first_s=mmm([r["first_s"] for r in reps]),
+            self.emit("crash_host" if host else "crash", n, z, cap_s=self.opt.cap_crash_s,
+                      first_s=mmm([r["first_s"] for r in reps]),
                       all_s=mmm([r["all_s"] for r in reps]), reps=reps)
 
     def crash_host(self):
         self.crash(host=True)
+
+    def crash_server(self):
+        for n in self.opt.crash_sizes:
+            z = self.noise()
+            reps = []
+            with Cluster(self.ad, n) as cl:
+                cl.form()
+                time.sleep(self.opt.settle_short)
+                for k in range(self.opt.reps):
+                    v = k % len(cl.servers)
+                    time.sleep(2 * random.random())   # a random phase of the driver's polls
+                    t = now()
+                    cl.servers[v].kill()
+                    done = cl.wait_status(range(n), cl.names[v], {"silent"}, self.opt.cap_crash_s, 0.05, "server")
+                    reps.append({"first_s": rnd(min(done.values()) - t) if done else None,
+                                 "all_s": rnd(max(done.values()) - t) if len(done) == n else None,
+                                 "seen_by": len(done)})
+                    cl.servers[v].wait(10)
+                    cl.start_server(v)
+                    self.ad.wait_servers(cl)
+            self.emit("crash_server", n, z, cap_s=self.opt.cap_crash_s, first_s=mmm([r["first_s"] for r in reps]),
+                      all_s=mmm([r["all_s"] for r in reps]), reps=reps)
 
     def leave(self):
         n = 10
         z = self.noise()
         reps = []
         with Cluster(self.ad, n) as cl:
-            cl.up(timeout=120)
+            cl.form()
             time.sleep(self.opt.settle_short)
             for k in range(self.opt.reps):
                 v = 1 + (k * 3 + 1) % (n - 1)
@@ -111,9 +133,9 @@ class Bench:
                 good = {"left", "missing"} if self.ad.gone_means_left else {"left"}
                 t = now()
                 self.ad.leave(cl, v)
-                done = cl.wait_status(rest, cl.names[v], good, 60)
+                done = cl.wait_status(rest, cl.names[v], good, self.opt.cap_join_s)
                 ex = None
-                end = now() + 15
+                end = t + self.opt.cap_join_s
                 while now() < end:
                     if cl.procs[v].poll() is not None:
                         ex = now() - t
@@ -124,10 +146,9 @@ class Bench:
                              "exit_s_at_most": rnd(ex)})
                 cl.kill(v)
                 cl.start(v)
-                d, _ = cl.wait_alive(range(n), 90, 0.05)
-                reps[-1]["rejoined_by"] = len(d)
+                cl.converge()
                 time.sleep(2)
-        self.emit("leave", n, z, first_s=mmm([r["first_s"] for r in reps]),
+        self.emit("leave", n, z, cap_s=self.opt.cap_join_s, first_s=mmm([r["first_s"] for r in reps]),
                   all_s=mmm([r["all_s"] for r in reps]), reps=reps)
 
     def partition(self):
@@ -135,7 +156,7 @@ class Bench:
             z = self.noise()
             a, b = ([0, 1], [2]) if n == 3 else (list(range(5)), list(range(5, 10)))
             with Cluster(self.ad, n) as cl:
-                cl.up(timeout=120)
+                cl.form()
                 # agents have slow timers (Serf: reconnect and push/pull every 30 s) that start
                 # with the process: cut and heal at a random phase of them, not at a fixed one
                 phase = random.random() * self.opt.phase
@@ -162,9 +183,10 @@ class Bench:
                     time.sleep(max(0.001, 0.05 - (now() - q)))
                 cl.net.rules()
                 th = now()
-                d, last = cl.wait_alive(range(n), 240, 0.05)
+                d, last = cl.wait_alive(range(n), self.opt.cap_heal_s, 0.05)
                 side = lambda s: rnd(max(done[i] for i in s)) if all(i in done for i in s) else None
                 self.emit("partition", n, z, split=f"{len(a)}|{len(b)}", seconds=secs, phase_s=rnd(phase, 1),
+                          cap_s=self.opt.cap_heal_s,
                           first_failed_s=rnd(first), side_a_all_failed_s=side(a),
                           side_b_all_failed_s=side(b),
                           pairs_failed_at_heal=f"{sum(pairs.values())}/{2 * len(a) * len(b)}",
@@ -179,7 +201,7 @@ class Bench:
             reps = []
             for k in range(self.opt.reps_pause):
                 with Cluster(self.ad, n) as cl:
-                    cl.up(timeout=120)
+                    cl.form()
                     time.sleep(self.opt.settle_short + random.random())
                     v = 5
                     healthy = [x for i, x in enumerate(cl.names) if i != v]
@@ -221,7 +243,7 @@ class Bench:
         for pct in self.opt.losses:
             z = self.noise()
             with Cluster(self.ad, n) as cl:
-                cl.up(timeout=120)
+                cl.form()
                 time.sleep(self.opt.settle_short)
                 w = Watch(cl)
                 w.once(range(n))
@@ -235,7 +257,7 @@ class Bench:
                 cl.net.rules()
                 lf, ls = cl.log_events(marks)
                 th = now()
-                d, _ = cl.wait_alive(range(n), 120, 0.05)
+                d, _ = cl.wait_alive(range(n), self.opt.cap_heal_s, 0.05)
                 self.emit("loss", n, z, loss_pct=pct, seconds=round(secs),
                           false_failed_polled=len(w.events),
                           false_failed_log=None if lf is None else len(lf),
@@ -246,10 +268,10 @@ class Bench:
                           all_alive_after_s=rnd(max(d.values()) - th) if len(d) == n else None)
 
     def busy(self):
-        n, loops = 60, 8
+        n, loops = self.opt.busy_size, 8
         z = self.noise()
         with Cluster(self.ad, n) as cl:
-            cl.up(timeout=120)
+            cl.form()
             time.sleep(self.opt.settle_short)
             marks = cl.log_marks()
             spin = ["timeout", str(self.opt.steady_s), "sh", "-c", "while :; do :; done"]
@@ -264,7 +286,7 @@ class Bench:
         for n in self.opt.steady_sizes:
             z = self.noise()
             with Cluster(self.ad, n) as cl:
-                cl.up(timeout=120)
+                cl.form()
                 time.sleep(self.opt.settle)
                 p0 = cl.net.proto_bytes()
                 c0, u0, t0 = cl.net.counters(), [cl.cpu(i) for i in range(n)], now()
@@ -315,13 +337,12 @@ class Bench:
     def api(self):
         n = self.opt.api_size
         z = self.noise()
-        res = {}
         with Cluster(self.ad, n) as cl:
-            cl.up(timeout=120)
+            cl.form()
             time.sleep(self.opt.settle_short)
-            for conns in (1, 8):
-                res[f"c{conns}"] = self._drive(cl, conns, self.opt.api_s)
-        self.emit("api", n, z, **res)
+            reps = [{f"c{conns}": self._drive(cl, conns, self.opt.api_s) for conns in (1, 8)}
+                    for _ in range(self.opt.reps_api)]
+        self.emit("api", n, z, reps=reps)
 
     def _drive(self, cl, conns, secs):
         sel = selectors.DefaultSelector()

@@ -1,4 +1,6 @@
 """Serf: how it is started, and its RPC protocol, msgpack over TCP."""
+import base64
+import os
 import re
 import shutil
 import socket
@@ -101,11 +103,19 @@ class SerfClient(Client):
         st = self.call("stats", None, True)["serf"]
         return int(st["members"]) - int(st["failed"]) - int(st["left"])
 
+    def sync(self, ip):
+        self.call("join", {"Existing": [f"{ip}:{Net.PORT}"], "Replay": False}, True)
+
 
 class SerfAdapter(Adapter):
     name = "serf"
     fail_re = re.compile(r"serf: EventMemberFailed: (\S+)")
     suspect_re = re.compile(r"memberlist: Suspect (\S+) has failed")
+    quiet_poll_s = 0.25
+
+    def __init__(self, opt):
+        super().__init__(opt)
+        self.key = base64.b64encode(os.urandom(32)).decode()
 
     def find(self):
         return shutil.which("serf") or sys.exit("serf is not in the PATH: install it, or say --bin FILE")
@@ -118,7 +128,7 @@ class SerfAdapter(Adapter):
 
     def argv(self, node, ip, seeds, data):
         a = [self.bin, "agent", f"-node={node}", f"-bind={ip}:{Net.PORT}", "-log-level=info",
-             f"-rpc-addr=127.0.0.1:{self.api_port}", f"-profile={self.opt.serf_profile}"]
+             f"-rpc-addr=127.0.0.1:{self.api_port}", f"-profile={self.opt.serf_profile}", f"-encrypt={self.key}"]
         return a + [f"-retry-join={s}:{Net.PORT}" for s in seeds] + \
             (["-retry-interval=1s"] if seeds else [])
 

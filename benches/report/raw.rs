@@ -4,6 +4,8 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use serde_json::Value;
 
+use super::samples::Sample;
+
 /// One line of a results file.
 #[derive(Debug)]
 pub(super) struct Row(Value);
@@ -66,11 +68,16 @@ impl Row {
         self.0.pointer(pointer)?.as_f64()
     }
 
-    /// Returns the number at `pointer` in each repetition or, if the repetitions have none, in the row itself.
-    pub(super) fn samples(&self, pointer: &str) -> Vec<f64> {
-        let repetitions = self.0["reps"].as_array().into_iter().flatten();
-        let samples: Vec<_> = repetitions.filter_map(|run| run.pointer(pointer)?.as_f64()).collect();
-        if samples.is_empty() { Vec::from_iter(self.number(pointer)) } else { samples }
+    /// Returns the value at `pointer` in each repetition or, if the repetitions have none, in the row itself.
+    /// Null means that the measurement was stopped after `cap_s` seconds.
+    pub(super) fn samples(&self, pointer: &str) -> Vec<Sample> {
+        let censored = self.number("/cap_s").map(|value| Sample { value, censored: true });
+        let sample = |run: &Value| {
+            let value = run.pointer(pointer)?;
+            if value.is_null() { censored } else { value.as_f64().map(Sample::exact) }
+        };
+        let samples: Vec<_> = self.0["reps"].as_array().into_iter().flatten().filter_map(sample).collect();
+        if samples.is_empty() { Vec::from_iter(sample(&self.0)) } else { samples }
     }
 
     /// Describes the machine. Simulated results have none.

@@ -2,18 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::raw::Row;
+use super::{
+    raw::Row,
+    samples::{Sample, Summary, format_number},
+};
 
-/// Compares chronik-agent, in both of its configurations, with Serf.
+/// The agents that are compared, as `benches/peers` names them.
+const AGENTS: [&str; 2] = ["production", "serf"];
+
+/// Compares the production configuration with Serf.
 pub(super) fn comparison(rows: &[Row]) -> String {
     // Label, scenario, cluster size, JSON pointer, and the divisor that converts the value to the label's unit.
     let metrics = [
-        ("Join, 10 members (s)", "join", 10, "/all_s", 1.0),
-        ("Join, 60 members (s)", "join", 60, "/all_s", 1.0),
-        ("Process crash, 10 members (s)", "crash", 10, "/all_s", 1.0),
-        ("Process crash, 60 members (s)", "crash", 60, "/all_s", 1.0),
-        ("Unresponsive host, 10 members (s)", "crash_host", 10, "/all_s", 1.0),
-        ("Unresponsive host, 60 members (s)", "crash_host", 60, "/all_s", 1.0),
+        ("Join (s)", "join", 60, "/all_s", 1.0),
+        ("Process crash (s)", "crash", 60, "/all_s", 1.0),
+        ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
+        ("Crash of an agent's etcd (s)", "crash_server", 60, "/all_s", 1.0),
         ("Graceful leave, 10 members (s)", "leave", 10, "/all_s", 1.0),
         ("Idle traffic sent (bytes/s)", "steady", 60, "/out_Bps/median", 1.0),
         ("Idle CPU (s/min)", "steady", 60, "/cpu_s_per_min_sched/median", 1.0),
@@ -25,14 +29,85 @@ pub(super) fn comparison(rows: &[Row]) -> String {
         ("Binary size (MB)", "start", 1, "/binary_bytes", 1e6),
     ];
     let lines = metrics.map(|(label, scenario, size, pointer, divisor)| {
-        let cells = ["chronik", "equipped", "serf"].map(|agent| {
-            let runs =
-                select(rows, "peers", scenario).filter(|row| row.agent() == agent && row.members() == size);
-            median_and_worst(runs.flat_map(|row| row.samples(pointer)).map(|value| value / divisor))
+        let [ours, serf] = AGENTS.map(|agent| {
+            let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
+            let samples = runs.flat_map(|row| row.samples(pointer));
+            Summary::of(samples.map(|sample| Sample { value: sample.value / divisor, ..sample }))
         });
-        line(label, cells)
+        line(label, [ours.to_string(), serf.to_string(), serf.ratio_to(&ours).to_string()])
     });
-    table(&["Median / worst", "Default", "Equipped", "Serf"], lines)
+    table(&["Median / worst", "Production", "Serf", "Serf ÷ production"], lines)
+}
+
+/// Compares the join of the production configuration with that of the bare agent.
+pub(super) fn bare_join(rows: &[Row]) -> String {
+    let [production, bare] = ["production", "bare"]
+        .map(|agent| summarise(peers(rows, "join", agent).filter(|row| row.members() == 60), "/all_s"));
+    format!("{bare} s; production takes {} times as long", production.ratio_to(&bare))
+}
+
+/// Returns the median round trip that was measured on each link between two datacenters.
+pub(super) fn round_trips(rows: &[Row]) -> String {
+    let [short, middle, long] = ["a-b", "b-c", "a-c"].map(|link| {
+        let pointer = format!("/rtt_ms/{link}/median");
+        let values = sorted(rows.iter().filter_map(|row| row.number(&pointer)));
+        values.get(values.len() / 2).map_or("-".to_owned(), |median| format!("{median:.0}"))
+    });
+    format!("{short}, {middle} and {long} ms")
+}
+
+/// Compares the production configuration with Serf across three datacenters.
+pub(super) fn datacenters(rows: &[Row]) -> String {
+    let metrics = [
+        ("Join (s)", "wan_bootstrap", "/join_s"),
+        ("Bootstrap decided on all three servers (s)", "wan_bootstrap", "/decided_s"),
+        ("etcd healthy on all three servers (s)", "wan_bootstrap", "/etcd_s"),
+        ("Process crash, known in its datacenter (s)", "wan_crash", "/local_s"),
+        ("Process crash, known everywhere (s)", "wan_crash", "/all_s"),
+        ("Unresponsive host, known in its datacenter (s)", "wan_crash_host", "/local_s"),
+        ("Unresponsive host, known everywhere (s)", "wan_crash_host", "/all_s"),
+        ("Outage: members listed as failed at its end", "wan_partition", "/failed_at_heal"),
+        ("Outage: recovery (s)", "wan_partition", "/heal_s"),
+        ("Outage: `member-failed` notices", "wan_partition", "/member_failed_notices"),
+        ("Outage: all notices, including the recovery", "wan_partition", "/notices"),
+        ("Outage: changes to etcd's member list", "wan_partition", "/etcd_members_changed"),
+    ];
+    let mut lines = Vec::from(metrics.map(|(label, scenario, pointer)| {
+        line(label, AGENTS.map(|agent| summarise(peers(rows, scenario, agent), pointer).to_string()))
+    }));
+    let soaks = |agent| peers(rows, "wan_soak", agent);
+    let mut durations = sorted(soaks("production").filter_map(|row| row.number("/seconds")));
+    durations.dedup();
+    let cells = |seconds: f64, pointer: &str| {
+        AGENTS.map(|agent| {
+            summarise(soaks(agent).filter(|row| row.number("/seconds") == Some(seconds)), pointer).to_string()
+        })
+    };
+    for &seconds in &durations {
+        let label = format!("False failures in {} minutes", format_number(seconds / 60.0));
+        lines.push(line(&label, cells(seconds, "/false_failed")));
+    }
+    if let Some(&longest) = durations.last() {
+        lines.push(line(
+            "Share of idle gossip bytes between datacenters",
+            cells(longest, "/cross_site_share"),
+        ));
+    }
+    table(&["Median / worst", "Production", "Serf"], lines)
+}
+
+/// Compares detection within a datacenter with the same cluster on a LAN.
+pub(super) fn lan_baseline(rows: &[Row]) -> String {
+    let metrics = [
+        ("Process crash", "wan_baseline", "wan_crash"),
+        ("Unresponsive host", "wan_baseline_host", "wan_crash_host"),
+    ];
+    let lines = metrics.map(|(label, lan, wan)| {
+        let lan = summarise(peers(rows, lan, "production"), "/all_s");
+        let local = summarise(peers(rows, wan, "production"), "/local_s");
+        line(label, [lan.to_string(), local.ratio_to(&lan).to_string()])
+    });
+    table(&["Median / worst", "Known to all on a LAN (s)", "Known in its datacenter ÷ LAN"], lines)
 }
 
 /// Returns the median and worst bootstrap time in seconds.
@@ -47,7 +122,7 @@ pub(super) fn load_range(rows: &[Row]) -> String {
     loads.first().zip(loads.last()).map_or("-".to_owned(), |(low, high)| format!("{low:.1} to {high:.1}"))
 }
 
-/// Compares chronik-agent with Serf under packet loss, pauses, partitions and CPU contention.
+/// Compares the production configuration with Serf under packet loss, pauses, partitions and CPU contention.
 pub(super) fn faults(rows: &[Row]) -> String {
     // Label, scenario, the parameter that varies between runs, and the result.
     let metrics = [
@@ -68,16 +143,12 @@ pub(super) fn faults(rows: &[Row]) -> String {
     ];
     let lines = metrics.map(|(label, scenario, parameter, result)| {
         let list = |agent, pointer| {
-            let runs =
-                select(rows, "peers", scenario).filter(|row| row.agent() == agent && row.members() >= 10);
-            runs.map(|row| cell(row, pointer)).collect::<Vec<_>>().join(", ")
+            let cells = peers(rows, scenario, agent).map(|row| cell(row, pointer));
+            Vec::from_iter(cells).join(", ")
         };
-        line(
-            &label.replace("{}", &list("chronik", parameter)),
-            [list("chronik", result), list("serf", result)],
-        )
+        line(&label.replace("{}", &list("production", parameter)), AGENTS.map(|agent| list(agent, result)))
     });
-    table(&["Fault", "Default", "Serf"], lines)
+    table(&["Fault", "Production", "Serf"], lines)
 }
 
 /// Tabulates the denial-of-service benchmark: one line per measurement, one column per key setup.
@@ -96,6 +167,34 @@ pub(super) fn denial_of_service(rows: &[Row]) -> String {
         line(&label, [none, set, stolen, cell(row, "/bound")])
     });
     table(&["Per agent", "No key", "Key", "Stolen key", "Limit"], lines)
+}
+
+/// Tabulates the simulated cost of a bootstrap by cluster size.
+pub(super) fn bootstrap_cost(rows: &[Row]) -> String {
+    let runs = || select(rows, "sim", "bootstrap_cost");
+    let sizes: BTreeSet<_> = runs().map(Row::members).collect();
+    let lines = sizes.into_iter().map(|size| {
+        let cells = ["/cpu_ms_per_agent", "/kb_per_agent"]
+            .map(|pointer| summarise(runs().filter(|row| row.members() == size), pointer).to_string());
+        line(&size.to_string(), cells)
+    });
+    table(&["Members", "CPU (ms/member)", "Traffic (kB/member)"], lines)
+}
+
+/// Tabulates simulated clusters that span several datacenters.
+pub(super) fn simulated_datacenters(rows: &[Row]) -> String {
+    let lines = select(rows, "sim", "datacenters").map(|row| {
+        let pointers = ["/datacenters", "/cross_site_share", "/crash_local_s", "/crash_all_s"];
+        line(&row.members().to_string(), pointers.map(|pointer| cell(row, pointer)))
+    });
+    let columns = [
+        "Members",
+        "Datacenters",
+        "Share of idle bytes between datacenters",
+        "Crash, known in its datacenter (s)",
+        "Crash, known everywhere (s)",
+    ];
+    table(&columns, lines)
 }
 
 /// Tabulates simulated clusters by size.
@@ -152,6 +251,14 @@ fn select<'a>(rows: &'a [Row], suite: &'a str, scenario: &'a str) -> impl Iterat
     rows.iter().filter(move |row| row.is(suite, scenario))
 }
 
+fn peers<'a>(rows: &'a [Row], scenario: &'a str, agent: &'a str) -> impl Iterator<Item = &'a Row> {
+    select(rows, "peers", scenario).filter(move |row| row.agent() == agent)
+}
+
+fn summarise<'a>(runs: impl Iterator<Item = &'a Row>, pointer: &str) -> Summary {
+    Summary::of(runs.flat_map(|row| row.samples(pointer)))
+}
+
 fn table(columns: &[&str], lines: impl IntoIterator<Item = String>) -> String {
     format!("| {} |\n{}|\n{}", columns.join(" | "), "|---".repeat(columns.len()), String::from_iter(lines))
 }
@@ -161,7 +268,7 @@ fn line(label: &str, cells: impl IntoIterator<Item = String>) -> String {
 }
 
 fn cell(row: &Row, pointer: &str) -> String {
-    row.number(pointer).map_or("-".to_owned(), format_number)
+    Summary::of(row.samples(pointer).into_iter()).to_string()
 }
 
 fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
@@ -172,24 +279,5 @@ fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
 
 /// Formats samples as "median / worst", a single sample as itself, and none as "-".
 fn median_and_worst(samples: impl Iterator<Item = f64>) -> String {
-    match sorted(samples).as_slice() {
-        [] => "-".to_owned(),
-        [only] => format_number(*only),
-        all @ [.., worst] => {
-            let median = f64::midpoint(all[(all.len() - 1) / 2], all[all.len() / 2]);
-            format!("{} / {}", format_number(median), format_number(*worst))
-        }
-    }
-}
-
-/// Formats a number with about three significant digits. Whole numbers have no decimals.
-fn format_number(value: f64) -> String {
-    let decimals = match value {
-        _ if value.fract() == 0.0 => 0,
-        100.0.. => 0,
-        10.0.. => 1,
-        1.0.. => 2,
-        _ => 3,
-    };
-    format!("{value:.decimals$}")
+    Summary::of(samples.map(Sample::exact)).to_string()
 }
