@@ -109,12 +109,14 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
     let was_recorded = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
     let may_initialise = !report.once && !report.has_state;
-    api.handle.attest(report).await?;
+    api.handle.attest(report.clone()).await?;
     let decision = api.handle.snapshot().founding.decision_for(Some(&id));
     // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled
-    // the report.
+    // the report. Repeating the report records it. Asking instead would use up the confirmation that all initial members
+    // are empty, and a server that reads its decision from `GET /v1/bootstrap` would then wait forever.
     if may_initialise && !was_recorded && matches!(decision, Decision::Bootstrap(_)) {
-        return Ok(api.handle.ask_decision(Some(id)).await?);
+        api.handle.attest(report).await?;
+        return Ok(api.handle.snapshot().founding.decision_for(Some(&id)));
     }
     Ok(decision)
 }
