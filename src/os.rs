@@ -4,6 +4,7 @@ pub(crate) mod accept_loop;
 pub(crate) mod atomic_file;
 pub(crate) mod fd_limit;
 pub(crate) mod kubernetes;
+pub(crate) mod listening_socket;
 pub mod log;
 pub(crate) mod private_file;
 pub(crate) mod process_stats;

@@ -9,6 +9,7 @@ mod learner_progress;
 mod observe;
 mod operator_requests;
 mod pending_joins;
+mod port_watch;
 mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
@@ -30,6 +31,7 @@ use self::{
     error_log::ServerErrorLog,
     learner_progress::LearnerProgress,
     observe::MembershipPolicy,
+    port_watch::PortWatch,
     verify_server::Verifier,
     voter_agents::VoterMap,
 };
@@ -54,8 +56,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for one poll, in case the driver does not enforce its own.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of consecutive failed polls after which the server counts as unresponsive. A single failure may just be a
-/// restart.
+/// Number of consecutive failed polls after which the server counts as unresponsive. One is enough if the server has
+/// closed its port.
 const UNRESPONSIVE_THRESHOLD: u32 = 3;
 /// Number of consecutive polls in which the server's voter list must differ from the agent's before this is reported as
 /// a problem. The delay gives gossip time to deliver a change that another agent already knows.
@@ -75,6 +77,7 @@ pub(crate) struct Reconciler {
     error_log: ServerErrorLog,
     /// Number of consecutive failed polls.
     failures: u32,
+    port: PortWatch,
     /// Number of consecutive polls in which the voter list read from the server differed from the voter list in the
     /// agent's cluster state.
     mismatches: u32,
@@ -111,6 +114,7 @@ impl Reconciler {
             applier: ChangeApplier::new(driver.clone(), own.clone(), policy, handle.clone()),
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
+            port: PortWatch::new(&driver.place()),
             driver,
             own_endpoints: own,
             cluster_name: config.cluster.clone(),
@@ -133,6 +137,7 @@ impl Reconciler {
             let pause = if self.applier.is_in_progress { FAST_POLL_INTERVAL } else { POLL_INTERVAL };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
+                () = self.port.changed() => {}
                 Some(request) = self.change_requests.recv() => {
                     let ready = self.confirm_leader().await;
                     self.refresh_policy();
@@ -255,8 +260,10 @@ impl Reconciler {
         if !self.status.update(seen) && health_changed {
             self.status.index += 1;
         }
-        let is_silent =
-            self.failures >= UNRESPONSIVE_THRESHOLD || health.state == LocalServerState::WrongCluster;
+        let has_stopped = self.failures > 0 && self.port.is_closed();
+        let is_silent = has_stopped
+            || self.failures >= UNRESPONSIVE_THRESHOLD
+            || health.state == LocalServerState::WrongCluster;
         self.handle.see(self.status.clone(), is_silent, list).await
     }
 
@@ -270,6 +277,7 @@ impl Reconciler {
         snapshot: &Arc<Snapshot>,
     ) -> Result<(), Stopped> {
         self.failures = 0;
+        self.port.record_answer().await;
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
         let cluster_match = ClusterMatch::of(&*self.driver, &self.cluster_name, &response.identity, cluster);

@@ -1,0 +1,83 @@
+//! Asks the Linux kernel whether a local TCP port has a listener, through `sock_diag(7)`. Unlike a test connection, this
+//! is invisible to the server, which would log every connection that closes without a TLS handshake or a login.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink},
+};
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLMSG_ERROR: u16 = 2;
+const NLM_F_REQUEST: u16 = 1;
+const IPPROTO_TCP: u8 = 6;
+/// Size of `nlmsghdr`, and of that header followed by `inet_diag_req_v2`.
+const HEADER_LEN: usize = 16;
+const REQUEST_LEN: u32 = 72;
+
+/// Returns true if a socket in this network namespace would accept a connection to `addr`.
+///
+/// # Errors
+/// Fails if the kernel or a sandbox does not allow the query.
+pub(crate) fn is_listening(addr: SocketAddr) -> io::Result<bool> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket =
+        rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
+    rustix::net::send(&socket, &request(addr), SendFlags::empty())?;
+    // The kernel answers before `send` returns. Only the start of the answer matters.
+    let mut reply = [0; HEADER_LEN + 4];
+    rustix::net::recv(&socket, &mut reply, RecvFlags::empty())?;
+    let [_, _, _, _, kind_0, kind_1, .., code_0, code_1, code_2, code_3] = reply;
+    match (u16::from_ne_bytes([kind_0, kind_1]), i32::from_ne_bytes([code_0, code_1, code_2, code_3])) {
+        (SOCK_DIAG_BY_FAMILY, _) => Ok(true),
+        (NLMSG_ERROR, code) if code == -Errno::NOENT.raw_os_error() => Ok(false),
+        (_, code) => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+    }
+}
+
+/// Encodes the lookup of the socket that has the local address `addr` and no peer.
+fn request(addr: SocketAddr) -> Vec<u8> {
+    let (family, mut local) = match addr.ip() {
+        IpAddr::V4(ip) => (AddressFamily::INET, ip.octets().to_vec()),
+        IpAddr::V6(ip) => (AddressFamily::INET6, ip.octets().to_vec()),
+    };
+    local.resize(16, 0);
+    let (sequence_and_sender, every_state, no_cookie) = ([0; 8], [0xFF; 4], [0xFF; 8]);
+    let (peer_port, peer_addr, interface) = ([0; 2], [0; 16], [0; 4]);
+    let fields: [&[u8]; 12] = [
+        &REQUEST_LEN.to_ne_bytes(),
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &sequence_and_sender,
+        &[family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0],
+        &every_state,
+        &addr.port().to_be_bytes(),
+        &peer_port,
+        &local,
+        &peer_addr,
+        &interface,
+        &no_cookie,
+    ];
+    fields.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn sees_a_listener_until_it_closes() {
+        let listener = TcpListener::bind("127.99.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        assert!(is_listening(addr).unwrap());
+        assert!(!is_listening(([127, 99, 0, 2], addr.port()).into()).unwrap());
+        drop(listener);
+        assert!(!is_listening(addr).unwrap());
+    }
+}

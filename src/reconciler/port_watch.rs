@@ -1,0 +1,56 @@
+//! Notices between two polls that the local server has closed or reopened its port, so that a crash is reported at once.
+
+use std::{net::SocketAddr, time::Duration};
+
+use crate::os::listening_socket::is_listening;
+
+/// Interval between checks. With gossip, the whole cluster then learns of a crash within a second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Watches the port at which the driver polls the server.
+///
+/// It has no effect until the port was seen open after a successful poll. A server in another network namespace or on
+/// another host, or a kernel without the query, therefore leaves the detection to the polls.
+#[derive(Debug)]
+pub(super) struct PortWatch {
+    /// `HOST:PORT`, until the first successful poll.
+    unresolved: Option<String>,
+    addr: Option<SocketAddr>,
+    is_open: bool,
+}
+
+impl PortWatch {
+    /// Creates a watch for a driver's address, which is a URL or `HOST:PORT`.
+    pub(super) fn new(place: &str) -> Self {
+        let authority = place.split_once("://").map_or(place, |(_, rest)| rest);
+        Self { unresolved: Some(authority.to_owned()), addr: None, is_open: false }
+    }
+
+    /// Records that the server has just answered a poll.
+    pub(super) async fn record_answer(&mut self) {
+        if let Some(authority) = self.unresolved.take() {
+            let mut addrs = tokio::net::lookup_host(authority).await.into_iter().flatten();
+            self.addr = addrs.find(|addr| is_listening(*addr).unwrap_or(false));
+        }
+        self.is_open = !self.is_closed();
+    }
+
+    /// Returns true if the server had its port open and has closed it.
+    pub(super) fn is_closed(&self) -> bool {
+        self.addr.is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
+    }
+
+    /// Completes when the port closes or opens again.
+    pub(super) async fn changed(&mut self) {
+        if self.addr.is_none() {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let is_open = !self.is_closed();
+            if std::mem::replace(&mut self.is_open, is_open) != is_open {
+                return;
+            }
+        }
+    }
+}
