@@ -3,7 +3,9 @@
 mod address_watch;
 #[cfg(feature = "aws")]
 mod aws_lifecycle;
+mod cloud_region;
 mod core_settings;
+mod datacenter_notices;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;

@@ -5,6 +5,7 @@ pub mod configuration;
 pub(crate) mod diagnosis;
 pub mod directives;
 mod discovery;
+pub(crate) mod failure_domains;
 pub(crate) mod former_id;
 pub mod keys;
 pub(crate) mod maintenance;
@@ -81,12 +82,15 @@ pub struct VersionedMembers {
 #[schemars(rename = "Member")]
 #[non_exhaustive]
 pub struct VersionedMember {
-    /// All fields of the member other than `version`.
+    /// All fields of the member other than `version` and `datacenter`.
     #[serde(flatten)]
     pub member: Member,
     /// The member's agent version; null if it reports none, as with version 0.1.0.
     #[serde(default)]
     pub version: Option<String>,
+    /// The member's datacenter; null if it announces none.
+    #[serde(default)]
+    pub datacenter: Option<String>,
 }
 
 /// A member that was removed from the member list: the payload of a `gone` event from `GET /v1/events`.

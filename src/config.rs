@@ -105,6 +105,7 @@ impl Config {
         let node_name = node_name(&draft, host)?;
         check_pod_name(&draft, &node_name)?;
         check_aws_support(&draft)?;
+        check_datacenter(&draft)?;
         Ok(Self {
             state_dir: state_dir(&draft, host)?,
             retry_join: retry_join(&draft)?,
@@ -142,6 +143,19 @@ fn with_default_endpoints(mut draft: ParsedFlags) -> ParsedFlags {
         }
     }
     draft
+}
+
+/// Checks that the operator's tags leave room for the one that announces `--datacenter`.
+fn check_datacenter(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    match &draft.datacenter {
+        Some(name) if draft.tags.len() >= crate::node::MAX_TAGS => Err(ConfigError::Value {
+            flag: "datacenter",
+            value: name.clone(),
+            origin: String::new(),
+            problem: "is announced as a tag, and there is no room for it: remove one --tag".to_owned(),
+        }),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Rejects `--aws-lifecycle-hook` in a build that could not act on it.

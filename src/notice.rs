@@ -110,6 +110,20 @@ pub(crate) const JOINED: NoticeRow = row(EventName::MemberJoined, Level::INFO, "
 pub(crate) const LEFT: NoticeRow = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
 /// Notice that members were declared failed.
 pub(crate) const FAILED: NoticeRow = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
+/// Notice that all members of a datacenter were declared failed.
+pub(crate) const DATACENTER_UNREACHABLE: NoticeRow = row(
+    EventName::MemberFailed,
+    Level::WARN,
+    "datacenter {datacenter} is unreachable: {names} failed",
+    "check the network connection to {datacenter}",
+);
+/// Notice that members of an unreachable datacenter have returned.
+pub(crate) const DATACENTER_RECOVERED: NoticeRow = row(
+    EventName::MemberJoined,
+    Level::INFO,
+    "datacenter {datacenter} is reachable again: {names} joined",
+    "",
+);
 /// Suggested fix when agents are down.
 const START_AGENTS_FIX: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
@@ -127,6 +141,16 @@ pub(crate) const VOTER_FAILED: NoticeRow =
 /// Notice that voters are unavailable although their agents are all alive.
 pub(crate) const VOTER_SERVER_UNRESPONSIVE: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_SERVERS_FIX);
+/// Notice that voters are unavailable because their datacenter is. Its own notice has the suggested fix.
+pub(crate) const VOTER_CUT_OFF: NoticeRow =
+    row(EventName::VoterFailed, Level::INFO, VOTER_UNAVAILABLE_MESSAGE, "");
+/// Notice that quorum is lost while a missing voter's datacenter is unreachable.
+pub(crate) const QUORUM_CUT_OFF: NoticeRow = row(
+    EventName::QuorumLost,
+    Level::ERROR,
+    QUORUM_LOST_MESSAGE,
+    "restore the network connection to the datacenters of {hosts}",
+);
 /// Notice that a voter's server has lost its data.
 pub(crate) const VOTER_DATA_LOST: NoticeRow =
     row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}");
@@ -185,12 +209,16 @@ pub const NOTICES: &[NoticeRow] = &[
     QUORUM_LOST,
     QUORUM_LOST_SERVERS_UNRESPONSIVE,
     QUORUM_DATA_LOST,
+    QUORUM_CUT_OFF,
     QUORUM_NOT_VISIBLE,
     QUORUM_UNKNOWN,
     QUORUM_RESTORED,
     VOTER_FAILED,
     VOTER_SERVER_UNRESPONSIVE,
     VOTER_DATA_LOST,
+    DATACENTER_UNREACHABLE,
+    VOTER_CUT_OFF,
+    DATACENTER_RECOVERED,
     CONFLICT,
     PROVIDER_FAILED,
     PROVIDER_RECOVERED,

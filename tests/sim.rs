@@ -93,6 +93,8 @@ pub(crate) struct Simulation {
     pub(crate) keyring: Option<Keyring>,
     /// If set, processes that start from now on are the SWIM engine alone.
     pub(crate) plain_foca_config: Option<foca::Config>,
+    /// If set, processes that start from now on do not share verified records, so that their CPU time is realistic.
+    pub(crate) verifies_every_record: bool,
     pub(crate) network: SimNetwork,
     /// Disk fault settings.
     pub(crate) disk: SimDiskFaults,
@@ -120,6 +122,7 @@ impl Simulation {
             timing: Timing::LAN,
             keyring: None,
             plain_foca_config: None,
+            verifies_every_record: false,
             network: SimNetwork::default(),
             disk: SimDiskFaults::default(),
             hosts: Vec::new(),

@@ -7,7 +7,7 @@ use crate::{
     config::{Config, Profile},
     gossip::{Settings, Timing},
     machine::zone_of,
-    membership::{BootstrapSummary, Metadata},
+    membership::{BootstrapSummary, Metadata, datacenter},
     node::Endpoints,
     servers::Driver,
 };
@@ -20,6 +20,8 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
         };
         (endpoint.name.clone(), addr)
     });
+    let mut tags = config.tags.clone();
+    tags.extend(datacenter::TAG.parse().ok().zip(config.draft.datacenter.clone()));
     Metadata {
         name: config.node_name.clone(),
         role: config.role,
@@ -27,7 +29,7 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
             .terms()
             .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?)),
         endpoints: endpoints.collect(),
-        tags: config.tags.clone(),
+        tags,
         founding: BootstrapSummary::default(),
     }
 }

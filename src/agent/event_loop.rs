@@ -21,6 +21,7 @@ use super::{
     per_source_cpu_limit::{CpuLimiter, CpuStopwatch},
     persist::{CompletedWrite, StatePersister},
     publish_snapshots::Publisher,
+    reserved_tags,
     timerfd::DeadlineTimer,
 };
 use crate::{
@@ -29,6 +30,7 @@ use crate::{
     gossip::Event,
     handle::{Command, JoinOutcome},
     machine::Machine,
+    membership::datacenter,
     net::{
         sockets::Datagrams,
         transport::{self, CompletedDial, Frame, Request, TransportQuotas},
@@ -317,10 +319,14 @@ impl EventLoop {
         }
     }
 
-    /// Passes the providers' current seeds and zone to the state machine.
+    /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
         if let Some(zone) = self.publisher.zone_of(self.machine.me().addr()) {
             self.machine.note_zone(&zone, now);
+        }
+        if datacenter::of(&self.machine.gossip().own_metadata().tags).is_none() {
+            let region = self.publisher.region_of(self.machine.me().addr());
+            reserved_tags::publish(&mut self.machine, datacenter::TAG, region.as_deref(), now);
         }
         self.machine.note_unheard_providers(self.publisher.has_pending_provider());
         self.machine.set_seeds(self.publisher.seeds(), now);

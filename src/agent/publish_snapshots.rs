@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    maintenance_relay::MaintenanceRelay, reserved_tags, snapshot_diff::SnapshotDiffer,
+    cloud_region, maintenance_relay::MaintenanceRelay, reserved_tags, snapshot_diff::SnapshotDiffer,
     wait_reason_log::ReasonLog,
 };
 use crate::{
@@ -143,6 +143,13 @@ impl Publisher {
     /// Returns the zone that a provider reports for the instance at `addr`.
     pub(super) fn zone_of(&self, addr: SocketAddr) -> Option<String> {
         self.discovery.providers.iter().find_map(|report| report.instances.get(&addr)?.zone.clone())
+    }
+
+    /// Returns the cloud region of the instance at `addr`, if a provider reveals it.
+    pub(super) fn region_of(&self, addr: SocketAddr) -> Option<String> {
+        let mut reports = self.discovery.providers.iter();
+        reports
+            .find_map(|report| cloud_region::of(report.provider, report.instances.get(&addr)?.zone.as_ref()?))
     }
 
     /// Stores the latest observation of the local server.

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::datacenter_notices::DatacenterOutages;
 use crate::{
     api::diagnosis::{problems::data_loss_fix, voter_states::Observations},
     bootstrap::{ClusterId, Decision, Reason},
@@ -44,6 +45,7 @@ pub(super) struct SnapshotDiffer {
     providers_down: BTreeMap<String, Instant>,
     /// The voters whose data loss has already been logged as an event.
     data_lost: BTreeSet<NodeId>,
+    outages: DatacenterOutages,
 }
 
 /// The members whose status changed, grouped by new status.
@@ -67,6 +69,7 @@ impl SnapshotDiffer {
             changes: None,
             providers_down: BTreeMap::new(),
             data_lost: BTreeSet::new(),
+            outages: DatacenterOutages::default(),
         }
     }
 
@@ -105,8 +108,10 @@ impl SnapshotDiffer {
         // Wait for a pending data loss check, so that the log does not first advise starting that server.
         let is_checking =
             || next.quorum.has_quorum() && !LostVoters::candidates(next).is_subset(&self.data_lost);
+        let is_spreading = || self.outages.is_spreading(&self.members, &next.membership);
         let is_due = |(first, last): (Instant, Instant)| {
-            now >= first + MAX_DEBOUNCE_DELAY || now >= last + DEBOUNCE_DELAY && !is_checking()
+            now >= first + MAX_DEBOUNCE_DELAY
+                || now >= last + DEBOUNCE_DELAY && !is_checking() && !is_spreading()
         };
         let is_early =
             !next.quorum.has_quorum() && self.missing.is_empty() && now < self.started + STARTUP_GRACE;
@@ -121,9 +126,10 @@ impl SnapshotDiffer {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);
         let before = std::mem::replace(&mut self.members, next.membership.clone());
-        let MemberStatusChanges { joined, left, failed, since: moved } =
+        let MemberStatusChanges { mut joined, left, mut failed, since: moved } =
             MemberStatusChanges::between(&before, &next.membership, next.about.id);
         let moved = (now, moved.unwrap_or(since));
+        let datacenters = self.outages.update(&next.membership, (&mut joined, &mut failed), moved);
         let quorum_notice = self.quorum_notice(next, since);
         // If the quorum notice already names all failed members, their own notice is logged only at debug level.
         let is_named = |subject: &Subject| {
@@ -138,7 +144,7 @@ impl SnapshotDiffer {
             ..notice
         });
         let members = [about(&notice::JOINED, joined), about(&notice::LEFT, left), failed];
-        members.into_iter().flatten().chain(quorum_notice).collect()
+        datacenters.into_iter().chain(members.into_iter().flatten()).chain(quorum_notice).collect()
     }
 
     /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
@@ -154,6 +160,7 @@ impl SnapshotDiffer {
         let has_agent =
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
         let has_lost_data = |missing: &&Missing| missing.id.is_some_and(|id| self.data_lost.contains(&id));
+        let is_cut_off = |missing: &&Missing| missing.id.is_some_and(|id| self.outages.contains(id));
         match (quorum.status, self.quorum_lost_since) {
             (QuorumStatus::Lost, None) => {
                 let all: Vec<&Missing> = self.missing.iter().collect();
@@ -164,6 +171,7 @@ impl SnapshotDiffer {
                     (false, true) => &notice::QUORUM_NOT_VISIBLE,
                     (false, false) if all.iter().any(has_lost_data) => &notice::QUORUM_DATA_LOST,
                     (false, false) if all.iter().all(has_agent) => &notice::QUORUM_LOST_SERVERS_UNRESPONSIVE,
+                    (false, false) if all.iter().any(is_cut_off) => &notice::QUORUM_CUT_OFF,
                     (false, false) => &notice::QUORUM_LOST,
                 };
                 Some(build_notice(row, &all, since, &[("reason", quorum.reasons.join("; "))]))
@@ -186,6 +194,8 @@ impl SnapshotDiffer {
                 let since = new.iter().filter_map(|missing| missing.since).min().unwrap_or(since);
                 let row = if new.iter().all(has_agent) {
                     &notice::VOTER_SERVER_UNRESPONSIVE
+                } else if new.iter().all(is_cut_off) {
+                    &notice::VOTER_CUT_OFF
                 } else {
                     &notice::VOTER_FAILED
                 };

@@ -61,6 +61,7 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
         summary,
         failures_tolerated: (phase == Phase::Quorate).then_some(tolerated),
         voters,
+        failure_domains: super::failure_domains::of(snapshot),
         agents: members().filter(|member| member.status != MemberStatus::Left).count(),
         agents_alive: members().filter(|member| member.status.is_active()).count(),
         discovery: providers.collect(),

@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Time;
+use super::{Time, failure_domains::FailureDomain};
 use crate::{
     bootstrap::ClusterId,
     membership::MemberStatus,
@@ -30,6 +30,9 @@ pub(crate) struct ClusterStatus {
     pub(crate) failures_tolerated: Option<usize>,
     /// The voters, sorted by name; empty before bootstrap.
     pub(crate) voters: Vec<VoterStatus>,
+    /// The datacenters and zones that have voters.
+    #[serde(default)]
+    pub(crate) failure_domains: Vec<FailureDomain>,
     /// The number of agents in the gossip member list, without those that left.
     pub(crate) agents: usize,
     /// The number of agents that are alive.

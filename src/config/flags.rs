@@ -202,6 +202,15 @@ pub const FLAGS: &[Flag] = &[
         show: |draft| to_strings(draft.replace_failed),
     },
     Flag {
+        name: "datacenter",
+        arity: FlagArity::One("NAME"),
+        help: "The site where this host runs. Timeouts adapt to the links between datacenters, and voters are spread \
+               across them",
+        default: Some("the cloud's region, if known"),
+        set: |draft, given| given.store_optional(&mut draft.datacenter, parse_value::datacenter),
+        show: |draft| to_strings(&draft.datacenter),
+    },
+    Flag {
         name: "tag",
         arity: FlagArity::Pairs("KEY=VALUE", InVariable(',')),
         help: "Free-form metadata to publish to other agents. Repeatable; separate values in the environment variable \
@@ -452,6 +461,7 @@ mod tests {
         ("statefulset", &["etcd"]),
         ("aws-lifecycle-hook", &["chronik-agent"]),
         ("replace-failed", &["never"]),
+        ("datacenter", &["eu-central-1"]),
         ("tag", &["rack=", "zone=a=b"]),
         ("bind", &["[::]:1"]),
         ("advertise", &["eth0:9"]),

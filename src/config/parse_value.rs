@@ -140,6 +140,16 @@ pub(super) fn lifecycle_hook(text: &str) -> Result<String, String> {
         .ok_or_else(|| "is not the name of a lifecycle hook, such as chronik-agent".to_owned())
 }
 
+/// Parses the name of a datacenter.
+pub(super) fn datacenter(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_name = (1..=63).contains(&text.len()) && text.bytes().all(is_allowed);
+    is_name.then(|| text.to_owned()).ok_or_else(|| {
+        "is not a datacenter name: use up to 63 letters, digits, `-`, `_` and `.`, such as eu-central-1"
+            .to_owned()
+    })
+}
+
 /// Parses the maximum number of voters, which must be odd.
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {

@@ -143,6 +143,8 @@ pub(crate) struct ParsedFlags {
     pub(crate) statefulset: Option<String>,
     /// `--aws-lifecycle-hook`: the Auto Scaling hook to complete once the server has left its cluster.
     pub(crate) aws_lifecycle_hook: Option<String>,
+    /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
+    pub(crate) datacenter: Option<String>,
     /// `--metrics`: the address of a listener that serves only the metrics and the liveness probe.
     pub(crate) metrics: Option<SocketAddr>,
 }

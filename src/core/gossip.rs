@@ -24,7 +24,11 @@ mod sync;
 mod timer_queue;
 mod timing_profiles;
 
-use std::{net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use self::{
     component_dispatch::{GossipComponents, GossipPhase},
@@ -142,6 +146,19 @@ impl Gossip {
             [Action::Dial { to: peer.addr(), question: request, purpose: DialPurpose::Bootstrap }],
             now,
         );
+    }
+
+    /// Pings a member now, so that this node hears from it directly and measures the link to it.
+    pub(crate) fn make_contact(&mut self, id: NodeId, now: Instant) {
+        let Some(peer) = self.peer(id).filter(|_| self.parts.phase == GossipPhase::Running) else { return };
+        let mut out = Vec::new();
+        self.parts.detector.make_contact(peer, &gossip_context!(self.parts, now), &mut out);
+        self.run_actions(out, now);
+    }
+
+    /// Returns the time to allow for one round trip to a member's datacenter, or zero if the member is local.
+    pub(crate) fn link_delay(&self, id: NodeId) -> Duration {
+        self.parts.detector.link_delay(&id, &self.parts.members)
     }
 
     /// Removes a node from the membership, unless it has restarted or rejoined since it had the identity `peer`. If the
@@ -389,7 +406,7 @@ impl Gossip {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, time::Duration};
+    use std::collections::BTreeMap;
 
     use zeroize::Zeroizing;
 

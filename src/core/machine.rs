@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod model_check;
+mod observer_summary;
 mod peer_view;
 mod persist;
 mod refresh_schedule;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
+    observer_summary::ObserverSummary,
     peer_view::{PeerViewBuilder, SeedWaitPolicy, Seeds},
     persist::EpochSaveState,
     refresh_schedule::{RefreshReason, RefreshTracker},
@@ -67,9 +69,8 @@ pub struct Machine {
     former_id: Option<NodeId>,
     /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
-    /// The value of `--bootstrap-expect`, used to compute the quorum status.
-    expect: Option<NonZeroU16>,
     refresh_tracker: RefreshTracker,
+    observer_summary: ObserverSummary,
     /// The cached list of gossip members, as served to API readers.
     membership: Membership,
     quorum: Quorum,
@@ -91,10 +92,7 @@ impl Machine {
         mut rng: StdRng,
         now: Instant,
     ) -> Self {
-        let expect = founding
-            .terms
-            .as_ref()
-            .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?));
+        let expect = expected_servers(&founding);
         let seed_wait =
             SeedWaitPolicy { seed_timeout: founding.timing.patience, ..SeedWaitPolicy::default() };
         let former_id = record.founding.former_id();
@@ -114,8 +112,8 @@ impl Machine {
             seed_wait,
             former_id,
             duplicate: None,
-            expect,
             refresh_tracker: RefreshTracker::new(now),
+            observer_summary: ObserverSummary::default(),
             membership,
             quorum,
             founding,
@@ -338,7 +336,7 @@ impl Machine {
             self.update_peer_view(now);
         }
         // Only gossip detects that the process was paused.
-        if self.gossip.is_stale(now) != self.quorum.stale {
+        if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
         // Most datagrams change nothing that the steps below depend on.
@@ -529,6 +527,11 @@ impl Machine {
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         self.gossip.ask_keys(change, now)
     }
+}
+
+/// Returns the value of `--bootstrap-expect`, or the number of `--founders`.
+fn expected_servers(config: &bootstrap::Config) -> Option<NonZeroU16> {
+    NonZeroU16::new(u16::try_from(config.terms.as_ref()?.expect()).ok()?)
 }
 
 /// Returns true if a member is down, and neither the known `cluster` nor an unfinished bootstrap counts on it.

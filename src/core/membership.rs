@@ -1,6 +1,7 @@
 //! The public membership view: an ordered, versioned list of members, derived from gossip.
 
 mod coordinate;
+pub mod datacenter;
 pub mod former_id;
 mod metadata;
 

@@ -49,7 +49,7 @@ fn cluster_routes() -> Vec<Route> {
     vec![
         get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
             .response_body::<api::VersionedMembers>()
-            .query_params(&["status", "role", "tag"])
+            .query_params(&["status", "role", "tag", "datacenter"])
             .long_poll(),
         delete(
             "/v1/members/{id}",
@@ -70,7 +70,7 @@ fn cluster_routes() -> Vec<Route> {
             .response_body::<api::former_id::SelfResponse>()
             .long_poll(),
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get)
-            .response_body::<api::Quorum>()
+            .response_body::<api::failure_domains::QuorumResponse>()
             .long_poll(),
         get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
             .response_body::<api::bootstrap::Bootstrap>()

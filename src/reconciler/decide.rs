@@ -21,7 +21,7 @@ use crate::{
     bootstrap::{AdmissionDelay, AdmissionStatus, Attestation, ClusterId, ServerId, Voter, VoterName},
     handle::Handle,
     machine::zone_of,
-    membership::Membership,
+    membership::{Member, Membership, datacenter},
     membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind},
     node::{EndpointName, NodeId},
     servers::{Kind, MemberChange, ServerPollResult, WaitingServerStatus},
@@ -72,7 +72,7 @@ impl ChangeDecider {
         let leader = observation.list.members.iter().find(|(id, _)| is_leader(id));
         let mut layout = LayoutInputs::default();
         layout.leader = leader.and_then(|(_, member)| member.node);
-        layout.zones = agents.members.values().filter_map(|it| Some((it.id, zone_of(&it.tags)?))).collect();
+        layout.zones = failure_domains(agents);
         layout.shrink_targets = shrink_request::requests(agents);
         self.admission.set_layout(layout);
         self.is_layout_uneven = self.admission.is_layout_uneven(&observation, now);
@@ -119,6 +119,8 @@ impl ChangeDecider {
         inputs.is_timeout_explicit = self.policy.is_timeout_explicit;
         inputs.empty_servers = empty.map(|agent| agent.id).collect();
         inputs.terminated = handle.terminations.borrow().current(agents).map(|agent| agent.id).collect();
+        let outages = datacenter::unreachable(agents);
+        inputs.in_unreachable_datacenter = outages.values().flatten().map(|agent| agent.id).collect();
         self.admission.plan_repair(observation, safeguards, &inputs, now)
     }
 
@@ -209,6 +211,15 @@ impl ChangeDecider {
             }
         }
     }
+}
+
+/// Returns the unit over which each agent's server is spread: its datacenter if there are several, or else its zone.
+fn failure_domains(agents: &Membership) -> BTreeMap<NodeId, String> {
+    let spans_several = datacenter::spans_several(agents);
+    let domain = |it: &Member| {
+        if spans_several { datacenter::of(&it.tags).map(str::to_owned) } else { zone_of(&it.tags) }
+    };
+    agents.members.values().filter_map(|it| Some((it.id, domain(it)?))).collect()
 }
 
 /// Returns the agent of the server that will replace a removed member. `then` lists the steps planned after the

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     cluster::{self, loopback},
+    limits,
     process::{AgentProcess, CliOutput, TestDir, agent_command, run},
     wait::now,
 };
@@ -185,8 +186,7 @@ fn three_servers_start_in_any_order() {
         let began = now();
         let answers: Vec<Value> = agents.iter().map(|agent| wait_for_decision(agent, "bootstrap")).collect();
         let took = began.elapsed();
-        // This takes two seconds on an idle machine, but tests share the CPUs.
-        assert!(took < Duration::from_secs(6), "{took:?}");
+        limits::check(took < Duration::from_secs(6), &format!("{took:?}"));
         let ids: Vec<&str> = answers[0]["founders"]
             .as_array()
             .unwrap()
@@ -323,8 +323,7 @@ fn fourth_server_joins() {
     let fourth = places[3].start_server(&places[1].gossip);
     let began = now();
     let joins = wait_for_decision(&fourth, "join");
-    // This takes one second on an idle machine, but tests share the CPUs.
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+    limits::check(began.elapsed() < Duration::from_secs(4), &format!("{:?}", began.elapsed()));
     assert_eq!(joins["voters"].as_array().unwrap().len(), 3);
     assert_eq!(joins["cluster_id"], answer["cluster_id"]);
     assert_eq!(joins["me"], json!({"founder": false, "voter": false, "ordinal": null}));

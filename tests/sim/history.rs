@@ -24,6 +24,8 @@ pub(crate) struct MembershipHistory {
     pub(crate) changes: Vec<ObservedStatusChange>,
     /// Records only changes to `Failed`, because 10,000 nodes that join make 100 million changes to `Alive`.
     pub(crate) only_failures: bool,
+    /// If set, no status change is recorded, so that a benchmark measures only the agents.
+    pub(crate) is_paused: bool,
     /// Events that each host's core emitted for its I/O layer.
     pub(crate) events: Vec<(HostIndex, Event)>,
     /// Counter that increases whenever anything changes that a `Simulation::run_until` condition can depend on.

@@ -4,8 +4,8 @@ use std::{num::NonZeroU16, time::Duration};
 
 use chronik_agent::{
     bootstrap::{BootstrapRecord, NodeRecord},
-    gossip::{Gossip, Peer, Settings},
-    membership::{BootstrapSummary, Metadata},
+    gossip::{Gossip, Peer, Record, Settings},
+    membership::{BootstrapSummary, Metadata, datacenter},
     node::{Epoch, Role},
     signing::NodeKey,
     wire::Encryption,
@@ -39,12 +39,14 @@ impl Simulation {
             return;
         }
         let zone = host.bootstrap_settings.as_ref().map_or(Some("a"), |plan| plan.zone);
+        let site = self.network.datacenters.get(&node).map(|number| (datacenter::TAG, format!("dc{number}")));
+        let tags = zone.map(|zone| ("zone", zone.to_owned())).into_iter().chain(site);
         let metadata = Metadata {
             name: host.name.parse().unwrap(),
-            role: Role::Server,
+            role: host.bootstrap_settings.as_ref().map_or(Role::Server, |plan| plan.role),
             expect: host.bootstrap_settings.as_ref().map_or(NonZeroU16::new(3), |plan| plan.expect),
             endpoints: [("raft".parse().unwrap(), host.addr.to_string())].into(),
-            tags: zone.map(|zone| ("zone".parse().unwrap(), zone.to_owned())).into_iter().collect(),
+            tags: tags.map(|(key, value)| (key.parse().unwrap(), value)).collect(),
             founding: BootstrapSummary::default(),
         };
         let settings = Settings {
@@ -57,7 +59,7 @@ impl Simulation {
             metadata,
             cached: vec![],
             encryption: self.keyring.clone().map(|keyring| Encryption { keyring, boot: self.rng.random() }),
-            read_record: record_cache::decode_cached,
+            read_record: if self.verifies_every_record { Record::read } else { record_cache::decode_cached },
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();

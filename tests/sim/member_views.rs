@@ -31,6 +31,9 @@ impl Simulation {
         host.seen_index = process.gossip().index();
         assert_eq!(process.gossip().counters().overlooked, 0, "n{node} published a stale member entry");
         self.history.version += 1;
+        if self.history.is_paused {
+            return;
+        }
         let now = self.now;
         let changed = process.poll_changed(|status| self.history.keeps(status));
         for member in changed.into_iter().filter(|member| member.since == now) {

@@ -41,6 +41,14 @@ pub(crate) struct SimNetwork {
     sent: u64,
     /// Host positions in a plane, in milliseconds of round-trip time. Hosts without a position share one location.
     pub(crate) positions: BTreeMap<HostIndex, [f64; 2]>,
+    /// The number of each host's datacenter, which its agent announces.
+    pub(crate) datacenters: BTreeMap<HostIndex, usize>,
+    /// Share of the packets between datacenters that are lost.
+    pub(crate) link_loss: f64,
+    /// Largest random deviation of the delay between datacenters, as a share of that delay.
+    pub(crate) link_jitter: f64,
+    /// Number of bytes sent between datacenters.
+    pub(crate) cross_site_bytes: u64,
     pub(crate) liar: Option<CoordinateForger>,
 }
 
@@ -55,6 +63,10 @@ impl Default for SimNetwork {
             dropped_packets: 0..=0,
             sent: 0,
             positions: BTreeMap::new(),
+            datacenters: BTreeMap::new(),
+            link_loss: 0.0,
+            link_jitter: 0.0,
+            cross_site_bytes: 0,
             liar: None,
         }
     }
@@ -68,6 +80,10 @@ impl SimNetwork {
     /// Returns true if either direction is cut, which breaks a TCP connection.
     fn is_cut_either_way(&self, one: HostIndex, other: HostIndex) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
+    }
+
+    fn crosses_sites(&self, from: HostIndex, to: HostIndex) -> bool {
+        self.datacenters.get(&from) != self.datacenters.get(&to)
     }
 
     /// Counts a packet, and returns true if the scenario drops it.
@@ -174,7 +190,10 @@ impl Simulation {
     /// Returns the one-way delay: the host's own, plus the distance if the hosts have positions.
     fn latency(&mut self, from: HostIndex, to: Option<HostIndex>) -> Duration {
         let own = Duration::from_micros(self.rng.random_range(200..1_000));
-        let way = to.and_then(|to| self.network.distance(from, to)).unwrap_or_default();
+        let mut way = to.and_then(|to| self.network.distance(from, to)).unwrap_or_default();
+        if to.is_some_and(|to| self.network.crosses_sites(from, to)) {
+            way = way.mul_f64(1.0 + self.network.link_jitter * self.rng.random_range(-1.0..1.0));
+        }
         own + way / 2
     }
 
@@ -209,7 +228,8 @@ impl Simulation {
         self.traffic.bytes += payload.len() as u64;
         self.hash_packet(SentPacketKind::Datagram, from, to, &payload);
         self.record_datagram(from, to, &payload);
-        let lost = self.rng.random_bool(self.network.loss_from(from)) || self.network.count_and_should_drop();
+        let mut lost =
+            self.rng.random_bool(self.network.loss_from(from)) || self.network.count_and_should_drop();
         if let Some(count) = &mut self.traffic.coordinates {
             let opened = wire::open(&self.hosts[from].cluster, &payload);
             *count += u64::from(opened.is_ok_and(|(_, message)| is_coordinate(message)));
@@ -219,6 +239,10 @@ impl Simulation {
         let Some(to) = to else {
             return;
         };
+        if self.network.crosses_sites(from, to) {
+            self.network.cross_site_bytes += payload.len() as u64;
+            lost |= self.rng.random_bool(self.network.link_loss);
+        }
         let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
             let from = self.hosts[from].addr;
@@ -254,7 +278,11 @@ impl Simulation {
     /// Sends over TCP. Lost segments delay delivery, and the connection times out after `STREAM_TIMEOUT`.
     pub(super) fn send_stream(&mut self, from: HostIndex, to: HostIndex, event: SimEvent) {
         let mut late = Duration::ZERO;
-        let loss = self.network.loss_from(from).max(self.network.loss_from(to));
+        let mut loss = self.network.loss_from(from).max(self.network.loss_from(to));
+        if self.network.crosses_sites(from, to) {
+            self.network.cross_site_bytes += event.length();
+            loss = loss.max(self.network.link_loss);
+        }
         self.traffic.bytes += event.length();
         for _segment in 0..2 {
             let mut wait = RETRANSMIT;

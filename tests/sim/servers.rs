@@ -23,6 +23,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// An agent's bootstrap settings.
 #[derive(Clone)]
 pub(crate) struct SimBootstrapSettings {
+    pub(crate) role: Role,
     pub(crate) expect: Option<NonZeroU16>,
     pub(crate) seed_gate: SeedGate,
     pub(crate) admission: BootstrapPolicy,
@@ -36,6 +37,7 @@ impl SimBootstrapSettings {
     /// Returns settings with only `--bootstrap-expect`.
     pub(crate) fn expect(expect: u16) -> Self {
         Self {
+            role: Role::Server,
             expect: NonZeroU16::new(expect),
             seed_gate: SeedGate::Patient,
             admission: BootstrapPolicy::Found,
@@ -272,7 +274,7 @@ impl Simulation {
         let plan = host.bootstrap_settings.clone().unwrap();
         let config = bootstrap::Config {
             cluster_name: host.cluster.clone(),
-            role: Role::Server,
+            role: plan.role,
             name: host.name.parse().unwrap(),
             addr: host.addr,
             endpoints: gossip.own_metadata().endpoints.clone(),

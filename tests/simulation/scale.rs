@@ -36,9 +36,13 @@ struct SimulationCost {
 
 /// The cost so far, as the kernel counts it.
 fn cost() -> SimulationCost {
+    SimulationCost { cpu_s: cpu_time().as_secs(), peak_mb: peak_kb(process::id()) / 1_000 }
+}
+
+/// Returns the processor time that this thread has used.
+pub(super) fn cpu_time() -> Duration {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-    let cpu_ns: u64 = stat.split_whitespace().next().unwrap().parse().unwrap();
-    SimulationCost { cpu_s: cpu_ns / 1_000_000_000, peak_mb: peak_kb(process::id()) / 1_000 }
+    Duration::from_nanos(stat.split_whitespace().next().unwrap().parse().unwrap())
 }
 
 /// Starts `count` nodes within 50 ms, which know one seed; returns how long it takes until each lists all.

@@ -10,7 +10,9 @@ use crate::{
     handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
     machine::zone_of,
     maintenance::Maintenance,
+    membership::datacenter,
     membership::former_id,
+    node::MAX_TAGS,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
     snapshot::{Clock, LostVoters, MemberVersions},
@@ -166,6 +168,11 @@ impl EventLoop {
                 let zone = self.publisher.zone_of(self.machine.me().addr());
                 if let (None, Some(zone), Ok(key)) = (zone_of(&tags), zone, "zone".parse()) {
                     tags.insert(key, zone);
+                }
+                // A running agent stays in its datacenter, even if the provider that revealed it is gone.
+                if datacenter::of(&tags).is_none() && tags.len() < MAX_TAGS {
+                    let current = datacenter::of(&self.machine.gossip().own_metadata().tags);
+                    tags.extend(datacenter::TAG.parse().ok().zip(current.map(str::to_owned)));
                 }
                 self.publisher.maintenance.state.borrow().write_tag(&mut tags);
                 let announced = self.machine.announce(endpoints, tags, now);

@@ -8,7 +8,7 @@ use crate::{
         status::{NextAction, ServerStatus, StatusProblem, VoterStatus},
     },
     bootstrap::Reason,
-    membership::MemberStatus,
+    membership::{MemberStatus, datacenter},
     os::kubernetes,
     servers::ServerFlag,
     snapshot::{ProviderReport, Snapshot},
@@ -82,10 +82,29 @@ pub(super) fn find(
     {
         problem.next_action = Some(next_action(snapshot, repair));
     }
+    merge_datacenter_outages(snapshot, &mut problems);
     problems.extend(local_problems(observations, phase));
     problems.extend(snapshot.discovery.providers.iter().filter_map(provider_problem));
     problems.sort_by_key(|problem| !problem.degrades);
     problems
+}
+
+/// Adds one problem for each unreachable datacenter, in place of the problems of its voters.
+fn merge_datacenter_outages(snapshot: &Snapshot, problems: &mut Vec<StatusProblem>) {
+    for (name, lost) in datacenter::unreachable(&snapshot.membership) {
+        let mut names: Vec<_> = lost.iter().map(|member| member.name.as_str()).collect();
+        names.sort_unstable();
+        let is_explained = |problem: &mut StatusProblem| {
+            problem.code == "voter_failed"
+                && problem.node.as_deref().is_some_and(|node| names.contains(&node))
+        };
+        let next_actions: Vec<_> =
+            problems.extract_if(.., is_explained).filter_map(|it| it.next_action).collect();
+        let message = format!("datacenter {name} is unreachable: {} failed", list(&names));
+        let fix = format!("check the network connection to {name}");
+        let problem = StatusProblem::new("datacenter_unreachable", None, message, Some(fix));
+        problems.push(StatusProblem { next_action: next_actions.into_iter().next(), ..problem });
+    }
 }
 
 /// Returns instructions for replacing the voter `name`, whose server has lost its data. The same text appears in the
@@ -144,7 +163,7 @@ fn layout_problem(repair: &Repair) -> Option<StatusProblem> {
     let message = if repair.cause == RepairCause::ScaleDown {
         "the cluster has more voters than --voters"
     } else {
-        "the voters are not spread evenly across zones"
+        "the voters are not spread evenly across datacenters or zones"
     };
     let problem = StatusProblem::new(repair.cause.code(), Some(&repair.voter.name), message.to_owned(), None);
     repair.cause.is_layout_change().then_some(StatusProblem { degrades: false, ..problem })
@@ -279,6 +298,9 @@ fn reason_problem(reason: &Reason, me: &str) -> StatusProblem {
 /// Returns the problem, such as a failed agent, of a cluster that is used only for discovery; `None` if it has none.
 fn gossip_problem(snapshot: &Snapshot) -> Option<StatusProblem> {
     let failed = snapshot.membership.members.values().filter(|member| member.status == MemberStatus::Failed);
+    let outages = datacenter::unreachable(&snapshot.membership);
+    let failed =
+        failed.filter(|member| datacenter::of(&member.tags).is_none_or(|it| !outages.contains_key(it)));
     let mut failed: Vec<_> = failed.map(|member| member.name.as_str()).collect();
     failed.sort_unstable();
     if let Some(first) = failed.first() {

@@ -40,6 +40,9 @@ pub struct MembersArgs {
     /// Show only members with this tag; repeatable, and all tags must match
     #[arg(long, value_name = "KEY=VALUE")]
     tag: Vec<String>,
+    /// Show only members in this datacenter; repeatable
+    #[arg(long, value_name = "NAME")]
+    datacenter: Vec<String>,
 }
 
 /// The output format of `members`.
@@ -65,7 +68,8 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
     let statuses = args.status.iter().map(|status| ("status", status.to_string()));
     let roles = args.role.iter().map(|role| ("role", role.to_string()));
     let tags = args.tag.into_iter().map(|tag| ("tag", tag));
-    let path = with_query("/v1/members", statuses.chain(roles).chain(tags));
+    let datacenters = args.datacenter.into_iter().map(|name| ("datacenter", name));
+    let path = with_query("/v1/members", statuses.chain(roles).chain(tags).chain(datacenters));
     let format = if args.format == Some(MembersFormat::Json) { Format::Json } else { Format::Table };
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let members: api::VersionedMembers = client.parse(&path, response)?;
@@ -159,7 +163,7 @@ fn format_status(member: &api::Member) -> String {
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
-fn row(VersionedMember { member, version }: &VersionedMember) -> [String; 9] {
+fn row(VersionedMember { member, version, .. }: &VersionedMember) -> [String; 9] {
     let endpoints = member.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"));
     let tags = member.tags.iter().map(|(key, value)| format!("{key}={value}"));
     [

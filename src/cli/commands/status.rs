@@ -5,7 +5,10 @@ use std::{cell::Cell, io};
 use clap::Args;
 
 use crate::{
-    api::status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
+    api::{
+        failure_domains::FailureDomain,
+        status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
+    },
     cli::{
         client::{Client, RawApiResponse},
         error::CliError,
@@ -74,6 +77,13 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         writeln!(output.out)?;
         table::show(output, &rows)?;
     }
+    if !status.failure_domains.is_empty() {
+        let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"].map(str::to_owned).to_vec();
+        let rows: Vec<_> =
+            std::iter::once(heading).chain(status.failure_domains.iter().map(failure_domain)).collect();
+        writeln!(output.out)?;
+        table::show(output, &rows)?;
+    }
     // These lines are not wrapped, so that their commands can be copied.
     for problem in &status.problems {
         let label = if problem.degrades { "Problem:" } else { "Note:" };
@@ -103,6 +113,11 @@ fn voter(voter: &VoterStatus) -> Vec<String> {
         voter.agent.map_or_else(|| "not seen".to_owned(), |status| status.to_string()),
         voter.down_since.map_or_else(|| "-".to_owned(), age),
     ]
+}
+
+fn failure_domain(domain: &FailureDomain) -> Vec<String> {
+    let outcome = if domain.survives_loss { "quorum holds" } else { "no quorum" };
+    vec![domain.label(), format!("{} of {}", domain.voters_alive, domain.voters), outcome.to_owned()]
 }
 
 fn provider(status: &ProviderStatus) -> String {

@@ -101,6 +101,8 @@ pub struct RepairInputs {
     pub empty_servers: BTreeSet<NodeId>,
     /// The agents whose cloud instances are confirmed to be terminated.
     pub terminated: BTreeSet<NodeId>,
+    /// The agents in datacenters that are unreachable as a whole.
+    pub in_unreachable_datacenter: BTreeSet<NodeId>,
 }
 
 /// A planned repair. It is carried out at `due` unless the voter recovers first.
@@ -217,6 +219,8 @@ impl RepairRules<'_> {
             (RepairCause::DataLost, spare) => {
                 (spare.or_else(|| Some(self.emptied_host(voter)?.name.clone())), DATA_LOST_TIMEOUT)
             }
+            // A datacenter usually returns with its data, and replacing its voters would copy that data between sites.
+            (RepairCause::HostFailed, Some(spare)) if self.is_cut_off(voter) => (Some(spare), replace_failed),
             (RepairCause::HostFailed, Some(spare)) => (Some(spare), HOST_FAILED_TIMEOUT),
             (RepairCause::ServerDown, Some(spare)) => (Some(spare), RESTART_TIMEOUT),
             (RepairCause::HostStopped, Some(spare)) => (Some(spare), replace_failed),
@@ -243,6 +247,10 @@ impl RepairRules<'_> {
         let change = swap.unwrap_or_else(|| Change::Remove(named_member(id, voter), Removal::Gone));
         let timeout = if self.inputs.is_timeout_explicit { replace_failed } else { timeout };
         Some(AllowedRepair { step: policy.conditional_step(change), replacement, timeout })
+    }
+
+    fn is_cut_off(&self, voter: &ClusterMemberEntry) -> bool {
+        voter.node.is_some_and(|node| self.inputs.in_unreachable_datacenter.contains(&node))
     }
 
     /// Returns true if a waiting server cannot run as a learner while the voter is down, and none is catching up.

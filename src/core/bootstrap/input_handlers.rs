@@ -1,6 +1,9 @@
 //! Processes the bootstrap state machine's inputs: updates the record, queues messages and recomputes the decision.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use super::{
     Bootstrap,
@@ -44,6 +47,11 @@ impl Bootstrap {
     /// machine handles its next input.
     pub(crate) fn set_protocols(&mut self, protocols: ProtocolCheckResults) {
         self.inputs.set_protocols(protocols);
+    }
+
+    /// Adapts the timeouts to the round-trip time to the farthest server.
+    pub(crate) fn adapt_to_link(&mut self, round_trip: Duration) {
+        self.timers.adapt_to_link(round_trip);
     }
 
     /// Proposes an override: a new cluster with exactly these initial members, which replaces all clusters known to
@@ -192,7 +200,7 @@ impl Bootstrap {
         }
         self.rollback_guard.record_response(from);
         if self.paxos.learn(&response.knowledge, cluster_name, *scope) {
-            self.timers.record_synced(&self.inputs.peer_ids(), now);
+            self.timers.record_synced(&self.inputs.replica_ids(), now);
         }
     }
 
@@ -569,14 +577,18 @@ impl Bootstrap {
     /// Stores an operator's command, such as `forget`, and broadcasts the updated state.
     pub(super) fn issue_directive(&mut self, action: DirectiveAction, by: Author, now: Instant) {
         self.paxos.issue_directive(action, by);
-        self.broadcast_state();
+        self.push_state(self.inputs.peer_ids());
         self.finish_input(now);
     }
 
-    /// Pushes the replicated state to peers after a local change. At most `MAX_PEERS_PER_BATCH` peers are contacted,
-    /// initial cluster members and voters first; anti-entropy reaches the rest.
+    /// Pushes the replicated state to the peers that do not pull it by themselves, after a local change.
     pub(super) fn broadcast_state(&mut self) {
-        let mut others = self.inputs.peer_ids();
+        self.push_state(self.inputs.replica_ids());
+    }
+
+    /// Pushes the replicated state to at most `MAX_PEERS_PER_BATCH` of `others`, initial cluster members and voters
+    /// first. Anti-entropy reaches the rest.
+    fn push_state(&mut self, mut others: Vec<NodeId>) {
         let cluster = self.outcome.cluster.as_ref();
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
         others.truncate(MAX_PEERS_PER_BATCH);
@@ -587,7 +599,7 @@ impl Bootstrap {
     fn run_anti_entropy(&mut self, now: Instant) {
         let ours = self.paxos.replicated_state().digest(self.inputs.config().words);
         let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
-        for id in self.timers.select_sync_peers(differences.keys().copied(), now) {
+        for id in self.timers.select_sync_peers(differences.keys().copied(), self.inputs.config().role, now) {
             let difference = differences[&id];
             if difference.should_push() {
                 self.outbox.push(id, Body::state_push(self.paxos.replicated_state()));

@@ -126,4 +126,9 @@ impl PeerViewEntry {
     pub(super) fn is_alive(&self) -> bool {
         self.contact > Contact::Remembered
     }
+
+    /// Returns true for an observer that announces no state. It pulls the state by itself, and is not sent changes.
+    pub(super) fn only_pulls(&self) -> bool {
+        self.role == Role::Observer && self.knowledge.is_none()
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom as _};
@@ -12,7 +12,7 @@ use super::{
     message::{Body, Nack, Prepare, Refusal},
     paxos::ballot::Ballot,
 };
-use crate::node::NodeId;
+use crate::node::{NodeId, Role};
 
 /// Maximum number of peers to contact in one batch, because each message needs its own signature.
 pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
@@ -20,6 +20,8 @@ pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
 /// all peers seem out of date until gossip has spread their new state digests. Contacting them all would delay that
 /// gossip, and four peers per round are enough to spread the change epidemically.
 const MIN_SYNC_FANOUT: usize = 4;
+/// The same for an observer. All observers pull from the same few servers, and no decision waits for them.
+const OBSERVER_SYNC_FANOUT: usize = 1;
 /// Number of anti-entropy rounds within which every peer whose state differs from this node's is contacted. Peers that
 /// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
@@ -31,10 +33,21 @@ struct StableFounderSet {
     since: Instant,
 }
 
+/// The recent anti-entropy syncs, which limit the rate of the next ones.
+#[derive(Debug, Default)]
+struct SyncHistory {
+    /// For each peer, the time of the last push or pull of replicated state.
+    last_synced: BTreeMap<NodeId, Instant>,
+    /// The end of the current anti-entropy round, and the number of peers contacted in it.
+    round: Option<(Instant, usize)>,
+}
+
 /// The timers and backoff state for this node's ballots and anti-entropy sync.
 #[derive(Debug)]
 pub(super) struct BootstrapTimers {
     me: NodeId,
+    /// The timing of the profile, and the same adapted to the slowest link.
+    profile: BallotTiming,
     timing: BallotTiming,
     rng: StdRng,
     settled: Option<StableFounderSet>,
@@ -53,10 +66,7 @@ pub(super) struct BootstrapTimers {
     resend_at: Option<Instant>,
     /// Time until which a ballot waits for further promises, once a quorum has promised.
     gather_until: Option<Instant>,
-    /// For each peer, the time of the last push or pull of replicated state.
-    last_synced: BTreeMap<NodeId, Instant>,
-    /// The end of the current anti-entropy round, and the number of peers contacted in it.
-    sync_round: Option<(Instant, usize)>,
+    sync: SyncHistory,
     /// For each peer, the random number of the outstanding state request. Other hosts cannot guess it.
     state_request_nonces: BTreeMap<NodeId, u64>,
     /// The earliest pending deadline.
@@ -67,6 +77,7 @@ impl BootstrapTimers {
     pub(super) fn new(me: NodeId, timing: BallotTiming, rng: StdRng) -> Self {
         Self {
             me,
+            profile: timing,
             timing,
             rng,
             settled: None,
@@ -78,11 +89,17 @@ impl BootstrapTimers {
             ballot_ended_at: None,
             resend_at: None,
             gather_until: None,
-            last_synced: BTreeMap::new(),
-            sync_round: None,
+            sync: SyncHistory::default(),
             state_request_nonces: BTreeMap::new(),
             next_deadline: None,
         }
+    }
+
+    /// Lengthens the timeouts to fit the round-trip time to the farthest server. A response takes three round trips and
+    /// a ballot six, so shorter timeouts would make proposers interrupt each other.
+    pub(super) fn adapt_to_link(&mut self, round_trip: Duration) {
+        self.timing.retry = self.profile.retry.max(round_trip * 3);
+        self.timing.wait_min = self.profile.wait_min.max(round_trip * 6);
     }
 
     /// Returns the highest ballot round seen.
@@ -268,7 +285,7 @@ impl BootstrapTimers {
 
     /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
     pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
-        ids.iter().for_each(|id| _ = self.last_synced.insert(*id, now));
+        ids.iter().for_each(|id| _ = self.sync.last_synced.insert(*id, now));
     }
 
     /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals and contacts a few
@@ -277,16 +294,17 @@ impl BootstrapTimers {
     pub(super) fn select_sync_peers(
         &mut self,
         ids: impl Iterator<Item = NodeId>,
+        role: Role,
         now: Instant,
     ) -> Vec<NodeId> {
         let pause = 2 * self.timing.retry;
-        let mut waiting: Vec<_> = ids.map(|id| (self.last_synced.get(&id).copied(), id)).collect();
+        let mut waiting: Vec<_> = ids.map(|id| (self.sync.last_synced.get(&id).copied(), id)).collect();
         waiting.sort_unstable();
         let is_due = |synced: &Option<Instant>| synced.is_none_or(|synced| synced + pause <= now);
         let due = waiting.iter().filter(|(synced, _)| is_due(synced)).count();
-        let (ends, so_far) = self.sync_round.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
-        let max =
-            waiting.len().div_ceil(ROUNDS_TO_SYNC_ALL_PEERS).clamp(MIN_SYNC_FANOUT, MAX_PEERS_PER_BATCH);
+        let (ends, so_far) = self.sync.round.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
+        let min = if role == Role::Observer { OBSERVER_SYNC_FANOUT } else { MIN_SYNC_FANOUT };
+        let max = waiting.len().div_ceil(ROUNDS_TO_SYNC_ALL_PEERS).clamp(min, MAX_PEERS_PER_BATCH);
         let count = due.min(max.saturating_sub(so_far));
         let next = match waiting.get(due) {
             _ if count < due => Some(ends),
@@ -302,7 +320,7 @@ impl BootstrapTimers {
             waiting.shuffle(&mut self.rng);
             waiting.sort_by_key(|(synced, _)| *synced);
         }
-        self.sync_round = Some((ends, so_far + count));
+        self.sync.round = Some((ends, so_far + count));
         let synced: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
         self.record_synced(&synced, now);
         synced
@@ -311,8 +329,6 @@ impl BootstrapTimers {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use rand::SeedableRng as _;
 
     use super::*;
@@ -399,13 +415,13 @@ mod tests {
         let (mut timers, now) = timers_of(0);
         let again = now + 2 * TIMING.retry;
         let tell: fn(&mut BootstrapTimers, Instant) -> bool =
-            |timers, now| !timers.select_sync_peers([id(1)].into_iter(), now).is_empty();
+            |timers, now| !timers.select_sync_peers([id(1)].into_iter(), Role::Server, now).is_empty();
         let hear: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
             timers.record_synced(&[id(1)], now);
             true
         };
         for synced in [tell, hear] {
-            timers.last_synced.clear();
+            timers.sync.last_synced.clear();
             timers.clear_deadline();
             assert!(synced(&mut timers, now) && !tell(&mut timers, again - ONE_MS));
             assert_eq!(timers.next_deadline(), Some(again));
@@ -423,10 +439,10 @@ mod tests {
             let mut synced = Vec::new();
             for _ in 0..many / few {
                 timers.clear_deadline();
-                let next = timers.select_sync_peers(all(), now);
+                let next = timers.select_sync_peers(all(), Role::Server, now);
                 assert_eq!((next.len(), timers.next_deadline()), (few, Some(now + round)));
                 now += round;
-                assert_eq!(timers.select_sync_peers(all(), now - ONE_MS), []);
+                assert_eq!(timers.select_sync_peers(all(), Role::Server, now - ONE_MS), []);
                 synced.extend(next);
             }
             assert!(!synced.is_sorted(), "without shuffling, all nodes would pick the same peers");
@@ -436,7 +452,7 @@ mod tests {
         let (mut timers, now) = timers_of(0);
         for (asked, wake) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
             timers.clear_deadline();
-            timers.select_sync_peers(asked.into_iter().map(id), now);
+            timers.select_sync_peers(asked.into_iter().map(id), Role::Server, now);
             assert_eq!(timers.next_deadline(), wake, "a message may be lost");
         }
     }

@@ -36,6 +36,7 @@ use super::{
     swim::{
         foca_adapter::{FocaAdapter, FocaOutput},
         member::{MemberState, SwimStatus},
+        message::MessageType,
     },
     sync::{
         anti_entropy::{AntiEntropy, ScheduledSync, spare_rumour_capacity},
@@ -168,6 +169,10 @@ impl GossipComponents {
                 let wait = self.detector.timer_delay(&timer, after, &self.timing);
                 self.timers.schedule_after(now, wait, TimerEvent::Swim(timer));
             }
+            // This node has no local member to probe, so foca chose a remote one. Those have their own schedule.
+            FocaOutput::Send(sent)
+                if matches!(sent.header.message, MessageType::Ping(_))
+                    && self.members.remote_datacenter(&sent.to.id).is_some() => {}
             FocaOutput::Send(mut sent) => {
                 self.detector.record_sent(&sent, &self.members, now);
                 if self.link.is_unlimited(sent.to.addr()) {
@@ -288,6 +293,7 @@ impl GossipComponents {
                 probe_schedule::schedule_next_probe(&mut self.timers, round_trip, &context);
                 self.coordinates.measure(with.id, round_trip);
             }
+            Action::UpdateCoordinate(id, round_trip) => self.coordinates.measure(id, round_trip),
             Action::Emit(event) => self.events.push_back(event),
         }
         self.actions.push_front(out);
@@ -346,8 +352,8 @@ impl GossipComponents {
             DialContent::Retry(again) => return Some(self.link.open_retry(&waiting, again)),
         };
         let mut dial = self.link.open_stream(&waiting, payload);
-        if matches!(waiting.purpose, DialPurpose::Ping(_) | DialPurpose::Check(_))
-            && !self.detector.sees_loss()
+        if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = waiting.purpose
+            && self.detector.is_connect_timeout_conclusive(&peer, &self.members)
         {
             dial.connect_within = dial.connect_within.min(self.timing.unreached);
         }

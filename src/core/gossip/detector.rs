@@ -5,11 +5,14 @@
 
 mod confirmations;
 mod flapping;
+mod link_rtt;
 mod local_health;
 mod one_way_link;
 mod peer_requested_probe;
 mod probe;
 pub(super) mod probe_schedule;
+mod remote_probe;
+mod second_opinion;
 mod suspicion;
 mod suspicion_messages;
 #[cfg(test)]
@@ -29,6 +32,7 @@ use self::{
     one_way_link::OneWayDetector,
     peer_requested_probe::{ConfirmProbe, ConfirmProbes},
     probe::{Probes, SwimProbeOutcome},
+    remote_probe::{ProbeAnswer, ProbePurpose, RemoteProbes},
     suspicion::{Suspicion, SuspicionTimeouts},
     suspicion_messages::{accusing_ping, notify_members, notify_suspect, request_confirmations},
 };
@@ -71,6 +75,7 @@ pub(super) struct Detector {
     /// after which this node accepts the failure.
     pending_declarations: BTreeSet<NodeId>,
     probes: Probes,
+    remote_probes: RemoteProbes,
     one_way: OneWayDetector,
     flapping: FlapDetector,
     health: LocalHealthScore,
@@ -183,11 +188,13 @@ impl Detector {
 
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
         let factor = self.flapping.timeout_factor(suspicion.accused.id, context.now);
-        let confirmed = context.timing.suspicion * factor;
-        // A failed connection is weak evidence if packets are being lost, or if the member was wrongly declared failed
-        // before.
-        let unreachable = if factor > 1 || self.sees_loss() { confirmed } else { context.timing.unreached };
-        let timeouts = SuspicionTimeouts { confirmed, unreachable, refused: context.timing.refute_timeout() };
+        let link_delay = self.link_delay(&suspicion.accused.id, context.members);
+        let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
+        let is_conclusive =
+            factor == 1 && self.is_connect_timeout_conclusive(&suspicion.accused, context.members);
+        let unreachable = if is_conclusive { context.timing.unreached } else { confirmed };
+        let refused = context.timing.refute_timeout() + link_delay;
+        let timeouts = SuspicionTimeouts { confirmed, unreachable, refused };
         suspicion.deadline(&self.confirmers(suspicion), timeouts, context.size().saturating_sub(2))
     }
 
@@ -272,6 +279,7 @@ impl Detector {
     /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
     /// during the pause.
     pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
+        self.remote_probes.abandon();
         self.open_suspicions
             .values_mut()
             .for_each(|suspicion| (suspicion.since, suspicion.connect_timed_out) = (now, false));
@@ -302,7 +310,8 @@ impl Detector {
             question: request,
             purpose: DialPurpose::Check(accused),
         });
-        let wait = TimerDelay::Exactly(self.probe_timeout(context.timing) * 2);
+        let round_trip = self.probe_timeout(context.timing) + self.link_delay(&accused.id, context.members);
+        let wait = TimerDelay::Exactly(round_trip * 2);
         out.push(Action::ScheduleAfter(wait, TimerEvent::ConfirmTimeout(accused.id)));
     }
 
@@ -371,6 +380,7 @@ impl Detector {
 
     /// Handles a refused connection for a TCP ping, which suggests that the target's process has exited.
     fn handle_refused_ping(&self, target: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        out.extend(self.remote_probes.suspicion_of(&target, Evidence::Refused, context).map(Action::Suspect));
         if let Some((_, sent)) = self.probes.pending_target().filter(|(open, _)| *open == target)
             && !self.one_way.is_still_sending(&target, sent, context)
             && let Some(known) = context.members.active_state(&target)
@@ -398,7 +408,7 @@ impl Detector {
         let Some(since) = context.members.liveness(&accused).suspect_since(incarnation) else {
             return suspect_declared(&accused, incarnation, context, out);
         };
-        let at = since + context.timing.refute_timeout();
+        let at = since + context.timing.refute_timeout() + self.link_delay(&accused.id, context.members);
         if at <= context.now {
             self.apply_declaration(&accused, incarnation, context, out);
         } else if self.pending_declarations.insert(accused.id) {
@@ -459,7 +469,18 @@ impl Detector {
         out: &mut Vec<Action>,
     ) -> Option<Duration> {
         let round_trip = self.probes.record_ack(header, transport, context.now);
-        self.probes.relay(header, context.timing, out);
+        if let Some(ProbeAnswer { target, reach, rtt }) =
+            self.remote_probes.record_ack(header, transport, context)
+        {
+            self.probes.record_path(target.id, reach, rtt);
+            out.extend(rtt.map(|rtt| Action::UpdateCoordinate(target.id, rtt)));
+        }
+        self.probes.relay(
+            header,
+            context.timing,
+            |id| self.remote_probes.link_delay(id, context.members),
+            out,
+        );
         let last = self.probes.answered_target().map(|(_, sent)| sent);
         let starts_probe =
             matches!(header.message, MessageType::Ping(_)) && probe_schedule::is_due(last, context);
@@ -507,6 +528,39 @@ impl Detector {
         one_way
     }
 
+    /// Starts this period's probe of a member of another datacenter, if one is scheduled.
+    pub(super) fn start_remote_probe(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        if let Some(target) = probe_schedule::remote_probe_target(context, rng) {
+            self.remote_probes.start(target, ProbePurpose::DetectFailure, context, out);
+        }
+    }
+
+    /// Pings a member outside the schedule, without suspecting it if it does not respond.
+    pub(super) fn make_contact(&mut self, with: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        self.remote_probes.start(with, ProbePurpose::MakeContact, context, out);
+    }
+
+    /// Retries or ends the probe with the given target and number, if it is still unanswered.
+    pub(super) fn advance_remote_probe(
+        &mut self,
+        probe: (NodeId, u8),
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        self.remote_probes.advance(probe, self.health, context, rng, out);
+    }
+
+    /// Returns the time to allow for one round trip to a member's datacenter, or zero if the member is local.
+    pub(super) fn link_delay(&self, id: &NodeId, members: &MemberTable) -> Duration {
+        self.remote_probes.link_delay(id, members)
+    }
+
     /// Worsens the local health score because this node is running slowly.
     pub(super) fn record_slow(&mut self) {
         self.health.worsen(1);
@@ -539,9 +593,10 @@ impl Detector {
         self.flapping.degraded_until(id, now).is_some() || self.one_way.is_unreachable(&id)
     }
 
-    /// Returns true if UDP probes of live members were recently lost.
-    pub(super) fn sees_loss(&self) -> bool {
-        self.probes.sees_loss()
+    /// Returns true if a brief connection timeout is good evidence that a member's host is down. It is not while packets
+    /// are being lost, or across datacenters.
+    pub(super) fn is_connect_timeout_conclusive(&self, peer: &Peer, members: &MemberTable) -> bool {
+        !self.probes.sees_loss() && members.remote_datacenter(&peer.id).is_none()
     }
 
     /// Returns a member's round-trip time and the path by which it last answered a probe.
@@ -569,6 +624,7 @@ impl Detector {
     /// Clears all suspicions, both this node's own and those reported by other nodes.
     pub(super) fn clear_suspicions(&mut self) {
         self.open_suspicions.clear();
+        self.remote_probes.abandon();
         self.confirm_probes = ConfirmProbes::default();
         self.confirmations = Confirmations::default();
         self.reminded.clear();

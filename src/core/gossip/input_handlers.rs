@@ -133,6 +133,7 @@ impl Gossip {
         let is_mine = |update: &MemberState| update.peer.id == me.id;
         let classify = |update: &MemberState| self.parts.classify_update(update, now);
         let (mut filtered, verdicts) = packet.filter_updates(classify);
+        packet.drop_items(&mut filtered, |item| self.parts.is_known_record(item));
         if filtered.has_unproven {
             let mut out = Vec::new();
             self.parts.anti_entropy.on_unproven_generation(src.addr(), &self.parts.timing, &mut out);
@@ -484,6 +485,10 @@ impl Gossip {
             TimerEvent::ConfirmTimeout(id) => {
                 self.parts.detector.end_confirm_probe(&id, Evidence::Silent, &context, &mut out)
             }
+            TimerEvent::RemoteProbe { target, number } => {
+                let rng = self.parts.timers.rng();
+                self.parts.detector.advance_remote_probe((target, number), &context, rng, &mut out);
+            }
             TimerEvent::Nack { asker, target, number } => {
                 self.parts.detector.send_nack(asker, target, number, &mut out);
             }
@@ -524,6 +529,7 @@ impl Gossip {
             }
             Some(ProbeStage::Next) => {
                 let one_way = self.parts.detector.end_probe(&context, out);
+                self.parts.detector.start_remote_probe(&context, self.parts.timers.rng(), out);
                 self.parts.swim.set_probe_target(probe_target(&context));
                 if let Some(id) = one_way {
                     self.parts.members.set_degraded(id, self.parts.detector.is_degraded(id, now));

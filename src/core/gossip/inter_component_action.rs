@@ -112,6 +112,8 @@ pub(super) enum Action {
     RecordContact(Peer),
     /// Records the round-trip time of a probe.
     RecordRoundTrip(Peer, Duration),
+    /// Updates the network coordinate from a round-trip time, without affecting the probe schedule.
+    UpdateCoordinate(NodeId, Duration),
     /// Emits an event to the caller.
     Emit(Event),
 }

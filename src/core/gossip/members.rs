@@ -1,6 +1,7 @@
 //! The local membership view: each member's generation, status, metadata and time of last contact. It is updated
 //! incrementally, because rebuilding a large cluster's view on every update would dominate CPU time.
 
+mod datacenter_key;
 mod entries;
 mod liveness;
 mod metadata_quota;
@@ -13,13 +14,14 @@ use std::{
 
 use litemap::LiteMap;
 
+pub(super) use self::{
+    datacenter_key::DatacenterKey,
+    entries::{MemberSnapshot, MemberTransition, RefreshResult},
+    liveness::{LastContact, MemberLiveness},
+};
 use self::{
     entries::{MemberEntries, MemberTableEntry, insert_all},
     metadata_quota::MetadataQuota,
-};
-pub(super) use self::{
-    entries::{MemberSnapshot, MemberTransition, RefreshResult},
-    liveness::{LastContact, MemberLiveness},
 };
 use super::{
     encoding::{
@@ -62,6 +64,9 @@ pub(super) struct MemberTable {
     forgotten: BTreeMap<NodeId, GenerationNumber>,
     /// Last direct contact with each node.
     heard: BTreeMap<NodeId, LastContact>,
+    /// The latest time in `heard`, which is read after every input.
+    last_contact: Option<Instant>,
+    own_datacenter: DatacenterKey,
     /// Members whose status must be recomputed when this table is next synchronised with the SWIM library (foca). They
     /// are affected by something that foca does not know about, such as a leave message.
     outdated: BTreeSet<NodeId>,
@@ -80,6 +85,8 @@ impl MemberTable {
             left: BTreeMap::new(),
             forgotten: BTreeMap::new(),
             heard: BTreeMap::new(),
+            last_contact: None,
+            own_datacenter: DatacenterKey::default(),
             outdated: [me].into(),
             stale_entries: 0,
         }
@@ -210,8 +217,7 @@ impl MemberTable {
 
     /// Records that a member has changed in a way that API clients can see, which increases the member table's version.
     fn record_change(&mut self, id: NodeId) {
-        let stamp = self.records.get(&id).map(|record| record.stamp());
-        self.entries.record_change(id, stamp);
+        self.entries.record_change(id, self.records.get(&id).map(Arc::as_ref));
     }
 
     fn remove(&mut self, gone: &[NodeId]) {
@@ -219,6 +225,7 @@ impl MemberTable {
         if !gone.is_empty() {
             let entries = &self.entries;
             self.heard.retain(|id, _| entries.contains(id));
+            self.last_contact = self.heard.values().map(|heard| heard.at).max();
         }
     }
 
@@ -301,6 +308,7 @@ impl MemberTable {
     /// Records that a message arrived directly from this generation (start or rejoin) of a node.
     pub(super) fn record_contact(&mut self, peer: Peer, now: Instant) {
         self.heard.insert(peer.id, LastContact { at: now, peer });
+        self.last_contact = self.last_contact.max(Some(now));
     }
 
     /// Returns the last direct contact with a node, if there was any.
@@ -315,7 +323,7 @@ impl MemberTable {
 
     /// Returns the time of the last direct contact with any node, or `None` if there was none.
     pub(super) fn last_contact(&self) -> Option<Instant> {
-        self.heard.values().map(|heard| heard.at).max()
+        self.last_contact
     }
 
     /// Returns the time elapsed since the last direct contact with any node, or `None` if there was none.
@@ -413,8 +421,22 @@ impl MemberTable {
 
     /// Returns the members that are alive or suspect, including this node, in id order.
     pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
+        self.active_with_datacenters().map(|(peer, _)| peer)
+    }
+
+    /// Returns the same members as [`Self::active`], each with its datacenter.
+    pub(super) fn active_with_datacenters(&self) -> impl Iterator<Item = (Peer, DatacenterKey)> {
         let active = self.entries.iter().filter(|(_, entry)| entry.status.is_active());
-        active.map(|(id, entry)| entry.slot.with_id(*id))
+        active.map(|(id, entry)| (entry.slot.with_id(*id), entry.datacenter))
+    }
+
+    pub(super) fn own_datacenter(&self) -> DatacenterKey {
+        self.own_datacenter
+    }
+
+    /// Returns a member's datacenter if it is not this node's.
+    pub(super) fn remote_datacenter(&self, id: &NodeId) -> Option<DatacenterKey> {
+        self.entries.get(id).map(|entry| entry.datacenter).filter(|it| it.is_remote_from(self.own_datacenter))
     }
 
     /// Returns the last direct contact with each node.
@@ -452,6 +474,7 @@ impl MemberTable {
     /// Stores this node's own metadata.
     pub(super) fn store_own_record(&mut self, record: Arc<Record>) {
         let owner = record.owner();
+        self.own_datacenter = DatacenterKey::of(record.metadata());
         self.records.insert(owner, record);
         self.record_change(owner);
     }

@@ -40,6 +40,13 @@ pub(super) enum TimerEvent {
     },
     /// Times out the confirmation probe of a member that another node suspects.
     ConfirmTimeout(NodeId),
+    /// Retries or ends the probe of a member of another datacenter.
+    RemoteProbe {
+        /// Target of the probe.
+        target: NodeId,
+        /// Sequence number of the probe.
+        number: u8,
+    },
     /// Sends a nack to a peer whose indirect probe got no response from its target.
     Nack {
         /// The peer that requested the indirect probe.
@@ -81,6 +88,7 @@ impl TimerEvent {
             | Self::FetchRecords
             | Self::Exchange(_)
             | Self::ConfirmTimeout(_)
+            | Self::RemoteProbe { .. }
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)
             | Self::Reap(_)

@@ -14,6 +14,8 @@ pub(super) struct RefreshTracker {
     aged_at: Instant,
     /// Set if the views for API readers must be recomputed at the end of the current batch of input.
     outdated: bool,
+    /// Set if the membership has changed in a way that can wait for the periodic check.
+    has_deferred: bool,
 }
 
 /// The reason, if any, to re-evaluate the membership.
@@ -30,7 +32,7 @@ pub(super) enum RefreshReason {
 impl RefreshTracker {
     /// Creates the initial state, in which everything needs to be computed.
     pub(super) fn new(now: Instant) -> Self {
-        Self { seen_index: None, aged_at: now, outdated: true }
+        Self { seen_index: None, aged_at: now, outdated: true, has_deferred: false }
     }
 
     /// Requests that the views for API readers be recomputed at the end of the current batch of input.
@@ -43,6 +45,13 @@ impl RefreshTracker {
         self.seen_index = None;
     }
 
+    /// Lets the changes between the membership versions `before` and `after` wait for the periodic check.
+    pub(super) fn defer(&mut self, before: u64, after: u64) {
+        if self.seen_index == Some(before) && before != after {
+            (self.seen_index, self.has_deferred) = (Some(after), true);
+        }
+    }
+
     /// Returns whether the membership, now at version `index`, must be re-evaluated, and why. That is needed when the
     /// version changes. It is also needed periodically, because a member can fall silent without any change in version.
     pub(super) fn poll_refresh(&mut self, index: u64, now: Instant) -> RefreshReason {
@@ -52,12 +61,13 @@ impl RefreshTracker {
             return RefreshReason::NotDue;
         }
         self.aged_at = now;
-        if self.seen_index == Some(index) { RefreshReason::Aged } else { RefreshReason::Changed }
+        let is_unchanged = self.seen_index == Some(index) && !self.has_deferred;
+        if is_unchanged { RefreshReason::Aged } else { RefreshReason::Changed }
     }
 
     /// Records that the membership at version `index` has been passed to bootstrap.
     pub(super) fn mark_seen(&mut self, index: u64) {
-        self.seen_index = Some(index);
+        (self.seen_index, self.has_deferred) = (Some(index), false);
         self.outdated = true;
     }
 

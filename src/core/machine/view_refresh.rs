@@ -4,13 +4,19 @@ use std::{sync::Arc, time::Instant};
 
 use super::{Machine, rpc_dispatch, zone_of};
 use crate::{
-    bootstrap::{Certificate, FounderExpectation},
+    bootstrap::{Certificate, Contact, FounderExpectation, PeerView},
     gossip::MetadataTooLarge,
-    membership::{BootstrapSummary, Metadata, former_id},
+    membership::{BootstrapSummary, Member, MemberStatus, Metadata, datacenter, former_id},
     membership_rpc::AgentStatusReport,
-    node::{Endpoints, Tags},
+    node::{Endpoints, Role, Tags},
     quorum::Quorum,
 };
+
+/// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
+const MAX_CONTACTED_SERVERS: usize = 16;
+/// Largest number of members for which bootstrap's view is rebuilt after every change. In larger clusters, observers
+/// that join are added once a second, because rebuilding the view for each of them takes quadratic time.
+const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
 
 impl Machine {
     /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
@@ -26,6 +32,11 @@ impl Machine {
     pub(super) fn update_peer_view(&mut self, now: Instant) {
         let mut peer_view = self.peer_view_builder().build(now);
         let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
+        if may_bootstrap {
+            self.prepare_ballot(&peer_view, now);
+        }
+        let servers = self.membership.active_servers().map(|server| self.gossip.link_delay(server.id));
+        self.bootstrap.adapt_to_link(servers.max().unwrap_or_default());
         let due =
             if may_bootstrap { self.seed_wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
         let protocols = self.gossip.check_protocols(&due, now);
@@ -36,10 +47,27 @@ impl Machine {
         self.refresh_tracker.mark_seen(self.membership.index);
     }
 
+    /// Pings the servers that this node has not heard from directly, which the probe schedule may take long to reach. If
+    /// the servers run in several datacenters, the initial members are spread over those instead of over zones.
+    fn prepare_ballot(&mut self, peer_view: &PeerView, now: Instant) {
+        let unheard = self.membership.active_servers().filter(|server| {
+            let contact = peer_view.nodes.get(&server.id).map(|node| node.contact);
+            server.status == MemberStatus::Alive
+                && server.expect.is_some()
+                && contact == Some(Contact::Reported)
+        });
+        unheard.take(MAX_CONTACTED_SERVERS).for_each(|server| self.gossip.make_contact(server.id, now));
+        let own = self.gossip.own_metadata();
+        if let Some(name) = datacenter::of(&own.tags).filter(|_| datacenter::spans_several(&self.membership))
+        {
+            self.bootstrap.announce(own.endpoints.clone(), Some(name.to_owned()));
+        }
+    }
+
     /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
     pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
-        let summary = BootstrapSummary {
+        let mut summary = BootstrapSummary {
             cluster_id: cluster.map(|cluster| cluster.id),
             config_index: cluster.map_or(0, |cluster| cluster.config_index),
             established: cluster.is_some_and(|cluster| cluster.established),
@@ -51,6 +79,9 @@ impl Machine {
             has_voted: self.bootstrap.has_voted(),
         };
         let own = self.gossip.own_metadata();
+        if own.role == Role::Observer {
+            summary = self.observer_summary.select((summary, own.founding), &self.membership, now);
+        }
         if own.founding != summary || self.former_id.is_some() && former_id::lacks_tag(&own.tags) {
             let mut metadata = Metadata { founding: summary, ..self.gossip.own_metadata().clone() };
             former_id::add_tag(&mut metadata.tags, self.former_id);
@@ -115,8 +146,9 @@ impl Machine {
             let ids = self.membership.members.keys().copied();
             ids.filter(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now)).collect()
         });
+        let expect = super::expected_servers(self.bootstrap.config());
         let quorum =
-            Quorum::assess(&self.membership, &self.founding, self.expect, unheard.as_ref(), self.duplicate);
+            Quorum::assess(&self.membership, &self.founding, expect, unheard.as_ref(), self.duplicate);
         let voters =
             if quorum.has_quorum() { Quorum::known_voters(&self.membership, &self.founding) } else { vec![] };
         self.gossip.set_voters(voters, quorum.required);
@@ -132,12 +164,34 @@ impl Machine {
 
     /// Copies changed members from gossip into the cached membership view.
     pub(super) fn sync_membership(&mut self) {
+        let mut can_wait = self.membership.members.len() > MAX_EAGERLY_REFRESHED_MEMBERS;
         while let Some(id) = self.gossip.poll_change() {
-            match self.gossip.member(id) {
+            let after = self.gossip.member(id);
+            let before = self.membership.members.get(&id);
+            can_wait = can_wait
+                && after.as_ref().is_some_and(|member| self.is_bystander(member))
+                && before.is_none_or(|member| self.is_bystander(member));
+            match after {
                 Some(member) => self.membership.members.insert(id, member),
                 None => self.membership.members.remove(&id),
             };
         }
-        self.membership.index = self.gossip.index();
+        let before = std::mem::replace(&mut self.membership.index, self.gossip.index());
+        if can_wait {
+            self.refresh_tracker.defer(before, self.membership.index);
+        }
+    }
+
+    /// Returns true for a live observer that announces nothing that this node does not know. A member whose metadata is
+    /// missing looks like an observer that may vote.
+    fn is_bystander(&self, member: &Member) -> bool {
+        let BootstrapSummary { cluster_id, knowledge, may_vote, .. } = member.founding;
+        let is_known =
+            cluster_id.is_none() || cluster_id == self.bootstrap.cluster().map(|cluster| cluster.id);
+        member.role == Role::Observer
+            && member.status.is_active()
+            && !may_vote
+            && knowledge.is_none()
+            && is_known
     }
 }

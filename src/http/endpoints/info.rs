@@ -106,6 +106,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
     // `api::Settings` is public and exhaustive, so it lacks the newer flags.
     info["config"]["statefulset"] = serde_json::json!(config.draft.statefulset);
     info["config"]["aws_lifecycle_hook"] = serde_json::json!(config.draft.aws_lifecycle_hook);
+    info["config"]["datacenter"] = serde_json::json!(config.draft.datacenter);
     info["config"]["metrics"] = serde_json::json!(config.draft.metrics);
     let body = json(&info);
     // Derive the ETag from the body, because the counters change without increasing the index.

@@ -1,4 +1,4 @@
-//! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role and tag.
+//! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role, tag and datacenter.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -16,13 +16,13 @@ use crate::{
         response::{IndexedResponse, age, json::json, problem::Problem},
         state::Api,
     },
-    membership::{Coordinate, Member, MemberStatus},
+    membership::{Coordinate, Member, MemberStatus, datacenter},
     node::{Role, TagKey},
     snapshot::{MemberVersions, Snapshot},
 };
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let query = Query::parse(&uri, &["status", "role", "tag"])?;
+    let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"])?;
     let filter = Filter::from_query(&query)?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
@@ -55,6 +55,7 @@ pub(crate) fn to_api_members<'a>(
     members.map(move |member| api::VersionedMember {
         member: to_api_member(snapshot, member, &sources),
         version: versions.get(&member.id).map(ToString::to_string),
+        datacenter: datacenter::of(&member.tags).map(str::to_owned),
     })
 }
 
@@ -67,6 +68,8 @@ struct Filter {
     roles: Vec<Role>,
     /// Tags that a member must have, with these values.
     tags: Vec<RequiredTag>,
+    /// The datacenters to include; all if empty.
+    datacenters: Vec<String>,
 }
 
 /// A tag key and the value that a member must have for it.
@@ -90,15 +93,25 @@ impl Filter {
             statuses: query.choices("status")?,
             roles: query.choices("role")?,
             tags: query.all("tag").map(tag).collect::<Result<_, _>>()?,
+            datacenters: query
+                .all("datacenter")
+                .flat_map(|names| names.split(','))
+                .map(str::to_owned)
+                .collect(),
         })
     }
 
     fn is_empty(&self) -> bool {
-        self.statuses.is_empty() && self.roles.is_empty() && self.tags.is_empty()
+        self.statuses.is_empty()
+            && self.roles.is_empty()
+            && self.tags.is_empty()
+            && self.datacenters.is_empty()
     }
 
     fn matches(&self, member: &Member) -> bool {
-        (self.statuses.is_empty() || self.statuses.contains(&member.status))
+        let is_in = |name: &String| datacenter::of(&member.tags) == Some(name);
+        (self.datacenters.is_empty() || self.datacenters.iter().any(is_in))
+            && (self.statuses.is_empty() || self.statuses.contains(&member.status))
             && (self.roles.is_empty() || self.roles.contains(&member.role))
             && self.tags.iter().all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
     }
@@ -174,17 +187,19 @@ mod tests {
                 {"id": fixture::id(1), "name": "node-1", "addr": "10.0.0.1:7946", "status": "alive", "role": "server",
                  "self": true, "tags": {"zone": "a"}, "endpoints": {"raft": "10.0.0.1:5001"}, "epoch": 5,
                  "server": null, "since": "2026-11-22T18:00:00.000Z", "last_heard_s": 0.0,
-                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self", "version": "1.2.3"},
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self", "version": "1.2.3",
+                 "datacenter": null},
                 {"id": fixture::id(2), "name": "node-2", "addr": "10.0.0.2:7946", "status": "failed",
                  "role": "observer", "self": false, "tags": {}, "endpoints": {}, "epoch": 5,
                  "server": null, "since": "2026-11-22T18:00:01.500Z", "last_heard_s": 0.25,
                  "degraded": false, "rtt_s": 0.001, "reach": "datagram",
                  "coordinate": {"position_s": [0.003, -0.004, 0.0], "height_s": 0.001, "error": 0.2}, "source": "dns",
-                 "version": null},
+                 "version": null, "datacenter": null},
                 {"id": fixture::id(3), "name": "node-3", "addr": "10.0.0.3:7946", "status": "suspect",
                  "role": "server", "self": false, "tags": {"zone": "b"}, "endpoints": {}, "epoch": 5,
                  "server": null, "since": "2026-11-22T17:59:59.000Z", "last_heard_s": null,
-                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "gossip", "version": null},
+                 "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "gossip", "version": null,
+                 "datacenter": null},
             ],
         });
         assert_eq!(shown, expected);

@@ -10,7 +10,7 @@ use axum::{
 use bytes::Bytes;
 
 use crate::{
-    api,
+    api::{self, failure_domains},
     http::{
         request::query::Query,
         response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem},
@@ -24,12 +24,17 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     let index = |snapshot: &Snapshot| snapshot.quorum.index;
     let snapshot = api.snapshot(&query, index).await?;
     let body = cached_body(&api.shared.response_cache, &snapshot);
-    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
+    // A voter can move to another zone without changing the index.
+    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
-    cache.entry(snapshot).quorum.get_or_init(|| json(&quorum(snapshot))).clone()
+    let render = || {
+        let failure_domains = failure_domains::of(snapshot);
+        json(&failure_domains::QuorumResponse { quorum: quorum(snapshot), failure_domains })
+    };
+    cache.entry(snapshot).quorum.get_or_init(render).clone()
 }
 
 fn quorum(snapshot: &Snapshot) -> api::Quorum {

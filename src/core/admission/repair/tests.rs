@@ -102,6 +102,16 @@ fn terminated_voter_is_replaced_at_once_but_only_if_it_is_down_and_a_host_waits(
 }
 
 #[test]
+fn voter_in_an_unreachable_datacenter_waits_for_the_long_timeout() {
+    let mut observation = absent(with_spare(), AbsenceReason::Failed);
+    observation.settings.replace_failed = Some(Duration::from_secs(600));
+    let mut poller = Poller::new();
+    poller.inputs.in_unreachable_datacenter.insert(id(2));
+    assert_eq!(poller.seconds(&observation, 700), Some(600));
+    assert_eq!(Poller::new().seconds(&observation, 700), Some(12));
+}
+
+#[test]
 fn spare_is_swapped_in_atomically_if_the_server_supports_it() {
     let mut observation = absent(with_spare(), AbsenceReason::Failed);
     observation.list.kind = ZOOKEEPER;

@@ -432,6 +432,11 @@ impl DecisionInputs {
         others.chain([&self.own_entry]).collect()
     }
 
+    /// Returns the ids of the peers that are sent changes in the replicated state, alive or not.
+    pub(crate) fn replica_ids(&self) -> Vec<NodeId> {
+        self.peer_view.nodes.iter().filter(|(_, node)| !node.only_pulls()).map(|(id, _)| *id).collect()
+    }
+
     /// Returns the ids of all known peers, alive or not.
     pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
         self.peer_view.nodes.keys().copied().collect()

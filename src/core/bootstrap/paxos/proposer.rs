@@ -117,7 +117,7 @@ impl Proposer<'_> {
             self.try_propose();
         }
         if let Some(state) = self.paxos.conclude(&self.inputs.participation()) {
-            self.outbox.push_to_all(self.inputs.peer_ids(), &Body::state_push(state));
+            self.outbox.push_to_all(self.inputs.replica_ids(), &Body::state_push(state));
             return;
         }
         self.send_pending_requests();

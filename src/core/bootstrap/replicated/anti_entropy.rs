@@ -23,7 +23,7 @@ impl StateSyncAction {
         ours: Option<u64>,
         nodes: &BTreeMap<NodeId, PeerViewEntry>,
     ) -> BTreeMap<NodeId, Self> {
-        let alive = nodes.iter().filter(|(_, node)| node.is_alive());
+        let alive = nodes.iter().filter(|(_, node)| node.is_alive() && !node.only_pulls());
         let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
         compared.filter(|(_, difference)| *difference != Self::None).collect()
     }

@@ -7,9 +7,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use rand::{rngs::StdRng, seq::IteratorRandom as _};
+use rand::rngs::StdRng;
 
-use super::local_health::LocalHealthScore;
+use super::{local_health::LocalHealthScore, second_opinion};
 use crate::{
     gossip::{
         identity::peer::Peer,
@@ -36,10 +36,10 @@ const MAX_RTT_SAMPLES: usize = 128;
 /// Minimum number of probes needed to estimate a round-trip percentile, or to conclude that packet loss has stopped.
 const MIN_SAMPLES: usize = 32;
 /// Allowance in the probe timeout for the scheduling delay of a healthy process in a virtual machine.
-const SCHEDULING_SLACK: Duration = Duration::from_millis(60);
+pub(super) const SCHEDULING_SLACK: Duration = Duration::from_millis(60);
 /// Allowance for delay before a probe is retried over TCP and indirectly. It is small because a premature retry only
 /// costs a connection.
-const RETRY_SLACK: Duration = Duration::from_millis(10);
+pub(super) const RETRY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum number of entries in the set of probes that this node ran for other nodes and that were answered. Each entry
 /// is needed only for a fraction of a probe period.
 const MAX_RELAYED: usize = 128;
@@ -119,6 +119,36 @@ pub(crate) enum Transport {
     Stream,
 }
 
+/// Returns the target and number of the probe that a message acknowledges, and the path that the ack took.
+pub(super) fn acknowledged_probe(header: &SwimHeader, transport: Transport) -> Option<(Peer, u8, Reach)> {
+    if let MessageType::ForwardedAck { origin, probe_number } = header.message {
+        return Some((origin, probe_number, Reach::Others));
+    }
+    let MessageType::Ack(number) = header.message else { return None };
+    let reach = match transport {
+        Transport::Datagram => Reach::Datagram,
+        Transport::Stream => Reach::Stream,
+    };
+    Some((header.src, number, reach))
+}
+
+/// Asks other members to probe `target` indirectly. Returns how many were asked.
+pub(super) fn request_indirect_probes(
+    target: Peer,
+    probe_number: u8,
+    context: &GossipContext<'_>,
+    rng: &mut StdRng,
+    out: &mut Vec<Action>,
+) -> u32 {
+    let mut asked = 0;
+    for helper in second_opinion::choose_members(&target, INDIRECT_PROBES, context, rng) {
+        asked += 1;
+        let message = MessageType::PingReq { target, probe_number };
+        out.push(Action::Send(helper, SwimMessage { message, updates: vec![], items: vec![] }));
+    }
+    asked
+}
+
 impl Probes {
     /// Starts tracking a new probe if the message that foca is about to send is a ping.
     pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
@@ -146,29 +176,24 @@ impl Probes {
         transport: Transport,
         now: Instant,
     ) -> Option<Duration> {
-        let probe = self.current.as_mut()?;
-        let reach = if header.message == MessageType::Ack(probe.number) && header.src == probe.target {
-            match transport {
-                Transport::Datagram => Reach::Datagram,
-                Transport::Stream => Reach::Stream,
-            }
-        } else if let MessageType::ForwardedAck { origin, probe_number } = header.message
-            && probe_number == probe.number
-            && origin == probe.target
-        {
-            Reach::Others
-        } else {
-            return None;
-        };
+        let (target, number, reach) = acknowledged_probe(header, transport)?;
+        let probe = self.current.as_mut().filter(|probe| probe.target == target && probe.number == number)?;
         let best = probe.answered.map_or(reach, |known| known.min(reach));
         let first_datagram = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
-        let path = self.paths.entry(probe.target.id).or_default();
-        path.reach = Some(best);
-        let rtt = first_datagram.then(|| now.duration_since(probe.sent))?;
-        path.rtt = Some(path.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
-        self.record_rtt(rtt);
-        Some(rtt)
+        let rtt = first_datagram.then(|| now.duration_since(probe.sent));
+        self.record_path(target.id, best, rtt);
+        self.record_rtt(rtt?);
+        rtt
+    }
+
+    /// Records the path by which a member answered a probe, and the round-trip time if it was measured.
+    pub(super) fn record_path(&mut self, id: NodeId, reach: Reach, rtt: Option<Duration>) {
+        let path = self.paths.entry(id).or_default();
+        path.reach = Some(reach);
+        if let Some(rtt) = rtt {
+            path.rtt = Some(path.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
+        }
     }
 
     fn record_rtt(&mut self, rtt: Duration) {
@@ -222,19 +247,21 @@ impl Probes {
         let target = probe.target;
         let request = OutboundRequest::EncodedSwim(probe.ping.to_vec());
         out.push(Action::Dial { to: target.addr(), question: request, purpose: DialPurpose::Ping(target) });
-        let others = context.swim.members().filter(|other| **other != target).copied();
-        for helper in others.sample(rng, INDIRECT_PROBES) {
-            probe.helpers += 1;
-            let message = MessageType::PingReq { target, probe_number: probe.number };
-            out.push(Action::Send(helper, SwimMessage { message, updates: vec![], items: vec![] }));
-        }
+        probe.helpers += request_indirect_probes(target, probe.number, context, rng, out);
     }
 
     /// Tracks a probe that this node runs on another node's behalf (SWIM's indirect probe). If the target stays silent,
     /// a timer sends the requester a nack, which tells the requester that its own network connection works.
-    pub(super) fn relay(&mut self, header: &SwimHeader, timing: &Timing, out: &mut Vec<Action>) {
+    /// `link_delay` gives the round-trip time to a member's datacenter.
+    pub(super) fn relay(
+        &mut self,
+        header: &SwimHeader,
+        timing: &Timing,
+        link_delay: impl Fn(&NodeId) -> Duration,
+        out: &mut Vec<Action>,
+    ) {
         if let MessageType::PingReq { target, probe_number: number } = header.message {
-            let wait = self.timeout(timing).mul_f64(NACK_AFTER);
+            let wait = self.timeout(timing).mul_f64(NACK_AFTER) + link_delay(&target.id);
             self.relayed.remove(&RelayedProbe { target: target.id, number });
             let tick = TimerEvent::Nack { asker: header.src, target: target.id, number };
             out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), tick));

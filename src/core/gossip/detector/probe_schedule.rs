@@ -6,19 +6,52 @@
 //! A node that receives a probe starts its own probe for that period immediately, so that one wake-up serves both. A
 //! period's probes therefore pass through the cluster almost at once, and successive probes of a member are one period
 //! apart.
+//!
+//! The regular probes stay inside a datacenter. A second schedule of the same kind covers all members, and sends only a
+//! fraction of the probes that cross to another datacenter.
 
 use std::time::{Duration, Instant};
 
+use rand::{RngExt as _, rngs::StdRng};
+
 use crate::gossip::{
     identity::peer::Peer,
+    members::DatacenterKey,
     read_only_context::GossipContext,
     timer_queue::{GossipTimers, TimerEvent},
 };
 
-/// Returns the member that this node should probe in the current period, or `None` if it is alone.
+/// Number of regular probes per probe to another datacenter, between datacenters with at least this many members.
+const MAX_LOCAL_PER_REMOTE: usize = 8;
+
+/// Returns the local member that this node should probe in the current period, or `None` if there is none.
 pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
+    let own = context.members.own_datacenter();
+    scheduled_target(context, |datacenter| !datacenter.is_remote_from(own))
+}
+
+/// Returns the member of another datacenter that this node should probe in the current period, if any.
+///
+/// A member with many neighbours is watched by them, so it is rarely probed from outside. The only member of a
+/// datacenter is probed in every period.
+pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng) -> Option<Peer> {
+    let own = Some(context.members.own_datacenter()).filter(|own| own.is_named())?;
+    let target = scheduled_target(context, |_| true)?;
+    let theirs = context.members.remote_datacenter(&target.id)?;
+    let size = |datacenter| {
+        let members = context.members.active_with_datacenters().filter(|(_, it)| *it == datacenter);
+        members.take(MAX_LOCAL_PER_REMOTE).count()
+    };
+    (rng.random_range(0..size(own).min(size(theirs)).max(1)) == 0).then_some(target)
+}
+
+/// Returns this period's target among the members of the datacenters that `includes` accepts.
+fn scheduled_target(context: &GossipContext<'_>, includes: impl Fn(DatacenterKey) -> bool) -> Option<Peer> {
     let me = context.me().id;
-    let others = || context.members.active().filter(|other| other.id != me);
+    let others = || {
+        let members = context.members.active_with_datacenters();
+        members.filter(|(other, datacenter)| other.id != me && includes(*datacenter)).map(|(other, _)| other)
+    };
     let (count, before) =
         others().fold((0, 0), |(count, before), other| (count + 1, before + usize::from(other.id < me)));
     others().nth(target_index(before, period(context, context.now), count)?)

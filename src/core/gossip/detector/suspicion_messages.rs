@@ -1,8 +1,9 @@
 //! Builds the messages that announce a suspicion: to the suspect, to members asked to confirm it, and to the wider
 //! cluster.
 
-use rand::{rngs::StdRng, seq::IteratorRandom as _};
+use rand::rngs::StdRng;
 
+use super::second_opinion;
 use crate::gossip::{
     identity::peer::Peer,
     inter_component_action::{Action, SwimMessage},
@@ -19,6 +20,8 @@ use crate::gossip::{
 const CONFIRM_FANOUT: usize = 5;
 /// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
 const MAX_NOTIFIED: usize = 64;
+/// Maximum number of members of other datacenters that are notified in addition.
+const MAX_NOTIFIED_REMOTE: usize = 32;
 
 /// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
 pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> SwimMessage {
@@ -39,18 +42,20 @@ pub(super) fn request_confirmations(
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) {
-    let others = context.swim.members().filter(|peer| *peer != accused).copied();
     let item = Rumour::Check { asker: context.me(), accused: *accused, incarnation }.encode();
-    let asked = others.sample(rng, CONFIRM_FANOUT).into_iter();
+    let asked = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng).into_iter();
     out.extend(asked.map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
 }
 
-/// Tells up to `MAX_NOTIFIED` members directly that a member is suspect or has failed. The recipients are always the
-/// members that follow this node in id order. Those told of the failure have therefore already been told of the
+/// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients
+/// are always the members that follow this node in id order. Those told of the failure have therefore already been told of the
 /// suspicion, without which they would not trust the news.
 pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
     let me = context.me().id;
     let others = || context.members.active().filter(|other| other.id != state.peer.id);
     let recipients = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
-    out.extend(recipients.take(MAX_NOTIFIED).map(|other| Action::Send(other, SwimMessage::update(*state))));
+    let (remote, local): (Vec<_>, Vec<_>) =
+        recipients.partition(|other| context.members.remote_datacenter(&other.id).is_some());
+    let recipients = local.into_iter().take(MAX_NOTIFIED).chain(remote.into_iter().take(MAX_NOTIFIED_REMOTE));
+    out.extend(recipients.map(|other| Action::Send(other, SwimMessage::update(*state))));
 }

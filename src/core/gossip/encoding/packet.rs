@@ -142,6 +142,21 @@ impl<'a> SwimPacket<'a> {
         (FilteredMessage { bytes, affected, updates, has_unproven }, declarations)
     }
 
+    /// Removes the items for which `is_redundant` returns true from `filtered`, a result of [`Self::filter_updates`].
+    pub(crate) fn drop_items(&self, filtered: &mut FilteredMessage, is_redundant: impl Fn(&[u8]) -> bool) {
+        let Some(mut rest) = self.items else { return };
+        filtered.bytes.truncate(filtered.bytes.len() - rest.len());
+        for item in self.items() {
+            let encoded;
+            (encoded, rest) = rest.split_at(size_of::<u16>() + item.len());
+            if !is_redundant(item) {
+                filtered.bytes.extend_from_slice(encoded);
+            }
+        }
+        // A truncated item stays, so that the SWIM engine rejects it.
+        filtered.bytes.extend_from_slice(rest);
+    }
+
     /// Returns the message reduced to its header, for use when the member table is full.
     pub(crate) fn header_only(&self) -> FilteredMessage {
         FilteredMessage { bytes: self.head.to_vec(), affected: vec![], updates: vec![], has_unproven: false }

@@ -402,6 +402,16 @@ impl GossipComponents {
         }
     }
 
+    /// Returns true if a piggybacked item is another member's metadata that would change nothing here. Most metadata
+    /// arrives over TCP first, and its rumour need not be verified a second time.
+    pub(crate) fn is_known_record(&self, item: &[u8]) -> bool {
+        rumours::peek_proof(item).is_some_and(|(owner, stamp)| {
+            owner.id != self.swim.me().id
+                && !self.wants_record(owner.id, stamp)
+                && self.add_if_new(&owner).is_none()
+        })
+    }
+
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
     /// or another process that claims this node's id. The caller must then run `dispatch`.
     pub(crate) fn merge_state(

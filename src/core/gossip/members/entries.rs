@@ -7,12 +7,13 @@ use std::{
 
 use litemap::LiteMap;
 
+use super::datacenter_key::DatacenterKey;
 use crate::{
     gossip::{
         encoding::tcp_messages::{self, EntryHash},
         identity::{
             peer::{Peer, PeerSlot},
-            signed_record::Stamp,
+            signed_record::Record,
         },
     },
     membership::MemberStatus,
@@ -42,6 +43,7 @@ pub(super) struct MemberTableEntry {
     pub(super) status: MemberStatus,
     pub(super) incarnation: u16,
     pub(super) degraded: bool,
+    pub(super) datacenter: DatacenterKey,
     /// Time at which the status last changed.
     pub(super) since: Instant,
     /// Hash of the entry and its metadata.
@@ -79,7 +81,15 @@ pub(crate) struct MemberSnapshot {
 impl MemberTableEntry {
     fn new(snapshot: &MemberSnapshot) -> Self {
         let MemberSnapshot { peer: Peer { slot, .. }, status, incarnation, since } = *snapshot;
-        Self { slot, status, incarnation, degraded: false, since, hash: 0 }
+        Self {
+            slot,
+            status,
+            incarnation,
+            degraded: false,
+            datacenter: DatacenterKey::UNKNOWN,
+            since,
+            hash: 0,
+        }
     }
 
     pub(super) fn snapshot(&self, id: NodeId) -> MemberSnapshot {
@@ -115,8 +125,8 @@ impl MemberEntries {
         }
         let since = if same_status { before.since } else { seen.since };
         let after = MemberSnapshot { since, ..*seen };
-        *entry =
-            MemberTableEntry { degraded: entry.degraded, hash: entry.hash, ..MemberTableEntry::new(&after) };
+        let MemberTableEntry { degraded, datacenter, hash, .. } = *entry;
+        *entry = MemberTableEntry { degraded, datacenter, hash, ..MemberTableEntry::new(&after) };
         Some((MemberTransition { before, after }, !same))
     }
 
@@ -142,11 +152,13 @@ impl MemberEntries {
     }
 
     /// Records that a member has changed in a way that API clients can see, and updates the table's version number and
-    /// digest. `stamp` is the version of the member's metadata.
-    pub(super) fn record_change(&mut self, id: NodeId, stamp: Option<Stamp>) {
+    /// digest. `record` is the member's metadata.
+    pub(super) fn record_change(&mut self, id: NodeId, record: Option<&Record>) {
         self.changes.insert(id);
         self.index += 1;
         if let Some(entry) = self.table.get_mut(&id) {
+            entry.datacenter = record.map_or(DatacenterKey::UNKNOWN, |it| DatacenterKey::of(it.metadata()));
+            let stamp = record.map(Record::stamp);
             let hash = tcp_messages::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
             self.digest ^= std::mem::replace(&mut entry.hash, hash) ^ hash;
         }

@@ -1,0 +1,111 @@
+//! Describes whether the cluster keeps its quorum if it loses a whole datacenter or zone.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{machine::zone_of, membership::datacenter, node::NodeId, quorum::Quorum, snapshot::Snapshot};
+
+/// The response to `GET /v1/quorum`.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "Quorum")]
+pub(crate) struct QuorumResponse {
+    #[serde(flatten)]
+    pub(crate) quorum: super::Quorum,
+    /// The datacenters and zones that have voters.
+    pub(crate) failure_domains: Vec<FailureDomain>,
+}
+
+/// A datacenter or a zone that has voters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct FailureDomain {
+    /// The datacenter; null for a zone whose agents announce none.
+    pub(crate) datacenter: Option<String>,
+    /// The zone; null if the entry describes the whole datacenter.
+    pub(crate) zone: Option<String>,
+    /// Number of voters there.
+    pub(crate) voters: usize,
+    /// Number of those voters that are alive.
+    pub(crate) voters_alive: usize,
+    /// True if the voters that are alive elsewhere are enough for a quorum.
+    pub(crate) survives_loss: bool,
+}
+
+impl FailureDomain {
+    /// Returns a name such as `datacenter east` or `zone a in east`.
+    pub(crate) fn label(&self) -> String {
+        match (&self.datacenter, &self.zone) {
+            (Some(datacenter), Some(zone)) => format!("zone {zone} in {datacenter}"),
+            (None, Some(zone)) => format!("zone {zone}"),
+            (datacenter, None) => format!("datacenter {}", datacenter.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
+/// Returns each datacenter that has voters, followed by its zones.
+pub(crate) fn of(snapshot: &Snapshot) -> Vec<FailureDomain> {
+    let Snapshot { membership, quorum, founding: bootstrap, .. } = snapshot;
+    let is_alive = |id: NodeId| quorum.missing.iter().all(|missing| missing.id != Some(id));
+    let voters = Quorum::known_voters(membership, bootstrap).into_iter().filter_map(|id| {
+        let tags = &membership.members.get(&id)?.tags;
+        Some((datacenter::of(tags).map(str::to_owned), zone_of(tags), is_alive(id)))
+    });
+    count(voters, quorum.voters_alive.checked_sub(quorum.required))
+}
+
+/// Counts voters, each given with its datacenter, its zone and whether it is alive. `tolerated` is the number of further
+/// failures that the cluster survives, or `None` without a quorum.
+fn count(
+    voters: impl Iterator<Item = (Option<String>, Option<String>, bool)>,
+    tolerated: Option<usize>,
+) -> Vec<FailureDomain> {
+    let mut counts: BTreeMap<_, (usize, usize)> = BTreeMap::new();
+    for (datacenter, zone, is_alive) in voters {
+        let whole = datacenter.is_some().then(|| (datacenter.clone(), None));
+        for domain in whole.into_iter().chain(zone.is_some().then_some((datacenter, zone))) {
+            let (voters, alive) = counts.entry(domain).or_default();
+            (*voters, *alive) = (*voters + 1, *alive + usize::from(is_alive));
+        }
+    }
+    let domains = counts.into_iter().map(|((datacenter, zone), (voters, voters_alive))| FailureDomain {
+        datacenter,
+        zone,
+        voters,
+        voters_alive,
+        survives_loss: tolerated.is_some_and(|tolerated| voters_alive <= tolerated),
+    });
+    domains.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survived(voters: &[(&str, &str, bool)], tolerated: Option<usize>) -> Vec<(String, bool)> {
+        let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+        let voters =
+            voters.iter().map(|(datacenter, zone, is_alive)| (named(datacenter), named(zone), *is_alive));
+        count(voters, tolerated).iter().map(|domain| (domain.label(), domain.survives_loss)).collect()
+    }
+
+    #[test]
+    fn zones_with_the_same_name_in_two_datacenters_are_separate() {
+        let voters = [("east", "a", true), ("east", "b", true), ("west", "a", true)];
+        let expected = [
+            ("datacenter east", false),
+            ("zone a in east", true),
+            ("zone b in east", true),
+            ("datacenter west", true),
+            ("zone a in west", true),
+        ];
+        assert_eq!(survived(&voters, Some(1)), expected.map(|(name, survives)| (name.to_owned(), survives)));
+    }
+
+    #[test]
+    fn voters_that_are_already_down_use_up_the_tolerance() {
+        let voters = [("", "a", true), ("", "b", false), ("", "", true)];
+        assert_eq!(survived(&voters, Some(0)), [("zone a".to_owned(), false), ("zone b".to_owned(), true)]);
+        assert!(survived(&voters, None).iter().all(|(_, survives)| !survives));
+    }
+}

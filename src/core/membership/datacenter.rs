@@ -1,0 +1,104 @@
+//! Reads the datacenter that each member announces, and recognises the outage of a whole datacenter.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{Member, MemberStatus, Membership};
+use crate::node::{Role, Tags};
+
+/// The reserved tag in which an agent announces its datacenter. Earlier releases pass it on like any other tag.
+pub const TAG: &str = "chronik.datacenter";
+
+/// Maximum time between the failures of two members that count as one outage. A member that failed long ago is no
+/// evidence that its datacenter is down now.
+const OUTAGE_WINDOW: Duration = Duration::from_secs(60);
+
+/// Returns the datacenter that these tags announce.
+pub fn of(tags: &Tags) -> Option<&str> {
+    tags.iter().find(|(key, _)| key.as_str() == TAG).map(|(_, name)| name.as_str())
+}
+
+/// Returns true if the servers run in more than one datacenter. Voters are then spread over datacenters instead of zones.
+pub fn spans_several(membership: &Membership) -> bool {
+    let servers = membership.members.values().filter(|member| member.role == Role::Server);
+    let mut names = servers.filter(|it| it.status != MemberStatus::Left).filter_map(|it| of(&it.tags));
+    names.next().is_some_and(|first| names.any(|name| name != first))
+}
+
+/// Returns the unreachable datacenters, each with the members that were lost in its outage.
+///
+/// A datacenter is unreachable if none of its members is alive, and at least two of them stopped responding at about the
+/// same time. The failure of a datacenter's only member is an ordinary host failure.
+pub fn unreachable(membership: &Membership) -> BTreeMap<&str, Vec<&Member>> {
+    let mut datacenters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
+    for member in membership.members.values().filter(|member| member.status != MemberStatus::Left) {
+        if let Some(name) = of(&member.tags) {
+            datacenters.entry(name).or_default().push(member);
+        }
+    }
+    datacenters.retain(|_, members| {
+        let has = |status| members.iter().any(|member| member.status == status);
+        let is_down = has(MemberStatus::Failed) && !has(MemberStatus::Alive);
+        let latest = members.iter().map(|member| member.since).max();
+        members.retain(|member| Some(member.since + OUTAGE_WINDOW) >= latest);
+        is_down && members.len() >= 2
+    });
+    datacenters
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::{
+        membership::{
+            MemberStatus::{Alive, Failed, Left, Suspect},
+            Metadata,
+        },
+        node::Epoch,
+        signing::fixture::key,
+    };
+
+    /// Builds a view of servers, each with its datacenter, its status and the second at which that status began.
+    fn membership(members: &[(&str, MemberStatus, u64)]) -> Membership {
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        let start = Instant::now();
+        let members = (1..).zip(members).map(|(number, (name, status, second))| {
+            let id = key(number).id();
+            let tags = (!name.is_empty()).then(|| (TAG.parse().unwrap(), (*name).to_owned()));
+            let tags = tags.into_iter().collect();
+            let member = Member {
+                id,
+                addr: ([10, 0, 0, number], 7946).into(),
+                status: *status,
+                metadata: Metadata { role: Role::Server, tags, ..Metadata::placeholder(id) }.into(),
+                epoch: Epoch(1),
+                since: start + Duration::from_secs(*second),
+                last_heard: None,
+                degraded: false,
+                rtt: None,
+                reach: None,
+                coordinate: None,
+            };
+            (id, member)
+        });
+        Membership { index: 1, members: members.collect() }
+    }
+
+    #[test]
+    fn outage_needs_two_recent_failures_and_no_live_member() {
+        let lost = |members: &[_]| unreachable(&membership(members)).get("b").map(Vec::len);
+        assert_eq!(lost(&[("a", Alive, 0), ("b", Failed, 100), ("b", Failed, 102)]), Some(2));
+        assert_eq!(lost(&[("b", Failed, 0), ("b", Failed, 100), ("b", Suspect, 102)]), Some(2));
+        assert_eq!(lost(&[("b", Failed, 100), ("b", Failed, 100), ("b", Alive, 0)]), None);
+        assert_eq!(lost(&[("b", Suspect, 100), ("b", Suspect, 100)]), None);
+        assert_eq!(lost(&[("b", Failed, 100), ("b", Left, 100)]), None, "a single host failed");
+        assert_eq!(lost(&[("b", Failed, 0), ("b", Failed, 100)]), None, "the failures are unrelated");
+    }
+
+    #[test]
+    fn servers_without_a_datacenter_or_that_left_do_not_add_one() {
+        assert!(!spans_several(&membership(&[("a", Alive, 0), ("", Alive, 0), ("b", Left, 0)])));
+        assert!(spans_several(&membership(&[("a", Alive, 0), ("b", Failed, 0)])));
+    }
+}
