@@ -37,7 +37,7 @@ fn established(world: &Simulation, node: HostIndex) -> Option<ClusterId> {
 fn bootstrap(world: &mut Simulation, nodes: &[HostIndex]) -> ClusterId {
     world.start_all(nodes);
     let all_know = |world: &Simulation| nodes.iter().all(|node| established(world, *node).is_some());
-    world.run_until(10 * SECOND, all_know).expect("every member learns of the cluster");
+    world.run_until(20 * SECOND, all_know).expect("every member learns of the cluster");
     established(world, 0).unwrap()
 }
 

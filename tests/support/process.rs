@@ -64,7 +64,7 @@ pub(crate) fn agent_command() -> Command {
 
 /// Returns a command that runs the binary through a wrapper, which must exec it.
 pub(crate) fn wrapped_agent_command(wrapper: &[String]) -> Command {
-    #[expect(clippy::disallowed_methods, reason = "`benches/measure` selects the release build")]
+    // `benches/measure` selects the release build.
     let ours =
         std::env::var_os("CHRONIK_AGENT").unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").into());
     let mut command = match wrapper {

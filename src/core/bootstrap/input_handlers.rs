@@ -40,7 +40,7 @@ use super::{
     },
     timers::MAX_PEERS_PER_BATCH,
 };
-use crate::node::NodeId;
+use crate::node::{NodeId, Role};
 
 impl Bootstrap {
     /// Stores which peers have an incompatible or still unchecked protocol version. This takes effect when the state
@@ -599,7 +599,11 @@ impl Bootstrap {
     fn run_anti_entropy(&mut self, now: Instant) {
         let ours = self.paxos.replicated_state().digest(self.inputs.config().words);
         let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
-        for id in self.timers.select_sync_peers(differences.keys().copied(), self.inputs.config().role, now) {
+        let role = self.inputs.config().role;
+        if role == Role::Observer && !differences.is_empty() {
+            self.timers.stagger_sync(self.inputs.peer_view().nodes.len(), now);
+        }
+        for id in self.timers.select_sync_peers(differences.keys().copied(), role, now) {
             let difference = differences[&id];
             if difference.should_push() {
                 self.outbox.push(id, Body::state_push(self.paxos.replicated_state()));

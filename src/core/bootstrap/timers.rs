@@ -22,6 +22,8 @@ pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
 const MIN_SYNC_FANOUT: usize = 4;
 /// The same for an observer. All observers pull from the same few servers, and no decision waits for them.
 const OBSERVER_SYNC_FANOUT: usize = 1;
+/// Time per member over which the observers' first pulls after a change are spread, and the limit of that time.
+const OBSERVER_STAGGER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(4));
 /// Number of anti-entropy rounds within which every peer whose state differs from this node's is contacted. Peers that
 /// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
@@ -286,6 +288,16 @@ impl BootstrapTimers {
     /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
     pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
         ids.iter().for_each(|id| _ = self.sync.last_synced.insert(*id, now));
+    }
+
+    /// Delays the first anti-entropy round after a quiet period by a random time, so that the observers among `peers`
+    /// do not all contact the servers at once.
+    pub(super) fn stagger_sync(&mut self, peers: usize, now: Instant) {
+        if self.sync.round.is_none_or(|(ends, _)| ends + 4 * self.timing.retry < now) {
+            let (per_peer, max) = OBSERVER_STAGGER;
+            let spread = per_peer.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)).min(max);
+            self.sync.round = Some((now + self.rng.random_range(Duration::ZERO..=spread), usize::MAX));
+        }
     }
 
     /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals and contacts a few

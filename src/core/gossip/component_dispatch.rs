@@ -346,7 +346,7 @@ impl GossipComponents {
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         let (waiting, content) = self.link.next_dial()?;
         let payload = match content {
-            DialContent::State => cbor::write(&Request::Exchange(self.shared_state().encode())),
+            DialContent::State => cbor::write(&Request::Exchange(self.state_to_send(waiting.to).encode())),
             DialContent::Digest => cbor::write(&Request::SyncDigest(self.members.digest())),
             DialContent::Payload(payload) => payload,
             DialContent::Retry(again) => return Some(self.link.open_retry(&waiting, again)),
@@ -521,6 +521,15 @@ impl GossipComponents {
         let members = self.swim.states().collect();
         let records = self.members.records().map(|(_, record)| Arc::clone(record)).collect();
         self.build_state(members, records, self.members.left().copied().collect())
+    }
+
+    /// Returns the state that opens an exchange with `to`, with no more metadata records than the peer will verify.
+    /// Encoding and encrypting all of them would block the event loop in a very large cluster.
+    fn state_to_send(&self, to: SocketAddr) -> SharedState {
+        let state = self.shared_state();
+        let at_address = state.members.iter().map(|member| member.peer).filter(|peer| peer.addr() == to);
+        let reader = at_address.max_by_key(Peer::epoch).unwrap_or(state.sender);
+        state.limit_for(reader.id)
     }
 
     /// Returns the member entries, metadata and leave messages of the nodes in `ids`, to be sent to a peer. Each node
