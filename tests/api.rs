@@ -46,7 +46,7 @@ fn members_response_has_all_fields() {
         "id": members["self"], "name": "box", "addr": null, "status": "alive", "role": "server", "self": true,
         "tags": {"zone": "a"}, "endpoints": {"raft": "127.0.0.1:5001"}, "epoch": null, "server": null, "since": null,
         "last_heard_s": 0.0, "degraded": false, "rtt_s": null, "reach": null, "coordinate": null, "source": "self",
-        "version": env!("CARGO_PKG_VERSION"),
+        "version": env!("CARGO_PKG_VERSION"), "datacenter": null,
     });
     assert_eq!(myself, expected);
 }
@@ -81,6 +81,7 @@ fn other_responses_have_expected_fields() {
         "missing",
         "stale",
         "reasons",
+        "failure_domains",
     ];
     assert_eq!(keys(&quorum), expected);
     assert_eq!((&quorum["status"], &quorum["has_quorum"]), (&json!("forming"), &json!(false)));

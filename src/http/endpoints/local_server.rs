@@ -112,9 +112,13 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     api.handle.attest(report.clone()).await?;
     let decision = api.handle.snapshot().founding.decision_for(Some(&id));
     // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled
-    // the report. Repeating the report records it. Asking instead would use up the confirmation that all initial members
-    // are empty, and a server that reads its decision from `GET /v1/bootstrap` would then wait forever.
+    // the report.
     if may_initialise && !was_recorded && matches!(decision, Decision::Bootstrap(_)) {
+        if !is_repeated {
+            return Ok(api.handle.ask_decision(Some(id)).await?);
+        }
+        // Another heartbeat records it too. Asking would use up the confirmation that all initial members are empty, and
+        // a server that reads its decision from `GET /v1/bootstrap` would then wait forever.
         api.handle.attest(report).await?;
         return Ok(api.handle.snapshot().founding.decision_for(Some(&id)));
     }

@@ -73,6 +73,8 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
         ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
+        ("is not a datacenter name: use", Flags("--datacenter eu/1", &["--datacenter eu-central-1"])),
+        ("no room for it: remove one --tag", Test("datacenter_takes_the_place_of_one_tag")),
         ("the maximum is {max}: give fewer", Test("tag_and_endpoint_counts_are_limited")),
         (
             "write 10m, or never",
@@ -613,6 +615,17 @@ fn tag_and_endpoint_counts_are_limited() {
         let max = max.split(':').next().unwrap().parse().unwrap();
         assert_eq!((check(max).code, check(max + 1).code), (0, 64));
     }
+}
+
+#[test]
+fn datacenter_takes_the_place_of_one_tag() {
+    let check = |count: usize| {
+        let tags = (0..count).map(|number| format!("--tag=k{number}=v"));
+        run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(tags).chain(["--datacenter=east".to_owned()]))
+    };
+    let refused = check(64);
+    assert!(refused.code == 64 && refused.stderr.contains("remove one --tag"), "{refused:?}");
+    assert_eq!(check(63).code, 0);
 }
 
 #[test]
