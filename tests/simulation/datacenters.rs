@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chronik_agent::{
     bootstrap::Decision,
+    gossip::Backlog,
     membership::MemberStatus::{Failed, Suspect},
 };
 use serde_json::json;
@@ -178,6 +179,20 @@ fn at_most_a_fifth_of_the_idle_traffic_crosses_datacenters() {
     let (mut world, _) = settled(10, 10, 0);
     let share = cross_site_share(&mut world, 60 * SECOND);
     assert!(share <= 0.2, "{share}");
+}
+
+/// Many early probes go unanswered, because their targets do not know the sender yet. The suspicions are refuted at once.
+#[test]
+fn rumours_end_soon_after_a_mass_join() {
+    let mut world = Simulation::new(0);
+    let nodes = world.add_hosts(600, "chronik");
+    world.history.only_failures = true;
+    spread(&mut world, &nodes, 60);
+    world.start_all(&nodes);
+    world.run_for(10 * SECOND);
+    assert!(world.all_know_each_other(&nodes));
+    assert_eq!(failures(&world), 0);
+    assert!(nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default()));
 }
 
 #[test]

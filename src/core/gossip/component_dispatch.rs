@@ -450,7 +450,8 @@ impl GossipComponents {
     ///
     /// Metadata is passed on only if it is new to this node. When many nodes join at once, most metadata arrives over
     /// TCP first, and gossiping it again would take half a minute. A report that a member is suspected is passed on
-    /// only until enough nodes are known to suspect that member.
+    /// only until enough nodes are known to suspect that member, and not after the member has refuted it. A mass join
+    /// over slow links raises about one refuted suspicion per node, and all of them would circulate for a minute.
     fn should_forward(&self, rumour: &Rumour) -> bool {
         let backlog = self.swim.backlog();
         let is_news = |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
@@ -459,7 +460,11 @@ impl GossipComponents {
             Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
             Rumour::Announced(owner, generation) => is_news(owner.id, generation.stamp()),
             Rumour::Left(_) | Rumour::Healed { .. } => has_room,
-            Rumour::Accused(accusation) => has_room && !self.detector.is_redundant(accusation),
+            Rumour::Accused(accusation) => {
+                let known = self.members.active_state(&accusation.accused);
+                let is_refuted = known.is_some_and(|known| known.incarnation > accusation.incarnation);
+                has_room && !is_refuted && !self.detector.is_redundant(accusation)
+            }
             Rumour::Check { .. } | Rumour::Nack(_) | Rumour::Coordinate(..) => false,
         }
     }
