@@ -201,12 +201,15 @@ fn ten_datacenters_of_200_members() {
     let (mut world, sites) = settled(10, 200, 0);
     world.run_for(10 * SECOND);
     let share = cross_site_share(&mut world, 10 * SECOND);
-    assert_eq!(failures(&world), 0);
+    let mut false_failures = world.history.changes.clone();
+    false_failures.retain(|change| change.status == Failed);
     world.crash(1_999);
     let [local, all] = time_failure(&mut world, &sites, 1_999).map(|time| time.as_secs_f64());
     print_result(&json!({
         "suite": "sim", "scenario": "datacenters", "n": 2_000, "datacenters": 10, "seed": 0,
         "cross_site_share": share, "crash_local_s": local, "crash_all_s": all,
+        "false_failures": false_failures.len(),
     }));
+    assert_eq!(false_failures, []);
     assert!(share <= 0.2, "{share}");
 }
