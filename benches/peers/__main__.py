@@ -70,7 +70,6 @@ def options():
     p.add_argument("--reps-cut", type=int, default=5, help="repetitions of wan_partition")
     p.add_argument("--cut-s", type=float, default=20, help="seconds for which wan_partition cuts off a site")
     p.add_argument("--soak-s", type=float, default=180, help="seconds of wan_soak")
-    p.add_argument("--no-datacenter", action="store_true", help="do not pass --datacenter in wan_*")
     p.add_argument("--max-load", type=float, default=3.0, help="wait, for 90 s at most, until the load is below")
     p.add_argument("--max-minutes", type=float, default=120, help="the whole run ends then")
     p.add_argument("--keep", action="store_true", help="keep the agents' logs in the folder for temporary files")

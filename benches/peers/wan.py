@@ -52,7 +52,7 @@ class WanBench:
         self.n = len(SITES) * self.opt.per_site
         self.has_etcd = isinstance(bench.ad, EquippedAdapter)
         if self.has_etcd:
-            self.adapter = bench.ad if self.opt.no_datacenter else DatacenterAdapter(self.opt)
+            self.adapter = DatacenterAdapter(self.opt)
         else:
             options = copy.copy(self.opt)
             options.serf_profile = "wan"
@@ -125,7 +125,6 @@ class WanBench:
             "rtt_ms": cluster.net.round_trips(),
             "jitter": JITTER,
             "loss_pct": LOSS_PERCENT,
-            "datacenter_flag": isinstance(self.adapter, DatacenterAdapter),
         }
 
     @contextlib.contextmanager
