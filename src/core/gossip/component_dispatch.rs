@@ -451,7 +451,7 @@ impl GossipComponents {
     /// Metadata is passed on only if it is new to this node. When many nodes join at once, most metadata arrives over
     /// TCP first, and gossiping it again would take half a minute. A report that a member is suspected is passed on
     /// only until enough nodes are known to suspect that member, and not after the member has refuted it. A mass join
-    /// over slow links raises about one refuted suspicion per node, and all of them would circulate for a minute.
+    /// over slow links raises about one refuted suspicion per node, and they would keep every queue full.
     fn should_forward(&self, rumour: &Rumour) -> bool {
         let backlog = self.swim.backlog();
         let is_news = |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;

@@ -190,6 +190,7 @@ impl Detector {
         let factor = self.flapping.timeout_factor(suspicion.accused.id, context.now);
         let link_delay = self.link_delay(&suspicion.accused.id, context.members);
         let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
+        // A failed connection is also weak evidence if the member was wrongly declared failed before.
         let is_conclusive =
             factor == 1 && self.is_connect_timeout_conclusive(&suspicion.accused, context.members);
         let unreachable = if is_conclusive { context.timing.unreached } else { confirmed };

@@ -48,8 +48,8 @@ pub(super) fn request_confirmations(
 }
 
 /// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients
-/// are always the members that follow this node in id order. Those told of the failure have therefore already been told of the
-/// suspicion, without which they would not trust the news.
+/// are always the members that follow this node in id order. Those told of the failure have therefore already been
+/// told of the suspicion, without which they would not trust the news.
 pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
     let me = context.me().id;
     let others = || context.members.active().filter(|other| other.id != state.peer.id);
