@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from agents import UP, EquippedAdapter
+from agents import UP, Adapter, EquippedAdapter
 from cluster import Cluster, Watch
 from noise import Noise, rnd
 from scenarios import Bench
@@ -52,7 +52,7 @@ class WanBench:
         self.n = len(SITES) * self.opt.per_site
         self.has_etcd = isinstance(bench.ad, EquippedAdapter)
         if self.has_etcd:
-            self.adapter = DatacenterAdapter(self.opt)
+            self.adapter: Adapter = DatacenterAdapter(self.opt)
         else:
             options = copy.copy(self.opt)
             options.serf_profile = "wan"
