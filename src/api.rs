@@ -1,5 +1,6 @@
 //! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
+pub(crate) mod all_settings;
 pub mod bootstrap;
 pub mod configuration;
 pub(crate) mod diagnosis;
@@ -268,6 +269,7 @@ pub struct Info {
     /// The time at which this agent started.
     pub started: Time,
     /// The configuration in use, secrets masked.
+    #[schemars(with = "all_settings::AllSettings")]
     pub config: Settings,
     /// The size and concurrency limits of this API.
     pub limits: Limits,

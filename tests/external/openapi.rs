@@ -1,6 +1,6 @@
 //! Runs schemathesis against a live agent, sending valid and invalid requests to the operations in `/openapi.json`.
 
-use std::{path::Path, process::Command};
+use std::{collections::BTreeSet, path::Path, process::Command};
 
 use crate::support::process::{AgentProcess, TestDir};
 
@@ -26,4 +26,14 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
         .output()
         .unwrap();
     assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stdout));
+}
+
+/// Responses may have fields that the schema lacks, so schemathesis does not notice a missing one.
+#[test]
+fn schema_lists_every_setting_of_the_info_route() {
+    let agent = AgentProcess::start(&[]);
+    let keys =
+        |object: &serde_json::Value| object.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+    let schema = &agent.get("/openapi.json").json()["components"]["schemas"]["Settings"];
+    assert_eq!(keys(&schema["properties"]), keys(&agent.get("/v1/info").json()["config"]));
 }

@@ -10,7 +10,7 @@ use axum::{
 
 use super::{bootstrap, local_server, members::coordinate};
 use crate::{
-    api,
+    api::{self, all_settings::AllSettings},
     http::{
         limits::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
         request::query::Query,
@@ -102,12 +102,15 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         founding: bootstrap::summary(&snapshot.founding),
         counters: snapshot.counters,
     };
+    let all_settings = AllSettings {
+        public: info.config.clone(),
+        statefulset: config.draft.statefulset.clone(),
+        aws_lifecycle_hook: config.draft.aws_lifecycle_hook.clone(),
+        datacenter: config.draft.datacenter.clone(),
+        metrics: config.draft.metrics,
+    };
     let mut info = serde_json::json!(info);
-    // `api::Settings` is public and exhaustive, so it lacks the newer flags.
-    info["config"]["statefulset"] = serde_json::json!(config.draft.statefulset);
-    info["config"]["aws_lifecycle_hook"] = serde_json::json!(config.draft.aws_lifecycle_hook);
-    info["config"]["datacenter"] = serde_json::json!(config.draft.datacenter);
-    info["config"]["metrics"] = serde_json::json!(config.draft.metrics);
+    info["config"] = serde_json::json!(all_settings);
     let body = json(&info);
     // Derive the ETag from the body, because the counters change without increasing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))

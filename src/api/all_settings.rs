@@ -1,0 +1,21 @@
+//! Defines the `config` object in the response to `GET /v1/info`. [`Settings`] is public and exhaustive, so newer flags
+//! are added here.
+
+use std::net::SocketAddr;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Settings;
+
+/// The configuration in use. Each field holds the value of the flag with the same name.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Settings")]
+pub(crate) struct AllSettings {
+    #[serde(flatten)]
+    pub(crate) public: Settings,
+    pub(crate) statefulset: Option<String>,
+    pub(crate) aws_lifecycle_hook: Option<String>,
+    pub(crate) datacenter: Option<String>,
+    pub(crate) metrics: Option<SocketAddr>,
+}
