@@ -33,6 +33,10 @@ pub(crate) enum HistoryEventKind {
     /// A process exited unexpectedly: its exit status and the last line of its log.
     AgentExited(String),
     ServerExited(String),
+    /// The agent's disk was filled or freed. On a busy machine, that can be seconds later than scheduled.
+    AgentDisk {
+        is_full: bool,
+    },
     /// A step of the fault program, or a repair by the operator.
     Action(String),
 }
@@ -165,6 +169,7 @@ impl fmt::Display for HistoryEvent {
             HistoryEventKind::Started(start) => write!(f, "etcd started: {start:?}"),
             HistoryEventKind::AgentExited(how) => write!(f, "the agent exited: {how}"),
             HistoryEventKind::ServerExited(how) => write!(f, "the server exited: {how}"),
+            HistoryEventKind::AgentDisk { is_full } => write!(f, "the agent's disk is full: {is_full}"),
             HistoryEventKind::Action(what) => write!(f, "--- {what}"),
         }
     }

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     disks::{DiskFault, DiskFaultKind},
     expected_state::ObservedInitialConfig,
-    fault_schedule::{AgentMode, FaultSchedule, FaultTarget, NemesisFault},
+    fault_schedule::{AgentMode, FaultSchedule, FaultTarget},
     history::{HistoryEvent, HistoryEventKind, PolledStatus, ServerStartRecord, StartCounter},
     writes::AcknowledgedWrite,
 };
 
 /// Time for all agents to learn of a server's start: a second, plus an allowance for a network fault.
 const PROPAGATION_MS: u64 = 3_000;
+/// Time after a full disk is freed within which an exit may still be caused by it.
+const EXIT_DELAY_MS: u64 = 3_000;
 
 /// The complete record of a fault program's run.
 #[derive(Debug)]
@@ -212,14 +214,15 @@ impl NemesisRecord<'_> {
 
     /// Finds agents that exited unexpectedly.
     fn find_unexpected_exits(&self) -> Vec<String> {
-        let full = |event: &HistoryEvent| {
-            self.schedule.steps.iter().any(|step| {
-                let NemesisFault::DiskFull { host, part } = step.fault else { return false };
-                host == event.host
-                    && part.has_agent()
-                    && step.at_ms <= event.at
-                    && event.at <= step.at_ms + step.for_ms + 3_000
-            })
+        let full = |exit: &HistoryEvent| {
+            let mut earlier = self.events.iter().rev().filter(|it| it.host == exit.host && it.at <= exit.at);
+            let was_full = earlier.find_map(|event| match event.kind {
+                HistoryEventKind::AgentDisk { is_full } => {
+                    Some(is_full || exit.at <= event.at + EXIT_DELAY_MS)
+                }
+                _ => None,
+            });
+            was_full.unwrap_or(false)
         };
         let mut findings = Vec::new();
         for event in self.events {
@@ -390,6 +393,17 @@ mod tests {
             kind: HistoryEventKind::AgentExited("exit status: 101, SIGTERM false: ".to_owned()),
         };
         assert_eq!(count_violations(&[bootstrapped_history(), vec![ended]].concat(), &[]), 1);
+    }
+
+    #[test]
+    fn exit_is_excused_only_while_own_disk_is_full() {
+        let disk = |at, is_full| HistoryEvent { at, host: 1, kind: HistoryEventKind::AgentDisk { is_full } };
+        let violations = |(at, host)| {
+            let kind = HistoryEventKind::AgentExited("exit status: 1, --state-dir".to_owned());
+            count_violations(&[disk(100, true), disk(9_000, false), HistoryEvent { at, host, kind }], &[])
+        };
+        let exits = [(50, 1), (8_000, 1), (8_000, 2), (11_000, 1), (13_000, 1)];
+        assert_eq!(exits.map(violations), [1, 0, 1, 0, 1]);
     }
 
     #[test]

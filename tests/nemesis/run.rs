@@ -261,9 +261,7 @@ impl<'a> NemesisRun<'a> {
                 self.nodes[*to].kill(FaultTarget::Agent);
                 self.apply_disk_fault(*to, FaultTarget::Agent, DiskFaultKind::Copied { from: *from });
             }
-            NemesisFault::DiskFull { host, part } => {
-                for_each_target(*part, |part| self.nodes[*host].disks.fill(part));
-            }
+            NemesisFault::DiskFull { host, part } => self.set_disk_full(*host, *part, true),
             NemesisFault::Clock { host, seconds } => {
                 message = if libfaketime().is_some() {
                     String::new()
@@ -309,9 +307,7 @@ impl<'a> NemesisRun<'a> {
                 self.apply_disk_fault(*host, *part, DiskFaultKind::RolledBack { taken });
             }
             NemesisFault::Copy { to, .. } => self.remove_copy(*to),
-            NemesisFault::DiskFull { host, part } => {
-                for_each_target(*part, |part| self.nodes[*host].disks.free(part))
-            }
+            NemesisFault::DiskFull { host, part } => self.set_disk_full(*host, *part, false),
             NemesisFault::Clock { host, .. } => self.nodes[*host].set_clock(0),
             NemesisFault::ChangeFlags { host, .. } => {
                 self.nodes[*host].other_flags = None;
@@ -325,6 +321,15 @@ impl<'a> NemesisRun<'a> {
             }
         }
         self.note(host_of(&step.fault), format!("step {number} ends: {message}"));
+    }
+
+    fn set_disk_full(&mut self, host: usize, target: FaultTarget, is_full: bool) {
+        let disks = &mut self.nodes[host].disks;
+        for_each_target(target, |part| if is_full { disks.fill(part) } else { disks.free(part) });
+        if target.has_agent() {
+            let (at, kind) = (self.at(), HistoryEventKind::AgentDisk { is_full });
+            self.events.push(HistoryEvent { at, host, kind });
+        }
     }
 
     fn cut(&mut self, cut: &OneWayPartition, both_ways: bool) {
