@@ -310,8 +310,8 @@ impl LifecycleCluster<'_> {
                 self.commands += 1;
                 return;
             }
-            // If the agent's state was also restored, only etcd itself can detect a very recent backup.
-            let is_behind = self.run.nodes[host].server_log().contains("] is out of range [lastIndex(");
+            // Only etcd itself can detect a backup that is newer than the last log index that the agents know.
+            let is_behind = self.run.nodes[host].server_log().contains(") is out of range [lastIndex(");
             if is_behind {
                 self.run.nodes[host].wipe_server();
                 self.run.note(host, "its data directory is emptied");
