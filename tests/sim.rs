@@ -239,8 +239,10 @@ impl Simulation {
         match &mut self.hosts[node].paused {
             Some(_) if matches!(sim_event, SimEvent::Wake(_)) => self.hosts[node].next_wake = None,
             Some(_) if matches!(sim_event, SimEvent::Heartbeat(..)) => self.retry_heartbeat(sim_event),
-            Some(waiting) if waiting.len() < SOCKET_BUFFER => waiting.push(sim_event),
-            Some(_) => {}
+            // Only datagrams may be dropped, because every dial must end.
+            Some(waiting)
+                if waiting.len() >= SOCKET_BUFFER && matches!(sim_event, SimEvent::Datagram { .. }) => {}
+            Some(waiting) => waiting.push(sim_event),
             None => self.deliver(node, sim_event),
         }
     }

@@ -4,7 +4,7 @@ use std::{num::NonZeroU16, time::Duration};
 
 use chronik_agent::{
     bootstrap::{BootstrapRecord, NodeRecord},
-    gossip::{Gossip, Peer, Record, Settings},
+    gossip::{DialError, Gossip, Peer, Record, Settings},
     membership::{BootstrapSummary, Metadata, datacenter},
     node::{Epoch, Role},
     signing::NodeKey,
@@ -13,7 +13,7 @@ use chronik_agent::{
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
-use super::{HostIndex, Simulation, plain_foca, process::SimProcess, record_cache};
+use super::{HostIndex, SimEvent, Simulation, plain_foca, process::SimProcess, record_cache};
 
 impl Simulation {
     /// Starts the process of a host, with whatever is on its disk.
@@ -83,10 +83,15 @@ impl Simulation {
         }
     }
 
-    /// Kills a process. Its host stays up and refuses connections.
+    /// Kills a process. Its host stays up, resets the connections that were waiting, and refuses new ones.
     pub(crate) fn crash(&mut self, node: HostIndex) {
         self.hosts[node].process = None;
-        self.hosts[node].paused = None;
+        for event in self.hosts[node].paused.take().unwrap_or_default() {
+            if let SimEvent::Request { from, boot, exchange, .. } = event {
+                let answer = Err(DialError::Failed("connection reset".to_owned()));
+                self.push(self.now, SimEvent::Reply { to: from, boot, exchange, answer });
+            }
+        }
     }
 
     /// Wipes the disk of a host whose process does not run.
@@ -116,7 +121,7 @@ impl Simulation {
 
     /// Pauses a process.
     pub(crate) fn pause(&mut self, node: HostIndex) {
-        self.hosts[node].paused = Some(Vec::new());
+        self.hosts[node].paused.get_or_insert_default();
     }
 
     /// Resumes a paused process. Buffered input is delivered before timers fire, as `Gossip` requires.

@@ -2,7 +2,7 @@
 //! report their state. Assuming at most 2N − 1 servers with intact persistent state, no agent ever sees a second
 //! cluster, no decision or write is undone, and every agent decides within 30 s of the last fault.
 //!
-//! A failing seed is printed with its full history. To run more seeds or repeat one (ten thousand take 7 minutes on one
+//! A failing seed is printed with its full history. To run more seeds or repeat one (ten thousand take 17 minutes on one
 //! core):
 //!
 //! ```text
@@ -237,7 +237,8 @@ fn run_seed(seed: u64, disk: SimDiskFaults) -> Result<(), String> {
 #[test]
 fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
     let failed: Vec<_> = seeds().filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err()).collect();
-    assert!(failed.is_empty(), "{} seeds fail; the first:\n{}", failed.len(), failed[0]);
+    let names: Vec<_> = failed.iter().filter_map(|report| report.split(':').next()).collect();
+    assert!(failed.is_empty(), "failed: {names:?}; the first:\n{}", failed[0]);
 }
 
 /// Returns how many of the first `seeds` seeds fail with the given disk model.
