@@ -216,11 +216,9 @@ impl NemesisRecord<'_> {
     fn find_unexpected_exits(&self) -> Vec<String> {
         let full = |exit: &HistoryEvent| {
             let mut earlier = self.events.iter().rev().filter(|it| it.host == exit.host && it.at <= exit.at);
-            let was_full = earlier.find_map(|event| match event.kind {
-                HistoryEventKind::AgentDisk { is_full } => {
-                    Some(is_full || exit.at <= event.at + EXIT_DELAY_MS)
-                }
-                _ => None,
+            let was_full = earlier.find_map(|event| {
+                let HistoryEventKind::AgentDisk { is_full } = event.kind else { return None };
+                Some(is_full || exit.at <= event.at + EXIT_DELAY_MS)
             });
             was_full.unwrap_or(false)
         };
