@@ -568,6 +568,23 @@ mod tests {
         assert_eq!(b.parts.members.peer(&a.me().id), Some(*a.me()));
     }
 
+    /// In a mass join, a node may be probed by many members before it learns of them.
+    #[test]
+    fn prober_sends_its_record_to_target_that_does_not_know_it() {
+        let now = start();
+        let (mut target, mut seed) = joined_pair(now);
+        let mut prober = machine(3, now);
+        prober.set_seeds([seed.me().addr()], now);
+        exchange_all(&mut prober, &mut seed, now);
+        assert_eq!(target.status(prober.me().id), None);
+        let (peer, message) = (*target.me(), MessageType::Ping(3));
+        let question = OutboundRequest::Swim(peer, SwimMessage { message, updates: vec![], items: vec![] });
+        prober
+            .run_actions([Action::Dial { to: peer.addr(), question, purpose: DialPurpose::Ping(peer) }], now);
+        exchange_all(&mut prober, &mut target, now);
+        assert_eq!(target.status(prober.me().id), Some(MemberStatus::Alive));
+    }
+
     /// An unknown or corrupt piggybacked item, such as one from a later version, must not invalidate the ack that
     /// carries it.
     #[test]

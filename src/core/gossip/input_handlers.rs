@@ -292,7 +292,7 @@ impl Gossip {
         if purpose == DialPurpose::DuplicateCheck {
             return self.parts.handle_proof(to, ended.response.ok().as_ref(), now);
         }
-        let outcome = ended.response.and_then(|opened| self.process_reply(to, &opened, now));
+        let outcome = ended.response.and_then(|opened| self.process_reply(to, purpose, &opened, now));
         let outcome = outcome.inspect_err(|error| tracing::debug!(%to, %error, ?purpose, "no contact"));
         let context = gossip_context!(self.parts, now);
         match purpose {
@@ -320,6 +320,7 @@ impl Gossip {
     fn process_reply(
         &mut self,
         to: SocketAddr,
+        purpose: DialPurpose,
         opened: &OpenedPacket<'_>,
         now: Instant,
     ) -> Result<(), String> {
@@ -335,10 +336,8 @@ impl Gossip {
             Reply::Declined => Err(DECLINED_ERROR.to_owned()),
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
             Reply::Swim(EmbeddedDatagrams(datagrams)) => {
-                // An agent is running there but ignores the message, and this node is isolated: its peers have
-                // restarted and no longer know it.
-                if datagrams.is_empty() && gossip_context!(self.parts, now).isolated_for().is_some() {
-                    self.run_actions([Action::exchange(to)], now);
+                if datagrams.is_empty() {
+                    self.handle_ignored_probe(to, purpose, now);
                 }
                 datagrams.iter().for_each(|datagram| self.process_embedded_datagram(datagram, now));
                 Ok(())
@@ -355,6 +354,21 @@ impl Gossip {
                 let state = self.parts.decode_state(state).map_err(|error| error.to_string())?;
                 self.process_state_reply(to, state, now)
             }
+        }
+    }
+
+    /// Handles an empty response to a TCP probe. An agent is running at `to`, but it probably lacks this node's signed
+    /// record. Until it has that record, it ignores this node's probes and suspicions, and cannot refute them.
+    fn handle_ignored_probe(&mut self, to: SocketAddr, purpose: DialPurpose, now: Instant) {
+        let me = self.parts.swim.me();
+        if gossip_context!(self.parts, now).isolated_for().is_some() {
+            // The peers have restarted and no longer know this node.
+            self.run_actions([Action::exchange(to)], now);
+        } else if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = purpose
+            && let Some(record) = self.parts.members.record(&me.id).cloned()
+        {
+            let message = SwimMessage::item(Rumour::Metadata(me, record).encode());
+            self.run_actions([Action::Send(peer, message)], now);
         }
     }
 
