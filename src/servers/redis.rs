@@ -172,6 +172,9 @@ impl Redis {
         }
         self.server.run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
         self.server.run_command(&["CONFIG", "REWRITE"]).await?;
+        // The master lists the replica of a dead host until `repl-timeout`, and Sentinel would rediscover it from that
+        // list.
+        self.server.run_command(&["CLIENT", "KILL", "TYPE", "replica"]).await?;
         sentinel.run_command(&["SENTINEL", "SET", &name, "quorum", "1"]).await?;
         sentinel.run_command(&["SENTINEL", "RESET", &name]).await.map(drop)
     }

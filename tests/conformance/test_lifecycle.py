@@ -139,9 +139,12 @@ def test_five_voters(new_cluster, step, record_property, kind):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["etcd", "redis", "zookeeper"])
-def test_recover_from_lost_majority(new_cluster, step, kind):
+@pytest.mark.parametrize("keep", ["leader", "follower"])
+def test_recover_from_lost_majority(new_cluster, step, kind, keep):
     cluster = new_cluster(kind)
-    survivor, *others = cluster.bootstrap()
+    hosts, leader = cluster.bootstrap(), cluster.leader()
+    survivor = next(host for host in hosts if (host is leader) == (keep == "leader"))
+    others = [host for host in hosts if host is not survivor]
     writer = cluster.start_writer()
     writer.verify()
     with step("recovered"):
