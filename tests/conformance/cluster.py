@@ -26,6 +26,8 @@ class Kind:
     recovery = None
     # True if a member keeps its place when its address changes.
     can_move = False
+    # A pattern in the stack dump of a server that cannot stop because of a known bug of its own.
+    shutdown_bug = None
     # Exceptions that mean "try again" when the client raises them.
     errors = (AssertionError, OSError)
 

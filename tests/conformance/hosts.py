@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -14,6 +15,8 @@ from pathlib import Path
 REPO = Path(__file__).resolve().parents[2]
 AGENT = Path(os.environ.get("CHRONIK_AGENT", REPO / "target/debug/chronik-agent")).resolve()
 TIMEOUT = float(os.environ.get("CONFORMANCE_TIMEOUT", "300"))
+# Seconds after which a server with a known shutdown bug is examined. Such a server normally stops within 15 s.
+SHUTDOWN_TIMEOUT = 40
 
 
 def eventually(check, timeout=TIMEOUT, errors=(AssertionError,)):
@@ -55,6 +58,7 @@ class Service:
         self.log = host.dir / f"{name}.log"
         self.command = [*host.enter, "bash", "-c", command]
         self.env, self.restart_always = dict(host.env), host.cluster.restart_always
+        self.shutdown_bug = host.cluster.kind.shutdown_bug if name == "server" else None
         self.lock, self.stopped = threading.Lock(), threading.Event()
         self.starts = 0
         self.spawn()
@@ -86,7 +90,20 @@ class Service:
         eventually(lambda: self.process.poll() is not None or bool(children(self.process.pid)), errors=(Exception,))
         self.send_signal(number)
         self.send_signal(signal.SIGCONT)
+        if self.shutdown_bug:
+            self.end_known_hang()
         self.process.wait(TIMEOUT)
+
+    def end_known_hang(self):
+        """Ends a Go server that hangs in its shutdown, and asserts that its stack dump shows the known bug."""
+        try:
+            self.process.wait(SHUTDOWN_TIMEOUT)
+        except subprocess.TimeoutExpired:
+            logged = self.log.stat().st_size
+            self.send_signal(signal.SIGQUIT)
+            self.process.wait(TIMEOUT)
+            stacks = self.log.read_bytes()[logged:].decode(errors="replace")
+            assert re.search(self.shutdown_bug, stacks), f"the server did not stop; {self.log.name} has its stacks"
 
 
 class Host:

@@ -13,6 +13,8 @@ class Server(Kind):
     recovery = "restart"
     can_move = True
     secret = "root:s3cret: with a space"
+    # Before 3.6, these requests to a peer have no timeout, and the shutdown waits for them if its host has vanished.
+    shutdown_bug = r"etcdserver\.get(Version|DowngradeEnabled)\("
 
     def __init__(self, cluster):
         super().__init__(cluster)
