@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 
 import pytest
 from hosts import consistently, eventually
@@ -192,8 +193,10 @@ def test_grow_before_users_and_with_expiring_tokens(new_cluster, version):
     cluster.kind.enable_users()
     last = cluster.add_host(commands).start()
     cluster.wait_for_voters()
+    # etcd checks once a second for tokens that were not used within their lifetime.
+    time.sleep(3)
     eventually(lambda: first.check(f"chronik-agent voters remove {last.name} --yes"))
-    assert any("invalid auth token" in host.log("server") for host in cluster.hosts)
+    eventually(lambda: any("invalid auth token" in host.log("server") for host in cluster.hosts))
 
 
 @pytest.mark.nightly
