@@ -44,6 +44,9 @@ class Kind:
     def initialize(self):
         """Runs once after the bootstrap: creates users, streams or queues."""
 
+    def work_around(self, host, problem):
+        """Applies the documented remedy if `problem`, from the health check on `host`, is a known bug of the server."""
+
     def write(self, host, number):
         """Stores `number` through `host`. Returns only if the server acknowledged it; otherwise raises."""
         raise NotImplementedError
@@ -111,7 +114,10 @@ class Cluster:
             voters = host.api("/v1/voters")
             members = sorted((member["name"], member["votes"], member["up"]) for member in voters["members"])
             assert members == expected and voters["leader"], f"{host}: {voters}"
-            host.check("chronik-agent health --for replicated")
+            health = host.run("chronik-agent health --for replicated")
+            if not health.ok:
+                self.kind.work_around(host, health.text)
+            assert health.ok, f"{host}: {health.text}"
 
         eventually(lambda: [check(host) for host in hosts])
 

@@ -4,6 +4,7 @@ import base64
 import json
 import socket
 import ssl
+import time
 import uuid
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -72,6 +73,20 @@ class Server(Kind):
         self.request("$JS.API.STREAM.CREATE.S", {"name": "S", "num_replicas": self.cluster.size})
         config = {"durable_name": "C", "ack_policy": "explicit"}
         self.request("$JS.API.CONSUMER.DURABLE.CREATE.S.C", {"stream_name": "S", "config": config})
+
+    def work_around(self, host, problem):
+        """Restarts the consumer's leader if it runs NATS 2.9 and keeps omitting a replica."""
+        if "consumer C" not in problem or not host.api("/v1/self")["driver"]["version"].startswith("2.9."):
+            return
+        for _ in range(15):
+            group = self.request("$JS.API.CONSUMER.INFO.S.C")["cluster"]
+            if "leader" not in group or 1 + len(group.get("replicas", [])) >= self.cluster.size:
+                return
+            time.sleep(1)
+        for leader in self.cluster.hosts:
+            if self.server_name(leader) == group["leader"]:
+                leader.stop("server")
+                leader.start()
 
     def write(self, host, number):
         with self.connect(host) as request:
