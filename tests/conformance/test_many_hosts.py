@@ -17,9 +17,12 @@ def test_six_hosts_start_at_once(new_cluster, kind):
 
     def founders():
         answers = [host.api("/v1/bootstrap?look=true") for host in hosts]
-        assert all(answer.get("founders") for answer in answers), answers
+        assert all(answer["cluster_id"] for answer in answers), answers
         assert len({answer["cluster_id"] for answer in answers}) == 1, answers
-        return {founder["name"] for founder in answers[0]["founders"]}
+        # A spare host is told to wait, and that decision lists no founders.
+        lists = [answer["founders"] for answer in answers if answer["decision"] != "wait"]
+        assert len(lists) >= 3 and all(other == lists[0] for other in lists), answers
+        return {founder["name"] for founder in lists[0]}
 
     names = eventually(founders)
     assert len(names) == 3
