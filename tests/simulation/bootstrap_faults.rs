@@ -2,8 +2,7 @@
 //! report their state. Assuming at most 2N − 1 servers with intact persistent state, no agent ever sees a second
 //! cluster, no decision or write is undone, and every agent decides within 30 s of the last fault.
 //!
-//! A failing seed is printed with its full history. To run more seeds or repeat one (ten thousand take 7 minutes on one
-//! core):
+//! A failing seed is printed with its full history. To run more seeds or repeat one:
 //!
 //! ```text
 //! FOUNDING_SEEDS=0..10000 cargo test --no-default-features --test all -- bootstrap_faults::random_faults

@@ -103,8 +103,19 @@ impl FlapDetector {
         if unseen > 0 {
             self.record_unseen_suspicions(id, unseen, now);
         }
+        if before.status == MemberStatus::Failed && after.status.is_active() {
+            self.resume_degraded(id, before.since, now);
+        }
         let disturbed = self.record_status(id, before.status, after.status, renewed, now);
         if disturbed || late || unseen > 0 { self.degraded_until(id, now) } else { None }
+    }
+
+    /// Marks a returning member as degraded again if it was degraded at `failed_at`. A failed member cannot be
+    /// suspected, so the lack of suspicions since then does not show that it has recovered.
+    fn resume_degraded(&mut self, id: NodeId, failed_at: Instant, now: Instant) {
+        if self.degraded_until(id, failed_at).is_some() {
+            self.members.entry(id).or_default().degraded_until = Some(now + FLAP_WINDOW);
+        }
     }
 
     /// Records a change in a member's status, and returns true if it counts as flapping: the member became suspect,
@@ -262,5 +273,25 @@ mod tests {
             "a new generation implies a failure declaration"
         );
         assert_eq!(detector.timeout_factor(id, now + 301 * second), TIMEOUT_FACTOR);
+    }
+
+    #[test]
+    fn member_returns_degraded_only_if_it_was_degraded_when_it_failed() {
+        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        let start = Instant::now();
+        let id = NodeId::try_from([1; 16]).unwrap();
+        let returned_at = start + 3 * FLAP_WINDOW;
+        for (suspicions, failed_at, expected) in [
+            (3, start + FLAP_WINDOW / 2, Some(returned_at + FLAP_WINDOW)),
+            (3, start + FLAP_WINDOW, None),
+            (2, start, None),
+        ] {
+            let mut detector = FlapDetector::default();
+            for _ in 0..suspicions {
+                detector.record_status(id, MemberStatus::Alive, MemberStatus::Suspect, false, start);
+            }
+            detector.resume_degraded(id, failed_at, returned_at);
+            assert_eq!(detector.degraded_until(id, returned_at), expected, "{suspicions} suspicions");
+        }
     }
 }
