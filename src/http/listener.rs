@@ -17,11 +17,16 @@ use crate::{config::HttpAddr, net::sockets, os::atomic_file};
 const SOCKET_MODE: u32 = 0o660;
 
 /// A bound TCP or Unix socket on which the API listens.
+// Released as a tuple struct; cargo-semver-checks rejects a change to named fields.
 #[derive(Debug)]
-pub struct Listener {
-    socket: ListenerSocket,
-    /// True for the listener of `--metrics`.
-    is_metrics_only: bool,
+pub struct Listener(ListenerSocket, ListenerRoutes);
+
+/// The routes that a listener serves.
+#[derive(Debug, Clone, Copy)]
+enum ListenerRoutes {
+    All,
+    /// For the listener of `--metrics`.
+    MetricsOnly,
 }
 
 #[derive(Debug)]
@@ -59,24 +64,24 @@ pub(super) struct ApiConnectionInfo {
 impl Listener {
     /// Returns the listening address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> HttpAddr {
-        match &self.socket {
+        match &self.0 {
             ListenerSocket::Tcp { addr, .. } => HttpAddr::Tcp(*addr),
             ListenerSocket::Unix { file, .. } => HttpAddr::Unix(file.0.clone()),
         }
     }
 
     pub(super) fn exposure(&self) -> ListenerExposure {
-        match (self.is_metrics_only, self.addr().is_exposed()) {
-            (true, _) => ListenerExposure::MetricsOnly,
-            (false, true) => ListenerExposure::Exposed,
-            (false, false) => ListenerExposure::Local,
+        match (self.1, self.addr().is_exposed()) {
+            (ListenerRoutes::MetricsOnly, _) => ListenerExposure::MetricsOnly,
+            (ListenerRoutes::All, true) => ListenerExposure::Exposed,
+            (ListenerRoutes::All, false) => ListenerExposure::Local,
         }
     }
 
     /// Accepts the next connection.
     pub(super) async fn accept(&self) -> io::Result<(AcceptedApiStream, ApiConnectionInfo)> {
         let exposure = self.exposure();
-        match &self.socket {
+        match &self.0 {
             ListenerSocket::Tcp { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
@@ -127,7 +132,7 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
             }
         };
         let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
-        listeners.push(Listener { socket: kind, is_metrics_only: false });
+        listeners.push(Listener(kind, ListenerRoutes::All));
     }
     Ok(listeners)
 }
@@ -135,7 +140,7 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
 /// Binds the listener of `--metrics`.
 pub(crate) async fn bind_metrics(addr: SocketAddr) -> Result<Listener, BindError> {
     let socket = bind_tcp(addr).await.map_err(|problem| metrics_error(addr, &problem))?;
-    Ok(Listener { socket, is_metrics_only: true })
+    Ok(Listener(socket, ListenerRoutes::MetricsOnly))
 }
 
 /// Checks that the address of `--metrics` can be bound, without keeping it.
