@@ -19,15 +19,7 @@ const SOCKET_MODE: u32 = 0o660;
 /// A bound TCP or Unix socket on which the API listens.
 // Released as a tuple struct; cargo-semver-checks rejects a change to named fields.
 #[derive(Debug)]
-pub struct Listener(ListenerSocket, ListenerRoutes);
-
-/// The routes that a listener serves.
-#[derive(Debug, Clone, Copy)]
-enum ListenerRoutes {
-    All,
-    /// For the listener of `--metrics`.
-    MetricsOnly,
-}
+pub struct Listener(ListenerSocket, ListenerExposure);
 
 #[derive(Debug)]
 enum ListenerSocket {
@@ -71,11 +63,7 @@ impl Listener {
     }
 
     pub(super) fn exposure(&self) -> ListenerExposure {
-        match (self.1, self.addr().is_exposed()) {
-            (ListenerRoutes::MetricsOnly, _) => ListenerExposure::MetricsOnly,
-            (ListenerRoutes::All, true) => ListenerExposure::Exposed,
-            (ListenerRoutes::All, false) => ListenerExposure::Local,
-        }
+        self.1
     }
 
     /// Accepts the next connection.
@@ -132,7 +120,8 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
             }
         };
         let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
-        listeners.push(Listener(kind, ListenerRoutes::All));
+        let exposure = if addr.is_exposed() { ListenerExposure::Exposed } else { ListenerExposure::Local };
+        listeners.push(Listener(kind, exposure));
     }
     Ok(listeners)
 }
@@ -140,7 +129,7 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
 /// Binds the listener of `--metrics`.
 pub(crate) async fn bind_metrics(addr: SocketAddr) -> Result<Listener, BindError> {
     let socket = bind_tcp(addr).await.map_err(|problem| metrics_error(addr, &problem))?;
-    Ok(Listener(socket, ListenerRoutes::MetricsOnly))
+    Ok(Listener(socket, ListenerExposure::MetricsOnly))
 }
 
 /// Checks that the address of `--metrics` can be bound, without keeping it.
