@@ -212,6 +212,7 @@ fn count_unseen_refutations(MemberTransition { before, after }: &MemberTransitio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gossip::{fixture::peer, members::MemberSnapshot};
 
     #[test]
     fn three_disturbances_degrade_and_false_failure_extends_timeout() {
@@ -279,7 +280,9 @@ mod tests {
     fn member_returns_degraded_only_if_it_was_degraded_when_it_failed() {
         #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
         let start = Instant::now();
-        let id = NodeId::try_from([1; 16]).unwrap();
+        let peer = peer(1);
+        let id = peer.id;
+        let snapshot = |status, since| MemberSnapshot { peer, status, incarnation: 0, since };
         let returned_at = start + 3 * FLAP_WINDOW;
         for (suspicions, failed_at, expected) in [
             (3, start + FLAP_WINDOW / 2, Some(returned_at + FLAP_WINDOW)),
@@ -290,8 +293,12 @@ mod tests {
             for _ in 0..suspicions {
                 detector.record_status(id, MemberStatus::Alive, MemberStatus::Suspect, false, start);
             }
-            detector.resume_degraded(id, failed_at, returned_at);
-            assert_eq!(detector.degraded_until(id, returned_at), expected, "{suspicions} suspicions");
+            let change = MemberTransition {
+                before: snapshot(MemberStatus::Failed, failed_at),
+                after: snapshot(MemberStatus::Alive, returned_at),
+            };
+            let degraded_until = detector.record_change(&change, Duration::MAX, returned_at);
+            assert_eq!(degraded_until, expected, "{suspicions} suspicions");
         }
     }
 }
