@@ -271,12 +271,26 @@ impl NemesisRecord<'_> {
     pub(crate) fn should_answer(&self) -> bool {
         let founders = self.founder_hosts();
         let is_whole = |host: &&usize| {
-            !self
-                .disk_faults
-                .iter()
-                .any(|fault| fault.host == **host && fault.part == FaultTarget::Server && fault.held_data)
+            let lost_data = |fault: &DiskFault| {
+                fault.host == **host && fault.part == FaultTarget::Server && fault.held_data
+            };
+            !self.disk_faults.iter().any(lost_data) && !self.lost_id_before_bootstrap(**host)
         };
         !founders.is_empty() && founders.iter().filter(is_whole).count() > founders.len() / 2
+    }
+
+    /// Returns true if the program destroyed a host's node id before its server was ever started as a founder. A ballot
+    /// that had already listed that id must still be completed, but the server never gets any data.
+    fn lost_id_before_bootstrap(&self, host: usize) -> bool {
+        let lost_id = |fault: &DiskFault| {
+            let is_replaced = matches!(fault.kind, DiskFaultKind::Wiped | DiskFaultKind::Copied { .. });
+            fault.host == host && fault.part == FaultTarget::Agent && is_replaced
+        };
+        let is_bootstrap = |event: &HistoryEvent| {
+            event.host == host
+                && matches!(&event.kind, HistoryEventKind::Started(start) if start.state == "new")
+        };
+        self.disk_faults.iter().any(lost_id) && !self.events.iter().any(is_bootstrap)
     }
 
     /// Reports a violation if more than one cluster, by etcd's cluster id, has acknowledged writes.
@@ -381,6 +395,36 @@ mod tests {
         assert_eq!(count_violations(&with(start(true, false)), from_ref(&wiped)), 1);
         assert_eq!(count_violations(&with(start(false, false)), from_ref(&wiped)), 0, "its data is back");
         assert_eq!(count_violations(&with(start(true, true)), &[wiped]), 0, "no server has data");
+    }
+
+    #[test]
+    fn silence_is_excused_only_if_a_majority_lost_its_ids_before_bootstrap() {
+        let schedule = FaultSchedule { expect: 3, steps: Vec::new(), ..FaultSchedule::from_seed(1) };
+        let should_answer = |wiped_agents: &[usize], starts: &[(usize, &str)]| {
+            let wipe = |host: &usize| DiskFault {
+                part: FaultTarget::Agent,
+                held_data: false,
+                ..disk_fault(30, *host, DiskFaultKind::Wiped)
+            };
+            let disk_faults: Vec<_> = wiped_agents.iter().map(wipe).collect();
+            let mut events = bootstrapped_history();
+            events.extend(starts.iter().map(|(host, state)| {
+                let start = ServerStartRecord {
+                    was_empty: true,
+                    counter: StartCounter::default(),
+                    state: (*state).to_owned(),
+                    cluster: "k".to_owned(),
+                    members: 3,
+                    all_were_empty: true,
+                };
+                HistoryEvent { at: 20, host: *host, kind: HistoryEventKind::Started(start) }
+            }));
+            NemesisRecord { schedule: &schedule, events: &events, disk_faults: &disk_faults }.should_answer()
+        };
+        assert!(should_answer(&[], &[]), "intact founders must start");
+        assert!(should_answer(&[1], &[]), "a majority is intact");
+        assert!(should_answer(&[1, 2], &[(1, "new")]), "one of the two has its data");
+        assert!(!should_answer(&[1, 2], &[(0, "new"), (1, "existing")]));
     }
 
     #[test]
