@@ -107,6 +107,8 @@ pub struct MembershipRpc {
     tickets: BTreeMap<u64, Ticket>,
     /// Last log index applied by the local server.
     applied: Option<u64>,
+    /// The agents whose last survey was told that the local server has data.
+    reported_data_to: BTreeSet<NodeId>,
     outbox: VecDeque<(NodeId, MembershipRpcMessage)>,
     events: VecDeque<Event>,
 }
@@ -121,6 +123,7 @@ impl MembershipRpc {
             forwarded_requests: BTreeMap::new(),
             tickets: BTreeMap::new(),
             applied: None,
+            reported_data_to: BTreeSet::new(),
             outbox: VecDeque::new(),
             events: VecDeque::new(),
         }
@@ -203,13 +206,18 @@ impl MembershipRpc {
         match message {
             MembershipRpcMessage::SurveyRequest(request) => {
                 let report = self.status_report(&request, view);
+                self.record_reported_state(from, report.server);
                 let response = SurveyResponse { request_id: request.request_id, report };
                 self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
             }
             MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report }) => {
                 self.handle_status_report(from, number, report)
             }
-            MembershipRpcMessage::AdmissionStatus(status) => return RpcDispatch::Word(status),
+            MembershipRpcMessage::AdmissionStatus(status) => {
+                if !(status.is_listed && self.take_outdated_report(from, view.server)) {
+                    return RpcDispatch::Word(status);
+                }
+            }
             MembershipRpcMessage::ChangeRequest(change_request) => {
                 self.handle_change_request(from, change_request, view, now)
             }
@@ -266,6 +274,26 @@ impl MembershipRpc {
             inactive: request.about.iter().take(MOST).filter(is_away).copied().collect(),
             ways: request.about.iter().take(MOST).filter_map(|about| (view.way)(about.0)).collect(),
         }
+    }
+
+    /// Records whether the response to a survey from `to` says that the local server has data.
+    fn record_reported_state(&mut self, to: NodeId, server: ReportedServerState) {
+        self.reported_data_to.remove(&to);
+        if server == ReportedServerState::Begun {
+            if self.reported_data_to.len() >= MOST {
+                self.reported_data_to.pop_first();
+            }
+            self.reported_data_to.insert(to);
+        }
+    }
+
+    /// Returns true, once, if `leader` was last told that the local server has data, and that may no longer be so.
+    ///
+    /// The leader's agent lets a member that has run start only if its agent reports data. A survey waits for agents
+    /// that are down, so the data can be lost before that permission arrives. An empty etcd would then start as the old
+    /// member and crash in a loop. The next survey leads to a current status.
+    fn take_outdated_report(&mut self, leader: NodeId, server: ReportedServerState) -> bool {
+        self.reported_data_to.remove(&leader) && server != ReportedServerState::Begun
     }
 
     fn handle_status_report(&mut self, from: NodeId, number: u64, report: AgentStatusReport) {

@@ -4,14 +4,17 @@
 //! A server without data never starts as a member that has run, because the leader relies on that member's log and etcd
 //! would crash in a loop. An interrupted join is never reported as a restored snapshot, which would wait for an operator.
 
-use std::time::Instant;
+use std::{collections::BTreeSet, time::Instant};
 
 use rand::{SeedableRng, rngs::StdRng};
 
-use crate::bootstrap::{
-    AdmissionDelay, AdmissionStatus, Attestation, Ballot, Bootstrap, BootstrapRecord, ClusterId, Config,
-    InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod, ServerReport,
-    fixture::{certify, config, founder, id, key, name, peer_entry},
+use crate::{
+    bootstrap::{
+        AdmissionDelay, AdmissionStatus, Attestation, Ballot, Bootstrap, BootstrapRecord, ClusterId, Config,
+        InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod, ServerReport,
+        fixture::{certify, config, founder, id, key, name, peer_entry},
+    },
+    membership_rpc::{MembershipRpc, ReportedServerState, RpcContext, RpcDispatch},
 };
 
 const DEPTH: usize = 6;
@@ -21,7 +24,10 @@ const LEADER_INDEX: u64 = 10;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// The leader's agent adds the server if it is empty, and sends the admission status.
+    /// The leader's agent asks for the server's state, and adds the server if it is empty. It sends nothing yet, because
+    /// it is waiting for another agent.
+    Survey,
+    /// The leader's agent sends the admission status, after a `Survey` unless one is in progress.
     LeaderPoll,
     /// `exec` reports the data directory, and starts the server if it may.
     Exec,
@@ -35,9 +41,9 @@ enum Step {
     Remove,
 }
 
-const STEPS: [Step; 7] = {
-    use Step::{CatchUp, Crash, Exec, ExecWithOutdatedList, LeaderPoll, Remove, Wipe};
-    [LeaderPoll, Exec, ExecWithOutdatedList, CatchUp, Crash, Wipe, Remove]
+const STEPS: [Step; 8] = {
+    use Step::{CatchUp, Crash, Exec, ExecWithOutdatedList, LeaderPoll, Remove, Survey, Wipe};
+    [Survey, LeaderPoll, Exec, ExecWithOutdatedList, CatchUp, Crash, Wipe, Remove]
 };
 
 /// An injected bug.
@@ -45,6 +51,8 @@ const STEPS: [Step; 7] = {
 enum Mutant {
     /// The admission status outlives the data that it was given for.
     KeepsAdmission,
+    /// An admission status is accepted although the data was lost after the survey.
+    AcceptsOutdatedStatus,
     /// An empty log is not told from a restored one.
     TakesEmptyLogForRestore,
 }
@@ -70,11 +78,15 @@ struct Log {
 
 struct World {
     agent: Bootstrap,
+    agent_rpc: MembershipRpc,
+    leader_rpc: MembershipRpc,
     cluster_id: ClusterId,
     member: Option<Member>,
     removed: Option<u8>,
     log: Option<Log>,
     is_running: bool,
+    /// The result of the survey in progress.
+    unsent_status: Option<AdmissionStatus>,
     last_status: Option<AdmissionStatus>,
     mutant: Option<Mutant>,
     now: Instant,
@@ -92,11 +104,14 @@ impl World {
         (0..VOTERS).for_each(|voter| agent.rollback_guard.record_response(id(voter)));
         let mut world = Self {
             agent,
+            agent_rpc: MembershipRpc::new(StdRng::seed_from_u64(8)),
+            leader_rpc: MembershipRpc::new(StdRng::seed_from_u64(9)),
             cluster_id: initial_config.id(),
             member: None,
             removed: None,
             log: None,
             is_running: false,
+            unsent_status: None,
             last_status: None,
             mutant,
             now,
@@ -110,6 +125,7 @@ impl World {
 
     fn allows(&self, step: Step) -> bool {
         match step {
+            Step::Survey => self.unsent_status.is_none(),
             Step::LeaderPoll => true,
             Step::Exec => !self.is_running,
             Step::ExecWithOutdatedList => self.log.is_none() && self.removed.is_some(),
@@ -122,7 +138,8 @@ impl World {
 
     fn apply(&mut self, step: Step) -> Result<(), Violation> {
         match step {
-            Step::LeaderPoll => self.poll_as_leader(),
+            Step::Survey => self.unsent_status = Some(self.survey()),
+            Step::LeaderPoll => self.send_status(),
             Step::Exec => self.exec(self.member)?,
             Step::ExecWithOutdatedList => self.exec(self.removed.map(|id| Member { id, has_run: false }))?,
             Step::CatchUp => {
@@ -143,16 +160,39 @@ impl World {
     }
 
     /// Follows the reconciler, which lists a member that has run only while its agent reports data.
-    fn poll_as_leader(&mut self) {
-        let has_data = self.agent.attestation() == Attestation::HoldsData;
+    fn survey(&mut self) -> AdmissionStatus {
+        let has_data = self.has_data();
+        self.leader_rpc.survey([id(VOTERS)].into(), &BTreeSet::new(), self.now);
+        self.deliver(has_data);
         if self.member.is_none() && !has_data {
             self.member = Some(Member { id: self.removed.map_or(0, |id| id + 1), has_run: false });
         }
         let is_listed = self.member.is_some_and(|member| has_data || !member.has_run);
         let wait = self.member.is_none().then_some(AdmissionDelay::Removed);
-        let status = AdmissionStatus { cluster_id: self.cluster_id, is_listed, wait, members: Vec::new() };
-        self.agent.hear_admittance(id(0), status.clone(), self.now);
-        self.last_status = Some(status);
+        AdmissionStatus { cluster_id: self.cluster_id, is_listed, wait, members: Vec::new() }
+    }
+
+    fn send_status(&mut self) {
+        let status = self.unsent_status.take().unwrap_or_else(|| self.survey());
+        self.leader_rpc.tell(id(VOTERS), status);
+        let has_data = self.has_data() || self.mutant == Some(Mutant::AcceptsOutdatedStatus);
+        if let RpcDispatch::Word(status) = self.deliver(has_data) {
+            self.agent.hear_admittance(id(0), (*status).clone(), self.now);
+            self.last_status = Some(*status);
+        }
+    }
+
+    fn has_data(&self) -> bool {
+        self.agent.attestation() == Attestation::HoldsData
+    }
+
+    /// Passes the leader's next message to the learner's agent.
+    fn deliver(&mut self, has_data: bool) -> RpcDispatch {
+        let server = if has_data { ReportedServerState::Begun } else { ReportedServerState::Waiting };
+        let context =
+            RpcContext { server, number: None, is_active: &|_| true, way: &|_| None, may_wish: &|_| true };
+        let (_, message) = self.leader_rpc.poll_talk().unwrap();
+        self.agent_rpc.handle(id(0), &message, &context, self.now)
     }
 
     /// Runs `exec` once. A server without data starts as the member `listed`, and fails if there is none.
@@ -232,6 +272,7 @@ fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
 fn each_mutant_is_caught() {
     for (mutant, expected) in [
         (Mutant::KeepsAdmission, Violation::StartedEmptyAsOldMember),
+        (Mutant::AcceptsOutdatedStatus, Violation::StartedEmptyAsOldMember),
         (Mutant::TakesEmptyLogForRestore, Violation::ReportedAsRestored),
     ] {
         assert_eq!(check(Some(mutant)).map(|(violation, _)| violation), Some(expected), "{mutant:?}");
