@@ -15,6 +15,7 @@
 #![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
 
 mod cases;
+mod copied_state;
 mod counterexamples;
 mod directives;
 mod harness;

@@ -200,7 +200,7 @@ impl PaxosInstance {
             self.record.knowledge.foundings.insert(certificate.id(), certificate.clone());
             has_changed = true;
         }
-        // The peer has a report from this node that the record lacks, so the record was rolled back.
+        // The peer has a report from this node that the record lacks, so the record was rolled back or copied.
         if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_within_limits())
             && self.record.is_behind_own_report(mine)
         {
@@ -208,7 +208,7 @@ impl PaxosInstance {
             // Accepting an override is irrevocable, so restore those acceptances.
             let accepted = mine.consents.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted);
             content.consents.extend(accepted.map(|(id, reply)| (*id, reply.clone())));
-            if let Some(remembered) = &mine.holds {
+            if let Some(remembered) = mine.holds.as_ref().filter(|it| !self.record.is_claim_of_copy(it)) {
                 content.holds = Some(self.record.restore_progress(remembered));
             }
             let report = Report { number: mine.number + 1, ..content };

@@ -239,6 +239,20 @@ impl<'a> ReportAuthority<'a> {
         same.filter_map(|held| held.starts).max()
     }
 
+    /// Returns true if the server in `claim` is also claimed by an agent that has been a voter together with this node.
+    /// An earlier or later agent of this node's own server does not count, because the two are never listed together.
+    pub(crate) fn is_claimed_by_other_voter(self, claim: &ServerDataClaim) -> bool {
+        let initial_config = self.initial_config(claim.cluster_id);
+        let founders = initial_config.iter().map(|initial_config| initial_config.ids().collect());
+        let lists = self.cluster_reports(claim.cluster_id);
+        let lists = lists.map(|group| group.voters.iter().filter_map(|voter| voter.id).collect());
+        let claims_it = |id: &NodeId| {
+            let held = self.state.reports.get(id).and_then(|report| report.holds.as_ref());
+            *id != self.me && held.is_some_and(|held| held.is_same_server(claim))
+        };
+        founders.chain(lists).any(|ids: Vec<NodeId>| ids.contains(&self.me) && ids.iter().any(claims_it))
+    }
+
     /// Returns the highest ordinal (integer member id) ever assigned to a member of this cluster.
     pub(crate) fn highest_ordinal(self, id: ClusterId) -> u16 {
         let founders = self.initial_config(id).map_or(0, |initial_config| initial_config.founders().len());

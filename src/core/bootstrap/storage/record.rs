@@ -333,6 +333,17 @@ impl BootstrapRecord {
         self.own_report().is_none_or(|own| own.number <= report.number && own != report)
     }
 
+    /// Returns true if `remembered`, a claim signed with this node's key, was made by a copy of this agent that ran
+    /// beside another voter's server. Its progress counter then says nothing about the local server.
+    pub(crate) fn is_claim_of_copy(&self, remembered: &ServerDataClaim) -> bool {
+        let history = self.start_history(remembered.cluster_id);
+        let own = self.own_report().and_then(|own| own.holds.as_ref());
+        let is_local = history.is_some_and(|history| history.progress_of(&remembered.server_id).is_some())
+            || own.is_some_and(|own| own.is_same_server(remembered));
+        // A record from before the first start does not show which server is the local one.
+        own.is_some() && !is_local && self.authority().is_claimed_by_other_voter(remembered)
+    }
+
     /// Repairs this agent's state after a rollback, using a peer's copy (`remembered`) of what this agent once gossiped
     /// about its server's data. Returns what to gossip from now on. The result keeps the higher of the two progress
     /// counters, so that a second rollback to the same snapshot is detected too.

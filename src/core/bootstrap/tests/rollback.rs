@@ -87,3 +87,22 @@ fn peers_keep_progress_counter_when_driver_report_omits_it() {
         }
     }
 }
+
+#[test]
+fn counter_of_a_voter_that_joined_later_is_not_adopted() {
+    for (voters, decision, published) in [([0, 1, 3], "resume", "s"), ([0, 1, 2], "wait", "t")] {
+        let (mut host, cluster_id) = voter();
+        let claim = |number, starts| {
+            let server_id = server_with_data("t").server_id;
+            let holds = Some(ServerDataClaim { server_id, cluster_id, starts: Some(starts) });
+            Report { number, holds, ..Report::default() }
+        };
+        host.receive(1, group_report_push(1, 1, group(cluster_id, 2, voters)));
+        host.receive(3, report_push(3, claim(1, 8)));
+        host.receive(1, report_push(0, claim(100, 9)));
+        assert_eq!(host.decision(), decision, "{voters:?}");
+        let own = host.disk.own_report().unwrap();
+        assert!(own.number > 100, "the copy's report is superseded");
+        assert_eq!(own.holds.as_ref().unwrap().server_id.to_string(), published);
+    }
+}
