@@ -78,6 +78,40 @@ def test_reverted_host_is_held_back(new_cluster, kind):
         assert not reverted.votes()
 
 
+def stalled_bootstrap_fix(host):
+    problems = host.api("/v1/status")["problems"]
+    return next((problem["fix"] for problem in problems if problem["code"] == "bootstrap_stalled"), "")
+
+
+@pytest.mark.parametrize(
+    "kind",
+    ["etcd", *(pytest.param(kind, marks=pytest.mark.nightly) for kind in ("nats", "rabbitmq", "redis", "zookeeper"))],
+)
+def test_status_advice_restarts_a_stalled_bootstrap(new_cluster, kind):
+    cluster = new_cluster(kind)
+    survivor, wiped, destroyed = hosts = [cluster.add_host() for _ in range(3)]
+    wait_for("bootstrap", *(host.start("agent") for host in hosts))
+    destroyed.destroy()
+    survivor.start()
+    eventually(lambda: "voter_failed" in str(survivor.api("/v1/status")))
+    assert not stalled_bootstrap_fix(survivor), "a majority can still start"
+
+    wiped.kill()
+    wiped.check("rm -rf /var/lib/chronik-agent")
+    wiped.start()
+    eventually(lambda: "start new hosts" in stalled_bootstrap_fix(survivor))
+    cluster.add_host().start()
+    eventually(lambda: "`" in stalled_bootstrap_fix(survivor))
+    survivor.check(stalled_bootstrap_fix(survivor).split("`")[1] + " --yes")
+    survivor.stop(*(name for name in survivor.commands if name != "agent"))
+    survivor.check(f"mv {cluster.kind.data_dir} {cluster.kind.data_dir}.old")
+    survivor.start()
+    cluster.wait_for_voters()
+    cluster.kind.initialize()
+    cluster.start_writer().verify()
+    assert not stalled_bootstrap_fix(survivor)
+
+
 def test_agent_restart_and_majority_restart(new_cluster):
     cluster = new_cluster("etcd")
     first, second, third = cluster.bootstrap()

@@ -73,6 +73,7 @@ pub(super) fn find(
         }
         Phase::NoQuorum | Phase::Quorate | Phase::Forming => {
             problems.extend((phase == Phase::NoQuorum).then(|| quorum_problem(snapshot, voters)));
+            problems.extend(stalled_bootstrap(snapshot, voters).filter(|_| phase == Phase::Forming));
             problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
     }
@@ -188,6 +189,29 @@ fn quorum_problem(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem 
         format!("bring back {some}{}; only if that is impossible, {recovery}", list(&down))
     };
     StatusProblem::new("quorum_lost", None, "the cluster cannot accept writes".to_owned(), Some(fix))
+}
+
+/// Returns the problem of a cluster that cannot form because a majority of its initial members is gone. The agents
+/// cannot bootstrap again by themselves: those members may be running behind a partition.
+fn stalled_bootstrap(snapshot: &Snapshot, voters: &[VoterStatus]) -> Option<StatusProblem> {
+    let Snapshot { quorum, membership, .. } = snapshot;
+    let gone = voters.iter().filter(|voter| !has_agent(voter) && !voter.available);
+    let gone: Vec<_> = gone.map(|voter| voter.name.as_str()).collect();
+    if gone.is_empty() || voters.len() - gone.len() >= quorum.required || quorum.stale {
+        return None;
+    }
+    let mut servers: Vec<_> = membership.active_servers().map(|member| member.id).collect();
+    servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
+    let restart = servers.get(..voters.len()).map_or_else(
+        || "start new hosts in their place and check the status again".to_owned(),
+        |founders| {
+            let ids = founders.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+            format!("run `chronik-agent bootstrap override --founders {ids} --i-will-lose-data`")
+        },
+    );
+    let message = format!("the cluster cannot form without its initial members {}", list(&gone));
+    let fix = format!("bring them back with their --state-dir; only if that is impossible, {restart}");
+    Some(StatusProblem::new("bootstrap_stalled", None, message, Some(fix)))
 }
 
 /// Builds the status problem for when this agent has no contact with any other agent. The suggested fix covers both

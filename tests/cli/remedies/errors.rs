@@ -147,6 +147,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("every_agent_shows_a_lost_disk_and_the_same_fix"),
         ),
         ("`chronik-agent voters recover --keep {name} --i-will-lose-data`", recovered()),
+        (
+            "`chronik-agent bootstrap override --founders {ids} --i-will-lose-data`",
+            Test("test_status_advice_restarts_a_stalled_bootstrap"),
+        ),
         ("start a new one and run `chronik-agent voters replace {name}`", replaced()),
         ("start it through `chronik-agent exec` on {name}", Test("tutorial_output_matches_page")),
         (
