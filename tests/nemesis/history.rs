@@ -37,6 +37,8 @@ pub(crate) enum HistoryEventKind {
     AgentDisk {
         is_full: bool,
     },
+    /// The operator reset the agent, which retires its node id.
+    AgentReset,
     /// A step of the fault program, or a repair by the operator.
     Action(String),
 }
@@ -170,6 +172,7 @@ impl fmt::Display for HistoryEvent {
             HistoryEventKind::AgentExited(how) => write!(f, "the agent exited: {how}"),
             HistoryEventKind::ServerExited(how) => write!(f, "the server exited: {how}"),
             HistoryEventKind::AgentDisk { is_full } => write!(f, "the agent's disk is full: {is_full}"),
+            HistoryEventKind::AgentReset => f.write_str("the agent's id is retired"),
             HistoryEventKind::Action(what) => write!(f, "--- {what}"),
         }
     }

@@ -279,8 +279,8 @@ impl NemesisRecord<'_> {
         !founders.is_empty() && founders.iter().filter(is_whole).count() > founders.len() / 2
     }
 
-    /// Returns true if the program destroyed a host's node id before its server was ever started as a founder. A ballot
-    /// that had already listed that id must still be completed, but the server never gets any data.
+    /// Returns true if a founder's node id was destroyed or retired before its server was ever started as a founder. A
+    /// ballot that had already listed that id must still be completed, but the server never gets any data.
     fn lost_id_before_bootstrap(&self, host: usize) -> bool {
         let lost_id = |fault: &DiskFault| {
             let is_replaced = matches!(fault.kind, DiskFaultKind::Wiped | DiskFaultKind::Copied { .. });
@@ -290,7 +290,15 @@ impl NemesisRecord<'_> {
             event.host == host
                 && matches!(&event.kind, HistoryEventKind::Started(start) if start.state == "new")
         };
-        self.disk_faults.iter().any(lost_id) && !self.events.iter().any(is_bootstrap)
+        // An agent that was reset may be a founder under its new id.
+        let is_new_founder = |event: &HistoryEvent| {
+            let is_founder = |polled: &PolledStatus| polled.founders.contains(&polled.id);
+            event.host == host && event.status().is_some_and(is_founder)
+        };
+        let is_reset =
+            |event: &HistoryEvent| event.host == host && event.kind == HistoryEventKind::AgentReset;
+        let is_retired = self.events.iter().any(is_reset) && !self.events.iter().any(is_new_founder);
+        (self.disk_faults.iter().any(lost_id) || is_retired) && !self.events.iter().any(is_bootstrap)
     }
 
     /// Reports a violation if more than one cluster, by etcd's cluster id, has acknowledged writes.
@@ -425,6 +433,21 @@ mod tests {
         assert!(should_answer(&[1], &[]), "a majority is intact");
         assert!(should_answer(&[1, 2], &[(1, "new")]), "one of the two has its data");
         assert!(!should_answer(&[1, 2], &[(0, "new"), (1, "existing")]));
+    }
+
+    #[test]
+    fn reset_excuses_only_founders_whose_retired_id_was_chosen() {
+        let schedule = FaultSchedule { expect: 3, steps: Vec::new(), ..FaultSchedule::from_seed(1) };
+        let should_answer = |reset: &[usize], live_founders: &[usize]| {
+            let mut events: Vec<_> = (0..3).map(|host| status_event(1, host, &[], "k", &[])).collect();
+            let kind = HistoryEventKind::AgentReset;
+            events.extend(reset.iter().map(|host| HistoryEvent { at: 2, host: *host, kind: kind.clone() }));
+            events.extend(live_founders.iter().map(|host| status_event(3, *host, &ALL, "k", &ALL)));
+            NemesisRecord { schedule: &schedule, events: &events, disk_faults: &[] }.should_answer()
+        };
+        assert!(should_answer(&[], &[0]), "founders that were not reset must start");
+        assert!(should_answer(&[1, 2], &[0, 1]), "host 1 is a founder under its new id");
+        assert!(!should_answer(&[1, 2], &[0]));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use crate::{
     expected_state::{HostGroundTruth, ObservedInitialConfig, check_expected_state},
     fault_schedule::FaultTarget,
-    history::{HistoryEvent, PolledStatus, poll_agent},
+    history::{HistoryEvent, HistoryEventKind, PolledStatus, poll_agent},
     host::NemesisHost,
     operators,
     run::NemesisRun,
@@ -87,6 +87,10 @@ impl NemesisRun<'_> {
             }) {
                 let answer = operators::reset_agent(&self.nodes[host]);
                 self.note(host, format!("reset the agent: {answer}"));
+                if operators::is_accepted(&answer) {
+                    let at = self.at();
+                    self.events.push(HistoryEvent { at, host, kind: HistoryEventKind::AgentReset });
+                }
             }
         }
     }
