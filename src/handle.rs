@@ -14,6 +14,7 @@ use std::{
     sync::Arc,
 };
 
+use chronik_core::planner::SharedState;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
@@ -204,6 +205,8 @@ pub struct Handle {
     /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
+    /// The planners' verdict and history. The event loop publishes a snapshot after either has changed.
+    pub(crate) shared: watch::Sender<SharedState>,
     /// The number of automatic repairs that this agent has made, by cause.
     pub(crate) repairs: watch::Sender<BTreeMap<RepairCause, u64>>,
     /// The maintenance window. The event loop gossips a change with its next snapshot.
@@ -223,6 +226,7 @@ impl Handle {
             server_health: Default::default(),
             versions: Default::default(),
             data_loss: Default::default(),
+            shared: Default::default(),
             repairs: Default::default(),
             maintenance: Default::default(),
             replicas: Default::default(),

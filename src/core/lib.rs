@@ -16,7 +16,10 @@ pub mod machine;
 pub mod membership;
 pub mod membership_rpc;
 pub mod node;
+#[doc(hidden)]
+pub mod planner;
 pub mod quorum;
+mod shared_state;
 pub mod signing;
 pub mod string_enum;
 pub mod wire;

@@ -22,8 +22,8 @@ pub use self::message::{
     AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind,
     ProbedPath, ReportedServerState,
 };
-use self::message::{CborNodeId, MembershipRpcMessage, SurveyRequest, SurveyResponse};
-use crate::{bootstrap::AdmissionStatus, node::NodeId};
+use self::message::{MembershipRpcMessage, SurveyRequest, SurveyResponse};
+use crate::{bootstrap::AdmissionStatus, node::NodeId, shared_state::Replica};
 
 pub use crate::compat::membership_rpc::*;
 
@@ -83,11 +83,26 @@ pub struct RpcContext<'a> {
 /// A status survey in progress: one request sent to several agents, and the responses so far.
 #[derive(Debug)]
 struct Survey {
-    request: SurveyRequest,
+    about: Vec<NodeId>,
     missing: BTreeSet<NodeId>,
     reports: BTreeMap<NodeId, AgentStatusReport>,
     resend_at: Option<Instant>,
     deadline: Instant,
+}
+
+impl Survey {
+    /// Returns a request for each agent that has not responded.
+    fn requests(
+        &self,
+        request_id: u64,
+        replica: &Replica,
+        now: Instant,
+    ) -> impl Iterator<Item = (NodeId, MembershipRpcMessage)> {
+        self.missing.iter().map(move |to| {
+            let (about, attachment) = (self.about.clone(), Some(replica.attachment_for(*to, now)));
+            (*to, MembershipRpcMessage::SurveyRequest(SurveyRequest { request_id, about, attachment }))
+        })
+    }
 }
 
 /// A single-use, expiring authorisation for one agent to have a planned membership change applied.
@@ -101,7 +116,9 @@ struct Ticket {
 #[derive(Debug)]
 pub struct MembershipRpc {
     rng: StdRng,
-    survey: Option<Survey>,
+    /// The surveys in progress, by request id.
+    surveys: BTreeMap<u64, Survey>,
+    replica: Replica,
     /// Forwarded membership change requests that await a response: the destination of each, keyed by request id.
     forwarded_requests: BTreeMap<u64, NodeId>,
     tickets: BTreeMap<u64, Ticket>,
@@ -119,7 +136,8 @@ impl MembershipRpc {
     pub fn new(rng: StdRng) -> Self {
         Self {
             rng,
-            survey: None,
+            surveys: BTreeMap::new(),
+            replica: Replica::default(),
             forwarded_requests: BTreeMap::new(),
             tickets: BTreeMap::new(),
             applied: None,
@@ -134,26 +152,32 @@ impl MembershipRpc {
         self.applied = applied;
     }
 
-    /// Asks each agent in `asked` for its status and for its view of the nodes in `about`. Returns an id that
-    /// identifies the results. If an earlier query is still in progress, it ends now with the responses received so
-    /// far.
+    /// Returns this agent's copy of the state that travels with the surveys.
+    #[doc(hidden)]
+    pub fn replica(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+
+    /// Asks up to [`MOST`] agents in `asked` for their status and for their view of the nodes in `about`. Returns an id
+    /// that identifies the results. If [`MOST`] surveys are in progress, the oldest ends now.
     pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
-        self.end_survey();
-        let number = self.rng.random();
-        let about = about.iter().take(MOST).copied().map(CborNodeId).collect();
-        let missing: BTreeSet<NodeId> = asked.into_iter().take(MOST).collect();
+        if self.surveys.len() >= MOST
+            && let Some((oldest, _)) = self.surveys.iter().min_by_key(|(_, survey)| survey.deadline)
+        {
+            self.end_survey(*oldest);
+        }
+        let (number, is_over) = (self.rng.random(), asked.is_empty());
         let survey = Survey {
-            request: SurveyRequest { request_id: number, about },
-            missing,
+            about: about.iter().take(MOST).copied().collect(),
+            missing: asked.into_iter().take(MOST).collect(),
             reports: BTreeMap::new(),
             resend_at: Some(now + RESEND_DELAY),
             deadline: now + SURVEY_TIMEOUT,
         };
-        self.send_status_requests(&survey);
-        let is_over = survey.missing.is_empty();
-        self.survey = Some(survey);
+        self.outbox.extend(survey.requests(number, &self.replica, now));
+        self.surveys.insert(number, survey);
         if is_over {
-            self.end_survey();
+            self.end_survey(number);
         }
         number
     }
@@ -205,13 +229,14 @@ impl MembershipRpc {
         let Some(message) = MembershipRpcMessage::from_bytes(bytes) else { return RpcDispatch::Foreign };
         match message {
             MembershipRpcMessage::SurveyRequest(request) => {
-                let report = self.status_report(&request, view);
+                self.replica.receive(from, request.attachment.as_deref(), (view.may_wish)(from), now);
+                let report = self.status_report(from, &request, view, now);
                 self.record_reported_state(from, report.server);
                 let response = SurveyResponse { request_id: request.request_id, report };
                 self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
             }
             MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report }) => {
-                self.handle_status_report(from, number, report)
+                self.handle_status_report(from, number, report, (view.may_wish)(from), now)
             }
             MembershipRpcMessage::AdmissionStatus(status) => {
                 if !(status.is_listed && self.take_outdated_report(from, view.server)) {
@@ -231,23 +256,20 @@ impl MembershipRpc {
         RpcDispatch::Here
     }
 
-    /// Handles the timers of the current status query to other agents. Resends the request to agents that have not
-    /// answered, or ends the query if it has timed out.
+    /// Ends the surveys that have timed out, and resends the others' requests to agents that have not answered.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let Some(survey) = &mut self.survey else { return };
-        if survey.deadline <= now {
-            return self.end_survey();
-        }
-        if survey.resend_at.take_if(|at| *at <= now).is_some() {
-            let survey = self.survey.take();
-            survey.iter().for_each(|survey| self.send_status_requests(survey));
-            self.survey = survey;
+        let ended = self.surveys.extract_if(.., |_, survey| survey.deadline <= now);
+        self.events.extend(ended.map(|(number, survey)| Event::Surveyed(number, survey.reports)));
+        for (number, survey) in &mut self.surveys {
+            if survey.resend_at.take_if(|at| *at <= now).is_some() {
+                self.outbox.extend(survey.requests(*number, &self.replica, now));
+            }
         }
     }
 
     /// Returns the time at which `handle_timeout` must be called next.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.survey.as_ref().map(|survey| survey.resend_at.unwrap_or(survey.deadline))
+        self.surveys.values().map(|survey| survey.resend_at.unwrap_or(survey.deadline)).min()
     }
 
     /// Returns the next encoded message to send, with its destination.
@@ -260,19 +282,22 @@ impl MembershipRpc {
         self.events.pop_front()
     }
 
-    fn send_status_requests(&mut self, survey: &Survey) {
-        let request = |to: &NodeId| (*to, MembershipRpcMessage::SurveyRequest(survey.request.clone()));
-        self.outbox.extend(survey.missing.iter().map(request));
-    }
-
-    fn status_report(&self, request: &SurveyRequest, view: &RpcContext<'_>) -> AgentStatusReport {
-        let is_away = |about: &&CborNodeId| !(view.is_active)(about.0);
+    fn status_report(
+        &self,
+        to: NodeId,
+        request: &SurveyRequest,
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) -> AgentStatusReport {
+        let about = || request.about.iter().take(MOST).copied();
+        let is_earlier_release = request.attachment.is_none();
         AgentStatusReport {
             server: view.server,
-            applied: self.applied,
+            applied: self.applied.filter(|_| !(is_earlier_release && self.replica.withholds_index())),
             number: view.number,
-            inactive: request.about.iter().take(MOST).filter(is_away).copied().collect(),
-            ways: request.about.iter().take(MOST).filter_map(|about| (view.way)(about.0)).collect(),
+            inactive: about().filter(|node| !(view.is_active)(*node)).collect(),
+            ways: about().filter_map(view.way).collect(),
+            attachment: (!is_earlier_release).then(|| self.replica.attachment_for(to, now)),
         }
     }
 
@@ -296,22 +321,27 @@ impl MembershipRpc {
         self.reported_data_to.remove(&leader) && server != ReportedServerState::Begun
     }
 
-    fn handle_status_report(&mut self, from: NodeId, number: u64, report: AgentStatusReport) {
-        let Some(survey) = self.survey.as_mut().filter(|survey| survey.request.request_id == number) else {
-            return;
-        };
+    fn handle_status_report(
+        &mut self,
+        from: NodeId,
+        number: u64,
+        report: AgentStatusReport,
+        is_trusted: bool,
+        now: Instant,
+    ) {
+        let Some(survey) = self.surveys.get_mut(&number) else { return };
         if survey.missing.remove(&from) {
+            self.replica.receive(from, report.attachment.as_deref(), is_trusted, now);
             survey.reports.insert(from, report);
         }
         if survey.missing.is_empty() {
-            self.end_survey();
+            self.end_survey(number);
         }
     }
 
-    fn end_survey(&mut self) {
-        if let Some(Survey { request, reports, .. }) = self.survey.take() {
-            self.events.push_back(Event::Surveyed(request.request_id, reports));
-        }
+    fn end_survey(&mut self, number: u64) {
+        self.events
+            .extend(self.surveys.remove(&number).map(|survey| Event::Surveyed(number, survey.reports)));
     }
 
     /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
@@ -409,6 +439,19 @@ mod tests {
             panic!("the survey did not finish")
         };
         assert_eq!((of, reports.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
+    }
+
+    #[test]
+    fn concurrent_surveys_each_get_their_responses() {
+        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
+        let numbers = [(); 2].map(|()| requester.survey([id(2)].into(), &BTreeSet::new(), now));
+        for number in numbers {
+            responder.handle(id(1), &requester.poll_talk().unwrap().1, &view(), now);
+            requester.handle(id(2), &responder.poll_talk().unwrap().1, &view(), now);
+            assert!(
+                matches!(requester.poll_event(), Some(Event::Surveyed(of, reports)) if of == number && reports.len() == 1)
+            );
+        }
     }
 
     #[test]

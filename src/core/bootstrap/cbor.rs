@@ -6,6 +6,22 @@ pub(crate) mod node_id {
 
     use crate::node::NodeId;
 
+    impl<C> minicbor::Encode<C> for NodeId {
+        fn encode<W: minicbor::encode::Write>(
+            &self,
+            e: &mut Encoder<W>,
+            context: &mut C,
+        ) -> Result<(), minicbor::encode::Error<W::Error>> {
+            encode(self, e, context)
+        }
+    }
+
+    impl<'b, C> minicbor::Decode<'b, C> for NodeId {
+        fn decode(d: &mut Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+            decode(d, context)
+        }
+    }
+
     pub(crate) fn encode<C, W: minicbor::encode::Write>(
         id: &NodeId,
         e: &mut Encoder<W>,

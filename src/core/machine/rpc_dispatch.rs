@@ -51,5 +51,6 @@ pub(super) fn handle_rpc_message(
     let may_wish = |id| has_key || is_voter(id);
     let way = |to| (to != me).then(|| way_to(membership.members.get(&to)?)).flatten();
     let view = RpcContext { server, number, is_active: &is_active, way: &way, may_wish: &may_wish };
+    rpc.replica().set_cluster(cluster.map(|cluster| cluster.id));
     rpc.handle(from, bytes, &view, now)
 }

@@ -10,6 +10,7 @@ use crate::{
     bootstrap::{AdmissionStatus, cbor},
     membership::Reach,
     node::NodeId,
+    shared_state::{Attachment, HostReport},
 };
 
 /// A membership RPC message. Its sender signs it.
@@ -41,13 +42,11 @@ pub(super) struct SurveyRequest {
     pub(super) request_id: u64,
     /// Nodes whose liveness the response should report.
     #[n(1)]
-    pub(super) about: Vec<CborNodeId>,
+    pub(super) about: Vec<NodeId>,
+    /// The sender's shared state. Earlier releases send none.
+    #[n(2)]
+    pub(super) attachment: Option<Box<Attachment>>,
 }
-
-/// A node id, wrapped so that it can be encoded as a CBOR list element.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-#[cbor(transparent)]
-pub(super) struct CborNodeId(#[cbor(n(0), with = "cbor::node_id")] pub(super) NodeId);
 
 /// The response to a status request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -76,11 +75,14 @@ pub struct AgentStatusReport {
     pub number: Option<u16>,
     /// Of the nodes that the request asked about, those that the responding agent does not see as alive in gossip.
     #[n(3)]
-    pub(super) inactive: Vec<CborNodeId>,
+    pub(super) inactive: Vec<NodeId>,
     /// For each node that the request asked about and that is alive in gossip, how the responding agent last reached
     /// it.
     #[n(4)]
     pub ways: Vec<ProbedPath>,
+    /// The sender's shared state. Earlier releases send none.
+    #[n(5)]
+    pub(super) attachment: Option<Box<Attachment>>,
 }
 
 /// Reachability of one agent from another, according to the last probe.
@@ -104,9 +106,14 @@ impl AgentStatusReport {
         Self { server, number, ..Self::default() }
     }
 
+    /// Returns the agent's report on its host, unless it is of an earlier release.
+    pub(crate) fn host(&self) -> Option<&HostReport> {
+        self.attachment.as_ref().map(|attachment| &attachment.host)
+    }
+
     /// Returns true if the reporting agent sees `node` as inactive.
     pub fn has_away(&self, node: NodeId) -> bool {
-        self.inactive.contains(&CborNodeId(node))
+        self.inactive.contains(&node)
     }
 }
 

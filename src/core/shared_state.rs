@@ -1,0 +1,195 @@
+//! The state that the agents' planners share: the verdict on the cluster, the history of its membership, and each
+//! host's own report. It travels in optional fields of the survey messages, which earlier releases skip.
+
+pub(crate) mod history;
+pub(crate) mod verdict;
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use minicbor::{Decode, Encode};
+
+use self::{history::History, verdict::Verdict};
+use crate::{bootstrap::ClusterId, membership::Membership, node::NodeId};
+
+/// Lifetime of a verdict on the members' agents, which get every one. It covers a slow poll and a slow change.
+const MEMBER_TTL: Duration = Duration::from_secs(15);
+/// Lifetime of a verdict on other agents, which are told in turns. One turn through 1,000 agents takes about a minute.
+const NON_MEMBER_TTL: Duration = Duration::from_secs(120);
+/// Maximum number of peers whose history digest is remembered.
+const MAX_PEERS: usize = 4_096;
+
+/// One agent's copy of the shared state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SharedState {
+    /// The latest verdict, and the time of its observation.
+    pub latest: Option<(Verdict, Instant)>,
+    /// The recent membership changes.
+    pub history: History,
+}
+
+impl SharedState {
+    /// Returns the verdict that the agent `me` may show, with the time of its observation. There is none if it is too
+    /// old or its author is gone.
+    pub fn verdict(&self, me: NodeId, agents: &Membership, now: Instant) -> Option<(&Verdict, Instant)> {
+        let (verdict, at) = self.latest.as_ref()?;
+        let ttl = if verdict.member(me).is_some() { MEMBER_TTL } else { NON_MEMBER_TTL };
+        let author = agents.members.get(&verdict.author)?;
+        let can_observe = author.status.is_active() && author.founding.server_up != Some(false);
+        (can_observe && now.saturating_duration_since(*at) <= ttl).then_some((verdict, *at))
+    }
+}
+
+/// What an agent reports about its own host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct HostReport {
+    /// The local server, if it answered the last poll.
+    #[n(0)]
+    pub server: Option<LocalServer>,
+    /// The free space for the server's data, if a launcher has measured it.
+    #[n(1)]
+    pub free_bytes: Option<u64>,
+    /// True if the server waits for its data volume to be mounted.
+    #[n(2)]
+    pub is_volume_missing: bool,
+    /// True if the server keeps failing on its data, and the launcher can move that aside and has room for a new copy.
+    #[n(3)]
+    pub can_rebuild: bool,
+    /// The time until the host is terminated, if that has been announced.
+    #[n(4)]
+    pub deadline_in_ms: Option<u64>,
+}
+
+/// A server's state according to its own agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct LocalServer {
+    /// The applied log index.
+    #[n(0)]
+    pub applied: Option<u64>,
+    /// True if the server considers itself the leader.
+    #[n(1)]
+    pub is_leader: bool,
+    /// True if the server has a leader, and requests through it do not time out.
+    #[n(2)]
+    pub reaches_quorum: bool,
+    /// True if the server is a learner that is not known to keep up.
+    #[n(3)]
+    pub is_lagging_learner: bool,
+}
+
+/// The local planner's contribution to the shared state.
+#[derive(Debug, Clone, Default)]
+pub struct Update {
+    /// The report to give to other agents from now on.
+    pub host: HostReport,
+    /// A new verdict, if this agent speaks for the cluster.
+    pub verdict: Option<Verdict>,
+    /// Records to merge.
+    pub history: History,
+}
+
+/// The shared state in a survey request or response.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub(crate) struct Attachment {
+    #[n(0)]
+    cluster_id: Option<ClusterId>,
+    #[n(1)]
+    pub(crate) host: HostReport,
+    /// The sender's own verdict, and its age in milliseconds.
+    #[n(2)]
+    verdict: Option<(Verdict, u64)>,
+    #[n(3)]
+    history_digest: u32,
+    /// Left out if the receiver is known to have the same.
+    #[n(4)]
+    history: Option<History>,
+}
+
+/// Keeps one agent's copy of the shared state in step with the others.
+#[derive(Debug, Default)]
+pub struct Replica {
+    state: SharedState,
+    host: HostReport,
+    /// True if the latest verdict is this agent's own.
+    is_author: bool,
+    peer_digests: BTreeMap<NodeId, u32>,
+}
+
+impl Replica {
+    /// Returns this agent's copy.
+    pub fn state(&self) -> &SharedState {
+        &self.state
+    }
+
+    /// Takes the local planner's results. Also restores a stored history.
+    pub fn update(&mut self, Update { host, verdict, history }: Update, now: Instant) {
+        self.set_cluster(history.cluster_id);
+        self.state.history.merge(history);
+        self.host = host;
+        if let Some(verdict) = verdict {
+            (self.state.latest, self.is_author) = (Some((verdict, now)), true);
+        }
+    }
+
+    /// Discards the state of any other cluster.
+    pub(crate) fn set_cluster(&mut self, cluster_id: Option<ClusterId>) {
+        if cluster_id.is_some() && cluster_id != self.state.history.cluster_id {
+            self.state = SharedState { latest: None, history: History { cluster_id, ..History::default() } };
+        }
+    }
+
+    /// Returns true if agents of earlier releases must not be told the applied index. They would promote a learner that
+    /// has stalled within 10% of the log.
+    pub(crate) fn withholds_index(&self) -> bool {
+        self.host.server.is_some_and(|server| server.is_lagging_learner)
+    }
+
+    pub(crate) fn attachment_for(&self, peer: NodeId, now: Instant) -> Box<Attachment> {
+        let SharedState { latest, history } = &self.state;
+        let age = |at: &Instant| millis(now.saturating_duration_since(*at));
+        let history_digest = history.digest();
+        Box::new(Attachment {
+            cluster_id: history.cluster_id,
+            host: self.host.clone(),
+            verdict: latest.as_ref().filter(|_| self.is_author).map(|(it, at)| (it.clone(), age(at))),
+            history_digest,
+            history: (self.peer_digests.get(&peer) != Some(&history_digest)).then(|| history.clone()),
+        })
+    }
+
+    /// Merges what a peer sent. Without a gossip key, only voters' agents are trusted.
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        sent: Option<&Attachment>,
+        is_trusted: bool,
+        now: Instant,
+    ) {
+        if self.peer_digests.len() >= MAX_PEERS {
+            self.peer_digests.clear();
+        }
+        // An agent of an earlier release has no use for the history.
+        let digest = sent.map_or_else(|| self.state.history.digest(), |it| it.history_digest);
+        self.peer_digests.insert(from, digest);
+        let Some(sent) = sent.filter(|it| is_trusted && it.cluster_id == self.state.history.cluster_id)
+        else {
+            return;
+        };
+        self.state.history.merge(sent.history.clone().unwrap_or_default());
+        if let Some((verdict, age)) = sent.verdict.as_ref().filter(|(it, _)| it.author == from)
+            && let Some(at) = now.checked_sub(Duration::from_millis(*age))
+            && self.state.latest.as_ref().is_none_or(|(_, before)| *before <= at)
+        {
+            (self.state.latest, self.is_author) = (Some((verdict.clone(), at)), false);
+        }
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

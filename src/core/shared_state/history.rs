@@ -1,0 +1,177 @@
+//! The replicated record of recent membership changes and of the size that the cluster should have.
+//!
+//! A change is recorded, with its cause and requester, before it is made. Any agent can therefore finish it, and a
+//! removed server knows whether it may return. Copies merge without coordination.
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::{bootstrap::ClusterId, node::NodeId};
+
+/// Completed changes that are kept: enough for the replacement of seven voters, at four changes each.
+const MAX_DONE: usize = 32;
+/// Changes that are kept although they are not known to have been made.
+const MAX_PENDING: usize = 4;
+
+/// The recent membership changes of one cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cbor(map)]
+pub struct History {
+    /// The cluster, once it is known.
+    #[n(0)]
+    pub cluster_id: Option<ClusterId>,
+    /// The changes, oldest first.
+    #[n(1)]
+    pub changes: Vec<ChangeRecord>,
+    /// The latest intended size.
+    #[n(2)]
+    pub size: Option<SizeRecord>,
+}
+
+/// One membership change.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cbor(map)]
+pub struct ChangeRecord {
+    /// A logical clock. With `author`, it identifies the record.
+    #[n(0)]
+    pub sequence: u64,
+    /// The agent that made or noticed the change.
+    #[n(1)]
+    pub author: NodeId,
+    /// The author's wall clock.
+    #[n(2)]
+    pub unix_ms: u64,
+    /// What happens to the member.
+    #[n(3)]
+    pub action: ChangeAction,
+    /// The member's display name.
+    #[n(4)]
+    pub name: String,
+    /// The member's agent, if one is known.
+    #[n(5)]
+    pub node: Option<NodeId>,
+    /// The member's server id. A server that is being added has none yet.
+    #[n(6)]
+    pub member: Option<String>,
+    /// A [repair cause](crate::admission::RepairCause::code), or one of this type's constants.
+    #[n(7)]
+    pub cause: String,
+    /// The name of the agent at which an operator requested the change.
+    #[n(8)]
+    pub requester: Option<String>,
+    /// The name of the server that is expected to take a removed member's place.
+    #[n(9)]
+    pub replacement: Option<String>,
+    /// The server id of the voter that is removed once this member can take its place.
+    #[n(10)]
+    pub replaces: Option<String>,
+    /// True if the member's server was running.
+    #[n(11)]
+    pub was_running: bool,
+    /// True once the server has made the change.
+    #[n(12)]
+    pub is_done: bool,
+}
+
+/// What a membership change does to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cbor(index_only)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeAction {
+    /// The server is added as a learner.
+    #[n(0)]
+    AddLearner,
+    /// The server is added as a voter.
+    #[n(1)]
+    AddVoter,
+    /// The learner becomes a voter.
+    #[n(2)]
+    Promote,
+    /// The member is removed.
+    #[n(3)]
+    Remove,
+    /// The member gets a new peer address.
+    #[n(4)]
+    UpdateAddress,
+}
+
+/// The number of voters that the cluster is meant to have. The record with the highest sequence wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
+#[cbor(map)]
+pub struct SizeRecord {
+    /// A logical clock.
+    #[n(0)]
+    pub sequence: u64,
+    /// The number of voters.
+    #[n(1)]
+    pub voters: usize,
+    /// `--voters` at the time. The record does not apply under another value.
+    #[n(2)]
+    pub limit: Option<usize>,
+}
+
+impl ChangeRecord {
+    /// The cause of a change that `voters add`, `remove` or `replace` asked for.
+    pub const REQUESTED: &str = "requested";
+    /// The cause of a change for a voter that leaves permanently.
+    pub const LEAVING: &str = "leaving";
+    /// The cause of an automatic addition or promotion.
+    pub const JOINED: &str = "joined";
+    /// The cause of a change that follows a member's new address.
+    pub const ADDRESS_CHANGED: &str = "address_changed";
+    /// The cause of a change made with the server's own tools, or by an agent that keeps no history.
+    pub const EXTERNAL: &str = "external";
+
+    /// Returns the value that identifies this record and orders it among the others.
+    pub fn key(&self) -> (u64, NodeId) {
+        (self.sequence, self.author)
+    }
+
+    /// Returns true if an operator or a departing host asked for this change.
+    pub fn is_requested(&self) -> bool {
+        self.cause == Self::REQUESTED || self.cause == Self::LEAVING
+    }
+}
+
+impl History {
+    /// Returns the changes that have been made, oldest first.
+    pub fn done(&self) -> impl DoubleEndedIterator<Item = &ChangeRecord> {
+        self.changes.iter().filter(|change| change.is_done)
+    }
+
+    /// Returns whether the last removal of `node`'s server was meant to keep it out of the cluster, or `None` if no
+    /// agent has recorded the intent.
+    pub fn keeps_out(&self, node: NodeId) -> Option<bool> {
+        let last = self.done().rfind(|change| change.node == Some(node))?;
+        let is_known = last.action == ChangeAction::Remove && last.cause != ChangeRecord::EXTERNAL;
+        is_known.then(|| last.is_requested() && last.was_running)
+    }
+
+    /// Adds what `other` knows, if it is about the same cluster.
+    pub(crate) fn merge(&mut self, other: Self) {
+        if other.cluster_id != self.cluster_id || self.cluster_id.is_none() {
+            return;
+        }
+        self.size = self.size.max(other.size);
+        self.changes.extend(other.changes);
+        self.changes.sort_by_key(|change| (change.key(), !change.is_done));
+        self.changes.dedup_by_key(|change| change.key());
+        for (is_done, max) in [(true, MAX_DONE), (false, MAX_PENDING)] {
+            let mut left = self.changes.iter().filter(|change| change.is_done == is_done).count();
+            self.changes.retain(|change| {
+                left -= usize::from(change.is_done == is_done);
+                change.is_done != is_done || left < max
+            });
+        }
+    }
+
+    /// Returns a sequence number above all recorded ones.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        let last = self.changes.last().map(|change| change.sequence).max(self.size.map(|size| size.sequence));
+        last.map_or(1, |last| last.saturating_add(1))
+    }
+
+    pub(crate) fn digest(&self) -> u32 {
+        crc32fast::hash(&minicbor::to_vec(self).expect("writing to a vector cannot fail"))
+    }
+}

@@ -1,0 +1,223 @@
+//! The planner's verdict on the cluster, which one agent computes and every agent shows.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use minicbor::{Decode, Encode};
+
+use crate::{membership::Membership, node::NodeId};
+
+/// The state of the cluster, the next step and the reasons, as of one observation.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Verdict {
+    /// The agent that made the observation.
+    #[n(0)]
+    pub author: NodeId,
+    /// The voters and learners.
+    #[n(1)]
+    pub members: Vec<MemberVerdict>,
+    /// False if the cluster has no leader, does not commit, or refuses writes. A finding says which.
+    #[n(2)]
+    pub is_writable: bool,
+    /// The problems that gossip alone does not show, most serious first.
+    #[n(3)]
+    pub findings: Vec<Finding>,
+    /// The next automatic removal or replacement.
+    #[n(4)]
+    pub next: Option<NextStep>,
+}
+
+/// The state of one member of the server's cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct MemberVerdict {
+    /// Display name.
+    #[n(0)]
+    pub name: String,
+    /// The member's agent, if one is known.
+    #[n(1)]
+    pub node: Option<NodeId>,
+    /// True for a voter, false for a learner.
+    #[n(2)]
+    pub is_voter: bool,
+    /// True for the leader.
+    #[n(3)]
+    pub is_leader: bool,
+    /// Whether the member keeps up with the leader.
+    #[n(4)]
+    pub state: MemberState,
+    /// True if the member's agent was alive.
+    #[n(5)]
+    pub has_agent: bool,
+}
+
+/// What the evidence says about a member's progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum MemberState {
+    /// The member keeps up with the leader's commits.
+    #[n(0)]
+    Current,
+    /// The member answers, but nothing shows its progress.
+    #[n(1)]
+    Unverified,
+    /// The member replicates, but lags behind the leader.
+    #[n(2)]
+    Behind,
+    /// The member answers, but does not replicate.
+    #[n(3)]
+    Stalled,
+    /// The member neither answers nor replicates.
+    #[n(4)]
+    Down,
+    /// The member could not be checked.
+    #[n(5)]
+    Unknown,
+}
+
+/// A problem, with its fix.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Finding {
+    /// The code used in API responses.
+    #[n(0)]
+    pub code: String,
+    /// True if the cluster is not healthy while the problem lasts.
+    #[n(1)]
+    pub degrades: bool,
+    /// The name of the member concerned.
+    #[n(2)]
+    pub node: Option<String>,
+    /// What is wrong.
+    #[n(3)]
+    pub message: String,
+    /// What an operator can do, safest first.
+    #[n(4)]
+    pub fix: Option<String>,
+}
+
+/// An automatic change that is made when it is due, unless the cluster changes first.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct NextStep {
+    /// The name of the member to remove.
+    #[n(0)]
+    pub member: String,
+    /// The change in words, such as `replace node-3 with node-4`.
+    #[n(1)]
+    pub action: String,
+    /// The [code](crate::admission::RepairCause::code) of its cause.
+    #[n(2)]
+    pub cause: String,
+    /// The time from the observation until the change is due.
+    #[n(3)]
+    pub due_in_ms: u64,
+    /// Why the change waits for the long timeout, if it does.
+    #[n(4)]
+    pub delay: Option<String>,
+}
+
+/// The overall health of an established cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    /// Writes commit, every voter is current, and the cluster has its desired size and replicas.
+    Healthy,
+    /// Writes commit, but something else does not hold or cannot be confirmed.
+    Degraded,
+    /// Writes fail.
+    Unavailable,
+}
+
+/// The claims that an agent's status makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Assessment {
+    /// The overall health.
+    pub health: Health,
+    /// Writes continue if any hosts up to this number fail.
+    pub failures_tolerated: usize,
+    /// True if evidence is missing, so that the cluster may be in better condition, and other agents may disagree.
+    pub is_partial: bool,
+}
+
+impl MemberVerdict {
+    /// Returns the member's state, unless gossip has since cast doubt on it. Gossip reports a crash sooner than the
+    /// next verdict does.
+    pub fn state_now(&self, agents: &Membership) -> MemberState {
+        let agent = self.node.and_then(|node| agents.members.get(&node));
+        let is_fine = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up != Some(false));
+        let is_in_doubt = self.state == MemberState::Current && self.has_agent && !is_fine;
+        if is_in_doubt { MemberState::Unverified } else { self.state }
+    }
+
+    /// Returns the address that identifies the member's host. Agents on loopback stand for separate hosts.
+    pub(crate) fn host(&self, agents: &Membership) -> Option<IpAddr> {
+        host_of(agents, self.node?)
+    }
+}
+
+/// Returns the address that identifies an agent's host, or `None` if it is on loopback or unknown.
+pub(crate) fn host_of(agents: &Membership, node: NodeId) -> Option<IpAddr> {
+    Some(agents.members.get(&node)?.addr.ip()).filter(|ip| !ip.is_loopback())
+}
+
+impl Verdict {
+    /// Returns the health and the failure tolerance, given the reader's view of the agents.
+    pub fn assess(&self, agents: &Membership) -> Assessment {
+        let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();
+        let is_complete = states.iter().all(|state| *state == MemberState::Current);
+        let health = match self.is_writable {
+            true if is_complete && !self.findings.iter().any(|finding| finding.degrades) => Health::Healthy,
+            true => Health::Degraded,
+            false => Health::Unavailable,
+        };
+        let is_minority = self.voters().filter(|voter| voter.has_agent).count() <= states.len() / 2;
+        let is_uncertain =
+            |state: &MemberState| matches!(state, MemberState::Unverified | MemberState::Unknown);
+        Assessment {
+            health,
+            failures_tolerated: if self.is_writable { self.failures_tolerated(agents) } else { 0 },
+            is_partial: is_minority || states.iter().any(is_uncertain),
+        }
+    }
+
+    /// Returns the member whose agent is `node`.
+    pub fn member(&self, node: NodeId) -> Option<&MemberVerdict> {
+        self.members.iter().find(|member| member.node == Some(node))
+    }
+
+    /// Returns true if the two verdicts differ at most in the time left until the next step.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let timeless = |it: &Self| Self {
+            next: it.next.clone().map(|it| NextStep { due_in_ms: 0, ..it }),
+            ..it.clone()
+        };
+        timeless(self) == timeless(other)
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberVerdict> {
+        self.members.iter().filter(|member| member.is_voter)
+    }
+
+    /// Returns the names of the voters that share a host with another voter.
+    pub(crate) fn colocated_voters(&self, agents: &Membership) -> BTreeSet<&str> {
+        let is_shared = |host| self.voters().filter(|it| it.host(agents) == Some(host)).count() > 1;
+        let shared = self.voters().filter(|voter| voter.host(agents).is_some_and(is_shared));
+        shared.map(|voter| voter.name.as_str()).collect()
+    }
+
+    /// Counts how many hosts can fail, taking those with the most current voters first.
+    fn failures_tolerated(&self, agents: &Membership) -> usize {
+        let current = self.voters().filter(|voter| voter.state_now(agents) == MemberState::Current);
+        let mut by_host = BTreeMap::<_, usize>::new();
+        for (position, voter) in current.enumerate() {
+            *by_host.entry(voter.host(agents).ok_or(position)).or_default() += 1;
+        }
+        let mut votes: Vec<_> = by_host.into_values().collect();
+        votes.sort_unstable();
+        let keeps_quorum = |hosts: &usize| votes[..*hosts].iter().sum::<usize>() > self.voters().count() / 2;
+        (0..votes.len()).filter(keeps_quorum).count()
+    }
+}
