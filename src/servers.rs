@@ -37,7 +37,7 @@ pub use self::{
         ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
     error::{Fault, ServerRequestError},
-    health_check_results::{LocalServerState, MemberHealth, Replication},
+    health_check_results::{LocalServerState, MemberHealth, Replication, WriteCheck},
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
     server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 
 pub(super) use super::error::{Fault, ServerRequestError};
 use super::{
-    health_check_results::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication, WriteCheck},
     kind::Kind,
 };
 use crate::{
@@ -148,6 +148,29 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(async { MemberHealth { up: self.sight(poll).await, ..MemberHealth::default() } })
     }
 
+    /// Checks whether writes commit, without changing any application data. The leader's agent calls this at every
+    /// poll, and the other voters' agents only while the cluster has a problem. Returns within three seconds.
+    fn check_writes<'a>(&'a self, _: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
+        Box::pin(std::future::ready(WriteCheck::Unknown))
+    }
+
+    /// Returns, by member id, whether each member currently answers the replication of the local server, which must be
+    /// the leader. Members about which the leader gives no account are omitted. Returns within 1.5 seconds.
+    fn acknowledgements<'a>(&'a self, _: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+        Box::pin(std::future::ready(BTreeMap::new()))
+    }
+
+    /// Returns true if [`ServerPollResult::index`] is a position in one shared log, so that a working member always
+    /// reaches the leader's value within seconds.
+    fn has_comparable_index(&self) -> bool {
+        false
+    }
+
+    /// Returns the least disk space that a new member needs, as of the last poll; `None` if it is unknown.
+    fn data_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four
     /// seconds.
     ///
@@ -178,8 +201,27 @@ pub trait Driver: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Applies one membership change through the local server, which must be the leader. If `on_version` is set, the
-    /// change is applied only if the cluster configuration still has that version. Returns within six seconds.
+    /// Asks the leader to hand its leadership to the local server, or at least to step down. A follower's agent calls
+    /// this if a change is due and the leader has no agent. Returns `None` if this kind of server has no safe way to do
+    /// so. The future completes within six seconds.
+    fn request_leadership<'a>(&'a self, _: &'a ServerPollResult) -> Option<ServerChangeFuture<'a>> {
+        None
+    }
+
+    /// Returns true if [`Self::probe`] and [`Self::change`] are correct and safe through a server that is not the
+    /// leader, even if two agents act at once.
+    fn forwards_changes(&self) -> bool {
+        false
+    }
+
+    /// Returns true if [`MemberChange::Move`] works for a learner. If not, the learner must be removed and added again.
+    fn can_move_learner(&self, _: &ServerPollResult) -> bool {
+        true
+    }
+
+    /// Applies one membership change through the local server, which must be the leader unless
+    /// [`Self::forwards_changes`] is true. If `on_version` is set, the change is applied only if the cluster
+    /// configuration still has that version. Returns within six seconds.
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
 }
 

@@ -60,3 +60,23 @@ pub enum Replication {
     /// A replica is missing or behind. The text names it, for example `stream orders has 2 of 3 replicas`.
     Pending(String),
 }
+
+/// Whether the cluster accepts writes through the local server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WriteCheck {
+    /// The driver cannot tell: the server offers no such check, or the agent could not log in.
+    #[default]
+    Unknown,
+    /// A quorum has confirmed a request, and the server reports nothing that blocks writes.
+    Committed,
+    /// The server could not get a request confirmed by a quorum in time.
+    TimedOut,
+    /// The server rejects or blocks writes, even if it has a quorum.
+    Refused {
+        /// The cause, for example `etcd has a NOSPACE alarm`.
+        problem: String,
+        /// What the operator should do.
+        fix: String,
+    },
+}
