@@ -8,15 +8,18 @@ mod local_member;
 mod merge_user_config;
 mod messages;
 mod peer_client;
+mod progress;
 mod status_from_metrics;
+mod takeover;
 mod wal;
 mod yaml;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use futures_util::future::BoxFuture;
 use prost::Message;
 use serde::Serialize;
+use tokio::sync::watch;
 
 use self::{
     authenticated_client::{Session, is_refusal},
@@ -30,11 +33,11 @@ use self::{
 use super::{
     client::http::Client,
     driver::{
-        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, UpMembersFuture,
     },
-    health_check_results::MemberHealth,
+    health_check_results::{MemberHealth, WriteCheck},
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{
@@ -52,6 +55,9 @@ const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], p
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 
+/// The space that etcd preallocates for its write-ahead log: the current segment and the next.
+const WAL_BYTES: u64 = 2 * 64_000_000;
+
 /// The driver of one etcd member.
 #[derive(Debug)]
 struct Etcd {
@@ -67,6 +73,7 @@ impl Etcd {
                 peers: EtcdPeerClient::new(client.clone()),
                 session: Session::new(client),
                 address,
+                database_bytes: watch::Sender::new(None),
             },
         }
     }
@@ -92,15 +99,12 @@ impl Etcd {
             MemberChange::Swap { .. } => Err(self.refusal("etcd cannot make two changes at once")),
             MemberChange::Move { member, address } => {
                 let is_learner = poll.members.iter().any(|listed| listed.member == *member && !listed.votes);
-                if !is_learner || poll.version.as_deref().is_some_and(can_update_learner) {
-                    return self.submit(UPDATE, &request(member, urls(address))?).await;
+                if is_learner && !self.can_move_learner(&poll) {
+                    return Err(
+                        self.refusal("this etcd version would mark a learner with a new address as a voter")
+                    );
                 }
-                // Only refusing would block all other changes, because address updates go first.
-                self.submit(REMOVE, &request(member, vec![])?).await?;
-                let problem = "removed the learner, because this etcd version cannot change its address without \
-                     marking it as a voter; move its data directory aside to let it rejoin";
-                tracing::warn!(member, address, problem, "cannot change the address of a learner");
-                Err(self.refusal(problem))
+                self.submit(UPDATE, &request(member, urls(address))?).await
             }
         }
     }
@@ -232,6 +236,33 @@ impl Driver for Etcd {
             health.up.insert(me.clone());
             health
         })
+    }
+
+    fn check_writes<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
+        Box::pin(progress::check_writes(&self.local, poll))
+    }
+
+    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+        Box::pin(async {
+            let answers = tokio::time::timeout(PROBE_TIMEOUT, progress::acknowledgements(&self.local, poll));
+            answers.await.ok().flatten().unwrap_or_default()
+        })
+    }
+
+    fn has_comparable_index(&self) -> bool {
+        true
+    }
+
+    fn data_bytes(&self) -> Option<u64> {
+        self.local.database_bytes.borrow().map(|bytes| bytes.saturating_add(WAL_BYTES))
+    }
+
+    fn request_leadership<'a>(&'a self, poll: &'a ServerPollResult) -> Option<ServerChangeFuture<'a>> {
+        Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(takeover::request(&self.local, poll))))
+    }
+
+    fn can_move_learner(&self, poll: &ServerPollResult) -> bool {
+        poll.version.as_deref().is_some_and(can_update_learner)
     }
 
     /// Transfers leadership if etcd refused a membership change with "unhealthy cluster".

@@ -68,7 +68,7 @@ pub enum WriteCheck {
     /// The driver cannot tell: the server offers no such check, or the agent could not log in.
     #[default]
     Unknown,
-    /// A quorum has confirmed a request, and the server reports nothing that blocks writes.
+    /// The server accepted a request that takes the path of a write, and reports nothing that blocks writes.
     Committed,
     /// The server could not get a request confirmed by a quorum in time.
     TimedOut,

@@ -11,7 +11,11 @@ mod merge_user_config;
 mod nkey_auth;
 mod replication_check;
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -139,6 +143,16 @@ impl Nats {
             }
         };
         Ok(problem.map_or(Replication::Complete, Replication::Pending))
+    }
+
+    /// Makes the leader named in `poll` step down, unless another server has taken over since.
+    async fn step_down(&self, poll: &ServerPollResult) -> Result<(), Fault> {
+        let mut server = self.connect().await?;
+        let meta = meta_group(&mut server).await?.ok_or(Fault::Leaderless)?;
+        if poll.leader != Some(meta.leader) {
+            return Ok(());
+        }
+        command(&mut server, STEP_DOWN, &json!({})).await
     }
 
     async fn remove(&self, member: &str) -> Result<(), Fault> {
@@ -301,6 +315,17 @@ impl Driver for Nats {
         let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
         let unknown = unknown.map(|member| (member.member.clone(), problem.to_owned())).collect();
         Box::pin(async move { MemberHealth { up: self.sight(poll).await, unknown } })
+    }
+
+    /// Reads the leader's account from `poll`, in which a member is down exactly if the leader has not heard from it.
+    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+        let members = poll.members.iter().filter(|_| poll.leader.is_some());
+        let answers = members.map(|member| (member.member.clone(), member.is_up != Some(false)));
+        Box::pin(std::future::ready(answers.collect()))
+    }
+
+    fn request_leadership<'a>(&'a self, poll: &'a ServerPollResult) -> Option<ServerChangeFuture<'a>> {
+        Some(self.with_timeout(CHANGE_TIMEOUT, self.step_down(poll)))
     }
 
     fn replication<'a>(

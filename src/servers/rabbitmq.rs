@@ -28,7 +28,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, StartBlockerFuture,
     },
-    health_check_results::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication, WriteCheck},
     kind::Kind,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
@@ -86,6 +86,23 @@ impl RabbitMq {
             index: None,
             list_version: None,
             troubles: problem.map(str::to_owned).into_iter().collect(),
+        })
+    }
+
+    /// Returns the refusal for a memory or disk alarm, if there is one. An alarm on any node blocks all publishers.
+    async fn alarm(&self) -> Option<WriteCheck> {
+        let mut local = self.connect().await.ok()?;
+        let alarms: Vec<(String, String)> =
+            local.evaluate(include_str!("rabbitmq/alarms.erl"), &()).await.ok()?;
+        let (resource, node) = alarms.into_iter().min()?;
+        let fix = if resource == "memory" {
+            "consume the queued messages, or raise vm_memory_high_watermark"
+        } else {
+            "free disk space, or lower disk_free_limit"
+        };
+        Some(WriteCheck::Refused {
+            problem: format!("{node} has a {resource} alarm, which blocks all publishers"),
+            fix: format!("on {node}, {fix}"),
         })
     }
 
@@ -257,6 +274,10 @@ impl Driver for RabbitMq {
             let unknown = join_all(checks).await.into_iter().flatten().collect();
             MemberHealth { up, unknown }
         })
+    }
+
+    fn check_writes<'a>(&'a self, _: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
+        Box::pin(async { timeout(PROBE_TIMEOUT, self.alarm()).await.ok().flatten().unwrap_or_default() })
     }
 
     fn replication<'a>(

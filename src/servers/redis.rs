@@ -8,8 +8,12 @@ mod planned_failover;
 mod removal;
 mod replication_check;
 mod replies;
+mod write_check;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::{BoxFuture, join_all};
 
@@ -25,7 +29,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, UpMembersFuture,
     },
-    health_check_results::{MemberHealth, Replication},
+    health_check_results::{MemberHealth, Replication, WriteCheck},
     kind::{DefaultEndpoint, Kind},
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
@@ -285,6 +289,20 @@ impl Driver for Redis {
                 }
             }
             health
+        })
+    }
+
+    fn check_writes<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
+        Box::pin(write_check::check(&self.server, poll))
+    }
+
+    /// Confirms the replicas that have recently acknowledged the master's writes. The others are unknown, because a
+    /// replica acknowledges nothing while it loads its data.
+    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+        Box::pin(async {
+            let master = self.server.info().await.ok().filter(Info::is_master);
+            let answering = master.iter().flat_map(|info| info.streaming().chain([&poll.identity.member]));
+            answering.map(|member| (member.clone(), true)).collect()
         })
     }
 

@@ -342,6 +342,11 @@ impl Driver for ZooKeeper {
         })
     }
 
+    /// Returns true: a follower forwards `reconfig`, and of two changes to the same version the leader accepts only one.
+    fn forwards_changes(&self) -> bool {
+        true
+    }
+
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a> {
         Box::pin(async move {
             let result = timeout(CHANGE_TIMEOUT, self.change_members(change, on_version)).await;

@@ -12,7 +12,10 @@ use super::{
     messages::{LOGIN, Login, LoginRequest, Method},
 };
 use crate::servers::{
-    client::http::{Client, sensitive_header_value},
+    client::{
+        http::{Client, sensitive_header_value},
+        url::Url,
+    },
     driver::{Fault, ServerRequestError},
 };
 
@@ -62,6 +65,29 @@ impl Session {
         self.send(method, request, limit).await
     }
 
+    /// Calls `method` on another member. If that requires a user, logs in to the local member and sends only the token,
+    /// which is valid on all members. The token must be new, because each member expires those that it has not seen used.
+    pub(super) async fn call_at<R: Message + Default + DeserializeOwned>(
+        &self,
+        url: Url,
+        method: Method,
+        request: &(impl Message + Serialize),
+        limit: Duration,
+    ) -> Result<R, ServerRequestError> {
+        let would_expose_token = self.client.url().is_secure && !url.is_secure;
+        let remote = Self::new(Client::new(url, self.client.tls().clone()));
+        let rejection = match remote.send(method, request, limit).await {
+            Err(error @ ServerRequestError { fault: Fault::Secret(_), .. }) if !would_expose_token => error,
+            result => return result,
+        };
+        let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
+        // A separate session, so that polls do not keep this token from expiring.
+        let local = Self::new(self.client.clone());
+        local.log_in(&secret.ok_or(rejection)?).await?;
+        remote.token.send_replace(local.token.send_replace(None));
+        remote.send(method, request, limit).await
+    }
+
     async fn log_in(&self, secret: &str) -> Result<(), ServerRequestError> {
         let error = |fault| self.client.fault(LOGIN.grpc, fault);
         let invalid = || error(Fault::Secret("the file must contain USER:PASSWORD".to_owned()));
@@ -82,7 +108,8 @@ impl Session {
         }
     }
 
-    async fn send<R: Message + Default + DeserializeOwned>(
+    /// Calls `method` once, with the current token.
+    pub(super) async fn send<R: Message + Default + DeserializeOwned>(
         &self,
         method: Method,
         request: &(impl Message + Serialize),

@@ -11,7 +11,10 @@
 
 use std::time::Duration;
 
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::{
+    net::{UdpSocket, lookup_host},
+    sync::watch,
+};
 
 use super::{
     authenticated_client::{Session, is_refusal},
@@ -28,9 +31,9 @@ use crate::{
 };
 
 /// Timeout for one read request. Three of them fit into the timeout for a poll.
-const READ_TIMEOUT: Duration = Duration::from_millis(1_300);
-const METRICS: &str = "/metrics";
-const NO_LEADER: &str = "it has no leader: start a majority of the members, and look at its log";
+pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(1_300);
+pub(super) const METRICS: &str = "/metrics";
+pub(super) const NO_LEADER: &str = "it has no leader: start a majority of the members, and look at its log";
 
 /// The local etcd member.
 #[derive(Debug)]
@@ -39,6 +42,8 @@ pub(super) struct LocalEtcdMember {
     pub(super) peers: EtcdPeerClient,
     /// The peer address that the agent advertises.
     pub(super) address: Option<String>,
+    /// The size of the database file in the latest status.
+    pub(super) database_bytes: watch::Sender<Option<u64>>,
 }
 
 impl LocalEtcdMember {
@@ -72,6 +77,7 @@ impl LocalEtcdMember {
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
         let identity = self.identity(STATUS, &status.header)?;
+        self.database_bytes.send_replace(Some(status.database_bytes));
         let members = if status.is_learner {
             self.learner_members(&identity, self.peer_list().await).await?
         } else {

@@ -14,6 +14,8 @@ pub(super) struct Method {
 }
 
 pub(super) const STATUS: Method = method("/etcdserverpb.Maintenance/Status", "/v3/maintenance/status");
+/// With an empty request, this lists the alarms.
+pub(super) const ALARM: Method = method("/etcdserverpb.Maintenance/Alarm", "/v3/maintenance/alarm");
 pub(super) const MOVE_LEADER: Method =
     method("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership");
 pub(super) const LIST: Method = method("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list");
@@ -36,6 +38,13 @@ pub(super) fn hex(id: u64) -> String {
 /// An etcd API request without arguments, or a response whose contents are not needed.
 #[derive(Message, Serialize, Deserialize)]
 pub(super) struct Empty {}
+
+#[derive(Message, Serialize)]
+pub(super) struct ListRequest {
+    /// Makes a quorum confirm the leader first. etcd 3.4 ignores it.
+    #[prost(bool, tag = "1")]
+    pub(super) linearizable: bool,
+}
 
 #[derive(Message, Serialize)]
 pub(super) struct AddRequest {
@@ -106,6 +115,9 @@ pub(super) struct Status {
     pub(super) header: Header,
     #[prost(string, tag = "2")]
     pub(super) version: String,
+    #[prost(uint64, tag = "3")]
+    #[serde(default, rename = "dbSize", deserialize_with = "number")]
+    pub(super) database_bytes: u64,
     #[prost(uint64, tag = "4")]
     #[serde(default, deserialize_with = "number")]
     pub(super) leader: u64,
@@ -132,13 +144,16 @@ pub(super) struct EtcdMemberListResponse {
 pub(super) struct Member {
     #[prost(uint64, tag = "1")]
     #[serde(alias = "ID", deserialize_with = "number")]
-    id: u64,
+    pub(super) id: u64,
     #[prost(string, tag = "2")]
     #[serde(default)]
     name: String,
     #[prost(string, repeated, tag = "3")]
     #[serde(default, rename = "peerURLs")]
     pub(super) peer_urls: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    #[serde(default, rename = "clientURLs")]
+    pub(super) client_urls: Vec<String>,
     #[prost(bool, tag = "5")]
     #[serde(default, rename = "isLearner")]
     is_learner: bool,
@@ -192,6 +207,7 @@ mod tests {
             Identity { group: "fff0d3975212fd16".to_owned(), member: "daa54702714a88a8".to_owned() };
         assert_eq!(status.header.identity().unwrap(), identity);
         assert_eq!((hex(status.leader), status.applied), (identity.member.clone(), 4));
+        assert_eq!(status.database_bytes, 20480);
         let members: Vec<Member> = serde_json::from_str(PEERS_RESPONSE).unwrap();
         let members: Vec<ServerMember> = members.into_iter().map(ServerMember::from).collect();
         let member = |member: &str, name: &str, address: &str, votes| ServerMember {

@@ -94,6 +94,17 @@ impl RedisClient {
         self.with_connection(|mut lines| async move { call(&mut lines, command).await }).await
     }
 
+    /// Queues a write in a transaction, and discards it. Redis checks whether it accepts a command when it queues it.
+    pub(super) async fn queue_write(&self) -> Result<(), ServerRequestError> {
+        self.with_connection(|mut lines| async move {
+            call(&mut lines, &["MULTI"]).await?;
+            // The two conditions exclude each other, so not even executing this would set a key.
+            call(&mut lines, &["SET", "chronik-agent", "", "NX", "XX"]).await?;
+            call(&mut lines, &["DISCARD"]).await.map(drop)
+        })
+        .await
+    }
+
     /// Runs `exchange` on an authenticated connection, and distinguishes a TLS mismatch from a server that is down.
     async fn with_connection<T, F>(
         &self,

@@ -442,7 +442,6 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ("both claim to be the leader", Test("second_leader_or_unknown_member_blocks_changes")),
         ("lost its Raft log in a restart", Test("test_double_forgotten_log")),
         ("accepted but not committed", Test("test_double_forgotten_log")),
-        ("removed the learner, because", Test("test_a_learner_that_changes_address_does_not_become_a_voter")),
         ("cannot authenticate the agent ({0})", Test("test_credentials_on_a_running_cluster")),
         ("JetStream has no leader; start", None),
         ("the server requires TLS; use tls://", Test("test_connection_errors_are_unknown")),

@@ -1,0 +1,41 @@
+//! Checks whether the local master would accept a write.
+
+use super::client::RedisClient;
+use crate::servers::{
+    driver::{Fault, ServerPollResult},
+    health_check_results::WriteCheck,
+};
+
+/// The error codes with which a master rejects writes, each with its meaning and its fix.
+const REFUSALS: [(&str, &str, &str); 3] = [
+    ("MISCONF", "cannot write to its disk", "free space in its data directory, and check its log"),
+    (
+        "NOREPLICAS",
+        "has fewer replicas than min-replicas-to-write",
+        "start the replicas, or lower that setting",
+    ),
+    ("OOM", "has reached maxmemory", "delete keys, or raise maxmemory on every server"),
+];
+
+pub(super) async fn check(server: &RedisClient, poll: &ServerPollResult) -> WriteCheck {
+    let me = &poll.identity.member;
+    // A master without replicas is not named as the leader.
+    let is_master = match &poll.leader {
+        Some(leader) => leader == me,
+        None => server.info().await.is_ok_and(|info| info.is_master()),
+    };
+    if !is_master {
+        return WriteCheck::Unknown;
+    }
+    match server.queue_write().await.map_err(|error| error.fault) {
+        Ok(()) if poll.leader.is_some() => WriteCheck::Committed,
+        Err(Fault::Refused(error)) => {
+            let refusal = REFUSALS.into_iter().find(|(code, ..)| error.starts_with(code));
+            refusal.map_or(WriteCheck::Unknown, |(code, meaning, fix)| WriteCheck::Refused {
+                problem: format!("the master at {me} {meaning} ({code})"),
+                fix: fix.to_owned(),
+            })
+        }
+        Ok(()) | Err(_) => WriteCheck::Unknown,
+    }
+}
