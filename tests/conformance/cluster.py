@@ -135,6 +135,17 @@ class Cluster:
 
         return eventually(find)
 
+    def leader_first(self):
+        """Returns the live hosts, starting with the leader."""
+        leader = self.leader()
+        return sorted(self.hosts, key=lambda host: host is not leader)
+
+    def add_spare(self):
+        """Starts a host for which `--voters` leaves no vote."""
+        spare = self.add_host().start()
+        eventually(lambda: "enough_voters" in spare.reasons())
+        return spare
+
     def certificate(self, name, authority="ca", subject=None, host=None, aliases=()):
         """Returns the paths of a CA, a new certificate and its key. It is valid for loopback, `host` and `aliases`."""
         ca, own = self.dir / authority, self.dir / f"{name}-{host or 'client'}"

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import threading
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[2]
@@ -179,6 +179,11 @@ class Host:
     def api(self, path):
         return json.loads(self.check(f"curl -sS --fail-with-body -m 20 {shlex.quote('http://127.0.0.1:7947' + path)}"))
 
+    def metric(self, prefix, port=7947):
+        """Returns the sum of the Prometheus samples that start with `prefix`."""
+        lines = self.check(f"curl -sSf -m 20 http://127.0.0.1:{port}/metrics").splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(prefix))
+
     def votes(self):
         """True if the server is a healthy voter and replication is complete."""
         return self.run("chronik-agent health --for replicated").ok
@@ -186,6 +191,13 @@ class Host:
     def reasons(self):
         """The reason codes of the bootstrap decision."""
         return [reason["code"] for reason in self.api("/v1/bootstrap?look=true").get("reasons", [])]
+
+    def health(self):
+        return self.api("/v1/status")["health"]
+
+    def problems(self):
+        """The problems in the status, by code."""
+        return {problem["code"]: problem for problem in self.api("/v1/status")["problems"]}
 
     def troubles(self):
         return "\n".join((self.api("/v1/self")["driver"] or {}).get("troubles", []))
@@ -213,6 +225,23 @@ class Host:
 
     def network(self, *, up):
         shell(f"ip link set {self.link} {'master br0' if up else 'nomaster'}")
+
+    def drop(self, packets, hook="input"):
+        """Drops the packets that match an nftables expression, except on loopback."""
+        rule = f"{'iif' if hook == 'input' else 'oif'} eth0 {packets} drop"
+        self.check(f"nft 'table ip faults {{ chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}; }}'")
+
+    @contextmanager
+    def hung_disk(self):
+        """Blocks every fdatasync of the running server."""
+        (pid,) = children(self.services["server"].process.pid)
+        command = f"strace -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=900s -p {pid}"
+        with subprocess.Popen(command.split()) as tracer:
+            try:
+                eventually(lambda: f"TracerPid:\t{tracer.pid}\n" in Path(f"/proc/{pid}/status").read_text())
+                yield
+            finally:
+                tracer.kill()
 
     def change_address(self, ip):
         """Reboots the host with another IP address."""

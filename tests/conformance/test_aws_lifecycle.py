@@ -8,6 +8,8 @@ from cluster import documented
 from hosts import TIMEOUT, consistently, eventually
 
 CAUGHT_UP = documented("docs/how-to/autoscaling.md", "launch lifecycle hook")
+# Seconds for a handover after a spot notice. EC2 terminates the instance after 120.
+SPOT_HANDOVER = 100
 
 
 @pytest.fixture
@@ -98,6 +100,39 @@ def test_spot_interruption_of_the_leader(group, record_property, successor):
         writer.wait_for_progress()
         start_successor(group, old)
     finish(group, writer, record_property)
+
+
+@pytest.mark.nightly
+def test_spot_interruption_after_a_termination_keeps_the_quorum(group, record_property):
+    survivor, interrupted, terminated = group.bootstrap()
+    writer = group.cluster.start_writer()
+    group.terminate(terminated)
+    eventually(lambda: any("instance is terminated" in host.log("agent") for host in group.cluster.hosts))
+    group.announce_spot_interruption(interrupted)
+    eventually(lambda: set(group.voters(survivor)) == {survivor.ip}, timeout=SPOT_HANDOVER)
+    group.terminate(interrupted)
+    writer.wait_for_progress()
+    for old in (interrupted, terminated):
+        group.start(group.launch_successor(old))
+    group.cluster.wait_for_voters()
+    record_property("writes", writer.verify())
+
+
+@pytest.mark.nightly
+def test_spot_interruptions_do_not_wait_for_a_broken_spare(group, record_property):
+    survivor, *interrupted = group.bootstrap()
+    writer = group.cluster.start_writer()
+    spare = group.launch()
+    spare.commands["server"] += " --no-such-flag"
+    group.start(spare)
+    eventually(lambda: spare.ip in group.cluster.kind.members(survivor))
+    for host in interrupted:
+        group.announce_spot_interruption(host)
+    eventually(lambda: set(group.voters(survivor)) == {survivor.ip}, timeout=SPOT_HANDOVER)
+    for host in (*interrupted, spare):
+        group.terminate(host)
+    writer.wait_for_progress()
+    record_property("writes", writer.verify())
 
 
 @pytest.mark.nightly

@@ -104,6 +104,52 @@ def test_replace_a_dead_voter_with_users(new_cluster, layout, client):
     eventually(lambda: cluster.kind.read(new) == {1})
 
 
+def advertised_loopback(host):
+    host.edit("server", f"https://{host.ip}:2379", "https://localhost:2379")
+
+
+def loopback_only(host):
+    host.edit("server", "0.0.0.0:2379", "127.0.0.1:2379")
+    host.edit("server", f"{host.ip}:2379", "127.0.0.1:2379")
+
+
+def password_user(host):
+    host.commands["agent"] += f" --server-secret-file {SECRET}"
+    host.commands["server"] += " --auth-token-ttl 5 --bcrypt-cost 4"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("layout", "secure"),
+    [(advertised_loopback, True), (certificate_user, True), (loopback_only, False), (password_user, False)],
+)
+def test_follower_takes_over_from_a_leader_without_an_agent(new_cluster, layout, secure):
+    cluster = new_cluster("etcd", secure=secure)
+    for _ in range(3):
+        layout(cluster.add_host())
+    cluster.bootstrap()
+    if layout is password_user:
+        cluster.kind.enable_users()
+    cluster.leader().kill("agent")
+    new = cluster.add_host()
+    layout(new)
+    eventually(new.start().votes)
+
+
+@pytest.mark.nightly
+def test_idle_spare_causes_no_extra_polls(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--voters 3"
+    voters = cluster.bootstrap()
+    spare = cluster.add_spare()
+    eventually(lambda: spare.run("chronik-agent health --for caught-up").ok)
+    time.sleep(10)
+    before = {host: cluster.kind.calls(host, "Status") for host in voters}
+    time.sleep(20)
+    for host in voters:
+        assert 0 < cluster.kind.calls(host, "Status") - before[host] <= 15, host
+
+
 @pytest.mark.parametrize("version", VERSIONS)
 def test_tls_mismatch_is_unknown(new_cluster, version):
     cluster = new_cluster("etcd", version, secure=True)
@@ -161,12 +207,12 @@ def test_credentials_on_a_running_cluster(new_cluster):
     host.write(SECRET, etcd.secret, 0o600)
     wait_until_healthy(host)
 
-    # Every login is a Raft entry, so a constant index shows that the token is reused.
-    def is_idle():
-        index = host.api("/v1/self")["driver"]["applied_index"]
-        consistently(lambda: host.api("/v1/self")["driver"]["applied_index"] == index, 5)
+    def reuses_the_token():
+        logins = etcd.calls(host, "Authenticate")
+        assert logins > 0
+        consistently(lambda: etcd.calls(host, "Authenticate") == logins, 5)
 
-    eventually(is_idle)
+    eventually(reuses_the_token)
     assert "s3cret" not in host.log("agent")
 
 

@@ -4,7 +4,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from hosts import consistently, eventually
+from hosts import TIMEOUT, consistently, eventually
 from packages import VERSIONS
 
 CONFIG = "/etc/chronik-agent/agent.toml"
@@ -38,7 +38,7 @@ def restart_if_still_running(host):
 def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
     cluster = new_cluster(kind)
     # A removed etcd exits with code 0, and deploy/systemd/etcd.service restarts it.
-    cluster.agent_flags, cluster.restart_always = f"--config {CONFIG}", kind == "etcd"
+    cluster.agent_flags, cluster.restart_always = f"--config {CONFIG} --replace-failed 60s", kind == "etcd"
 
     def configure(hosts, size):
         for host in hosts:
@@ -74,6 +74,40 @@ def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
             restart_if_still_running(host)
         resize(3)
     record_property("writes lost", f"0 of {writer.verify()}")
+
+
+def test_shrinking_below_three_voters_waits_and_warns(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--voters 3"
+    hosts = cluster.bootstrap()
+    for host in hosts:
+        host.stop("agent")
+        host.edit("agent", "--voters 3", "--voters 1")
+        host.start()
+    eventually(lambda: all("single_voter" in host.problems() for host in hosts))
+    consistently(lambda: cluster.kind.voters(hosts[0]) == set(hosts), 70)
+    assert hosts[0].health() == "degraded"
+    assert any(problem["next_action"] for problem in hosts[0].problems().values())
+
+
+@pytest.mark.parametrize("restarts", [True, False], ids=["restarted", "lost"])
+def test_zone_move_is_finished_after_the_leaders_agent_is_killed(new_cluster, restarts):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--voters 3 --tag zone=a"
+    cluster.bootstrap()
+    leader = cluster.leader()
+    cluster.agent_flags = "--voters 3 --tag zone=b"
+    new = cluster.add_host().start()
+    # The removal follows the promotion too soon for the interval of `eventually`.
+    deadline = time.monotonic() + TIMEOUT
+    while new not in cluster.kind.voters(leader):
+        assert time.monotonic() < deadline, "the spare was not promoted"
+        time.sleep(0.03)
+    leader.kill("agent")
+    assert len(cluster.kind.voters(leader)) == 4
+    if restarts:
+        leader.start()
+    eventually(lambda: len(now := cluster.kind.voters(new)) == 3 and new in now)
 
 
 @pytest.mark.parametrize("kind", WITH_LEARNERS)

@@ -1,4 +1,4 @@
-"""A rolling upgrade from release b04e171 and a rollback to it, while a client writes to etcd."""
+"""Upgrades, rollbacks and repairs with the agents of earlier releases, while a client writes to etcd."""
 
 import os
 from pathlib import Path
@@ -7,6 +7,7 @@ import pytest
 from hosts import AGENT, eventually
 
 RELEASE = os.environ.get("CHRONIK_AGENT_B04E171")
+REPAIRING_RELEASE = os.environ.get("CHRONIK_AGENT_4ED6FEC8")
 
 
 def identity(host):
@@ -102,3 +103,40 @@ def test_rolling_upgrade_and_rollback(new_cluster, record_property):
 
     record_property("writes lost", f"0 of {writer.verify()}")
     cluster.kind.check_replicas()
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not REPAIRING_RELEASE, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to that release's binary")
+@pytest.mark.parametrize("leading", ["old", "new"])
+def test_mixed_cluster_repairs(new_cluster, record_property, leading):
+    old = Path(REPAIRING_RELEASE).resolve(strict=True)
+    on_leader, on_others = (old, AGENT) if leading == "old" else (AGENT, old)
+    cluster = new_cluster("etcd")
+    cluster.agent_flags, cluster.restart_always = "--voters 3", True
+    for _ in range(3):
+        cluster.add_host().install_agent(on_others)
+    cluster.bootstrap()
+    leader, wiped, failed = cluster.leader_first()
+    leader.install_agent(on_leader)
+    leader.stop("agent")
+    leader.start()
+    writer = cluster.start_writer()
+    cluster.wait_for_voters()
+
+    wiped.lose_disk()
+    eventually(lambda: cluster.repairs("data_lost") > 0)
+    cluster.wait_for_voters()
+
+    spare = cluster.add_host()
+    spare.install_agent(on_others)
+    eventually(lambda: spare.start().run("chronik-agent health --for caught-up").ok)
+    failed.kill()
+    cluster.wait_for_voters([leader, wiped, spare])
+    # The replaced host returns as the spare.
+    failed.start()
+    eventually(lambda: cluster.kind.members(leader).get(failed.ip, {}).get("name") == failed.name)
+    eventually(lambda: all(host.health() == "healthy" for host in cluster.hosts))
+    assert cluster.leader() is leader and leader.metric("chronik_agent_repairs_total") == 2
+    failed.destroy()
+    writer.wait_for_progress()
+    record_property("writes lost", f"0 of {writer.verify()}")

@@ -1,5 +1,7 @@
 """The agent verifies the server that it finds, and does not mistake a failed check for a failed server."""
 
+import json
+
 import pytest
 from cluster import documented
 from hosts import consistently, eventually
@@ -81,3 +83,23 @@ def test_voter_without_a_leader_is_not_healthy(new_cluster):
     eventually(lambda: "the server has no leader" in host.run("chronik-agent health --for vote").stderr)
     host.network(up=True)
     cluster.wait_for_voters()
+
+
+def test_remove_hook_gets_the_member_id_that_the_server_reported(new_cluster):
+    cluster = new_cluster("etcd")
+    leader, _, leaver = hosts = [cluster.add_host() for _ in range(3)]
+    members = [{"member": f"{host}/db", "address": f"{host.ip}:4002", "up": True} for host in hosts]
+    for host in hosts:
+        reply = json.dumps({"member": f"{host}/db", "leader": f"{leader}/db", "index": 1, "members": members})
+        hooks = {"members": f"test -e /var/lib/db/log && echo '{reply}'", "admit": "true", "remove": "cat >/run/input"}
+        for name, script in hooks.items():
+            host.write(f"/etc/hooks/{name}", f"#!/bin/sh\n{script}\n", 0o755)
+        host.edit("agent", "--server etcd", "--server hooks=/etc/hooks --endpoint raft=:4002")
+        host.commands["server"] = "chronik-agent exec --attest /var/lib/db -- touch /var/lib/db/log"
+    cluster.bootstrap()
+
+    def remove():
+        leader.run(f"chronik-agent voters remove {leaver} --yes --timeout 2s")
+        return json.loads(leader.check("grep member /run/input"))
+
+    assert eventually(remove)["member"] == f"{leaver}/db"

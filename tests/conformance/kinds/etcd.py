@@ -3,6 +3,7 @@
 import json
 import shutil
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from cluster import Kind
 from hosts import shell
@@ -50,6 +51,20 @@ class Server(Kind):
         flags = f"--endpoints={self.scheme}://{host.ip}:2379 --command-timeout=3s --dial-timeout=10s"
         # Some subcommands ignore --command-timeout.
         return shell(f"timeout 60 {program} {flags} {self.client_flags} {arguments}")
+
+    def members(self, host):
+        """Returns the members by IP address, according to the plain-text peer port of `host`."""
+        members = json.loads(host.check("curl -sSf -m 5 http://127.0.0.1:2380/members"))
+        return {urlsplit(member["peerURLs"][0]).hostname: member for member in members}
+
+    def voters(self, host):
+        """Returns the hosts that vote, according to the etcd on `host`."""
+        addresses = [ip for ip, member in self.members(host).items() if not member.get("isLearner")]
+        return {it for it in self.cluster.all_hosts if it.ip in addresses}
+
+    def calls(self, host, method):
+        """Returns how often the etcd on `host` has been sent this gRPC method."""
+        return host.metric(f'grpc_server_started_total{{grpc_method="{method}"', port=2379)
 
     def write(self, host, number):
         self.etcdctl(host, f"put key-{number} {number}")

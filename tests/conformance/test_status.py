@@ -1,0 +1,100 @@
+"""The status of clusters whose servers all respond, but do not all work."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from hosts import consistently, eventually
+
+NIGHTLY = pytest.mark.nightly
+
+
+def assert_status(hosts, health, tolerated, text=""):
+    for host in hosts:
+        status = host.api("/v1/status")
+        assert (status["health"], status["failures_tolerated"] or 0) == (health, tolerated), f"{host}: {status}"
+        assert text in json.dumps(status["problems"]), f"{host}: {status}"
+
+
+def start(new_cluster, kind, version="current", size=3):
+    cluster = new_cluster(kind, version)
+    cluster.agent_flags, cluster.size = "", size
+    cluster.bootstrap()
+    eventually(lambda: assert_status(cluster.hosts, "healthy", size // 2))
+    return cluster
+
+
+def revision(host):
+    (endpoint,) = json.loads(host.check("etcdctl endpoint status -w json"))
+    return endpoint["Status"]["header"]["revision"]
+
+
+@pytest.mark.parametrize("version", ["current", pytest.param("system", marks=NIGHTLY)])
+def test_hung_disks_show_in_an_idle_cluster(new_cluster, version):
+    leader, second, third = hosts = start(new_cluster, "etcd", version).leader_first()
+    with third.hung_disk():
+        eventually(lambda: assert_status(hosts, "degraded", 0, "voter_stalled"))
+        assert not third.votes()
+        with second.hung_disk():
+            eventually(lambda: assert_status(hosts, "unavailable", 0))
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+    assert revision(leader) == 1, "the write check changed a key"
+
+
+@NIGHTLY
+@pytest.mark.parametrize("has_agent", [True, False], ids=["agent", "no_agent"])
+@pytest.mark.parametrize("hook", ["input", "output"])
+def test_voter_that_connects_in_one_direction_does_not_count(new_cluster, hook, has_agent):
+    *others, cut = start(new_cluster, "etcd").leader_first()
+    # With "input" it still applies the log, but cannot acknowledge it. With "output" it keeps asking for votes.
+    cut.drop("tcp dport 2380", hook)
+    if not has_agent:
+        cut.kill("agent")
+    eventually(lambda: consistently(lambda: assert_status(others, "degraded", 0), 20), timeout=20)
+
+
+def test_full_etcd_is_unavailable_until_the_fix_is_applied(new_cluster):
+    cluster = new_cluster("etcd")
+    for _ in range(3):
+        cluster.add_host().commands["server"] += " --quota-backend-bytes 2000000"
+    host, *_ = hosts = cluster.bootstrap()
+    eventually(lambda: "space exceeded" in host.run("head -c 300000 /dev/zero | etcdctl put large").text)
+    eventually(lambda: assert_status(hosts, "unavailable", 0, "NOSPACE"))
+    for command in re.findall("`(etcdctl .*?)`", host.problems()["writes_failing"]["fix"]):
+        host.check(command.replace("REVISION", str(revision(host))))
+    cluster.kind.write(host, 1)
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+    assert cluster.repairs("") == 0
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["current", "valkey", "system"])
+def test_redis_master_that_rejects_writes_is_unavailable(new_cluster, version):
+    cluster = start(new_cluster, "redis", version)
+    master = cluster.leader()
+    for setting, bad, good, error in [("min-replicas-to-write", 3, 1, "NOREPLICAS"), ("maxmemory", 1, 0, "OOM")]:
+        cluster.kind.call(master, "CONFIG", "SET", setting, bad)
+        eventually(lambda error=error: assert_status(cluster.hosts, "unavailable", 0, error))
+        cluster.kind.call(master, "CONFIG", "SET", setting, good)
+        eventually(lambda: assert_status(cluster.hosts, "healthy", 1))
+    assert cluster.kind.call(master, "DBSIZE") == 0
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["current", "system"])
+def test_rabbitmq_alarm_on_any_node_is_unavailable(new_cluster, version):
+    cluster = start(new_cluster, "rabbitmq", version)
+    follower = cluster.leader_first()[2]
+    cluster.kind.ctl(follower, "set_vm_memory_high_watermark", "absolute", "1MB")
+    eventually(lambda: assert_status(cluster.hosts, "unavailable", 0, "memory alarm"))
+    cluster.kind.ctl(follower, "set_vm_memory_high_watermark", "0.6")
+    eventually(lambda: assert_status(cluster.hosts, "healthy", 1))
+
+
+@NIGHTLY
+def test_concurrent_surveys_each_hear_every_agent(new_cluster):
+    follower = start(new_cluster, "etcd").leader_first()[1]
+    with ThreadPoolExecutor(4) as pool:
+        for reply in pool.map(follower.api, ["/v1/reachability"] * 80):
+            assert reply["from"] and all(agent["answers"] for agent in reply["from"]), reply
