@@ -3,6 +3,7 @@
 pub(crate) mod change_request;
 mod config_command;
 mod error;
+pub(crate) mod host_facts;
 pub mod live_config;
 mod membership_command;
 mod request_methods;
@@ -12,6 +13,7 @@ use std::{
     convert::Infallible,
     net::SocketAddr,
     sync::Arc,
+    time::Instant,
 };
 
 use chronik_core::planner::SharedState;
@@ -215,6 +217,8 @@ pub struct Handle {
     pub(crate) replicas: watch::Sender<Option<u32>>,
     /// The members whose cloud instances are terminated. The event loop acts on a change with its next snapshot.
     pub(crate) terminations: watch::Sender<Terminations>,
+    /// The reports of `exec`, and the termination notice.
+    pub(crate) host: watch::Sender<host_facts::HostHistory>,
 }
 
 impl Handle {
@@ -231,6 +235,7 @@ impl Handle {
             maintenance: Default::default(),
             replicas: Default::default(),
             terminations: Default::default(),
+            host: Default::default(),
         }
     }
 
@@ -335,6 +340,9 @@ impl Handle {
         is_silent: bool,
         list: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
+        #[expect(clippy::disallowed_methods, reason = "the handle is outside the sans-IO core")]
+        let now = Instant::now();
+        self.host.send_modify(|host| host.handle_poll(seen.answers, now));
         let command = Command::See { seen: Box::new(seen), is_silent, list };
         self.commands.send(command).await.map_err(|_| Stopped)
     }

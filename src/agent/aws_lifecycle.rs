@@ -1,7 +1,10 @@
 //! Implements `--aws-lifecycle-hook`: when EC2 announces the termination of this instance, the agent removes its server
 //! from the cluster, completes the lifecycle hook and stops.
 
-use std::time::Duration;
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant, SystemTime},
+};
 
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
@@ -17,6 +20,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between the steps of the removal.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The time from a spot notice to the termination. It bounds the effect of a wrong wall clock.
+const SPOT_NOTICE_PERIOD: Duration = Duration::from_secs(120);
 
 /// Waits for a termination notice and handles it. Returns at once if the flag is not set.
 pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
@@ -25,7 +30,10 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
     tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
     let mut has_warned = false;
     loop {
-        remove_local_server(&handle, &configuration).await;
+        tokio::select! {
+            () = remove_local_server(&handle, &configuration) => {}
+            never = watch_deadline(&handle, &instance) => match never {},
+        }
         match instance.complete_hook(&hook).await {
             Ok(()) => break tracing::info!(hook, "completed the lifecycle hook"),
             // No hook waits for a spot interruption.
@@ -60,6 +68,21 @@ async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
                 tracing::warn!(error, "cannot read termination notices from the EC2 instance metadata");
             }
             Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Records the time of a spot interruption, whose notice can also follow one from Auto Scaling.
+#[expect(clippy::disallowed_methods, reason = "the notice gives a wall-clock time")]
+async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible {
+    loop {
+        if let Ok(Some(time)) = instance.spot_termination_time().await {
+            let left = humantime::parse_rfc3339(&time).map_or(SPOT_NOTICE_PERIOD, |time| {
+                time.duration_since(SystemTime::now()).unwrap_or_default()
+            });
+            let deadline = Instant::now() + left.min(SPOT_NOTICE_PERIOD);
+            handle.host.send_modify(|host| host.deadline = host.deadline.or(Some(deadline)));
         }
         sleep(POLL_INTERVAL).await;
     }

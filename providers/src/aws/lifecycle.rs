@@ -38,9 +38,18 @@ impl Ec2Lifecycle {
         {
             return Ok(Some(TerminationNotice::AutoScaling));
         }
+        Ok(self.spot_termination_time().await?.map(|_| TerminationNotice::SpotInterruption))
+    }
+
+    /// Returns the `time` of the notice that this spot instance will be terminated, such as `2017-09-18T08:22:00Z`, or
+    /// `None` if there is no notice. The text is not validated.
+    ///
+    /// # Errors
+    /// Instance metadata cannot be read.
+    pub async fn spot_termination_time(&self) -> Result<Option<String>, String> {
         let spot = self.read("spot/instance-action").await?.unwrap_or_default();
         let spot: Value = serde_json::from_str(&spot).unwrap_or_default();
-        Ok((spot["action"] == "terminate").then_some(TerminationNotice::SpotInterruption))
+        Ok((spot["action"] == "terminate").then(|| spot["time"].as_str().unwrap_or_default().to_owned()))
     }
 
     /// Lets Auto Scaling continue to terminate this instance. Does nothing if the instance is in no group.
