@@ -9,6 +9,7 @@ mod datacenter_notices;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
+mod history_store;
 mod key_reload;
 mod maintenance_relay;
 mod membership_rpc;
@@ -63,7 +64,7 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{QueuedChangeRequest, Reconciler, data_loss, removal_watch},
+    reconciler::{QueuedChangeRequest, Reconciler, data_loss, planner_link::PlannerLink, removal_watch},
     retry_join::ProviderPoller,
     servers::{Driver, Recovery},
     signing::NodeKey,
@@ -161,7 +162,7 @@ pub struct Agent {
     pollers: (Vec<ProviderPoller>, StdRng),
     /// The local server's driver, and the server endpoints that the agent announces.
     driver: Option<(Box<dyn Driver>, Endpoints)>,
-    change_requests: mpsc::Receiver<QueuedChangeRequest>,
+    reconciler_channels: (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
     listeners: Vec<http::Listener>,
     streams: tokio::net::TcpListener,
     requests: mpsc::Sender<transport::Request>,
@@ -223,14 +224,21 @@ impl Agent {
             machine.handle_fault(error.reason(), started.instant);
         }
         restore_recovery(&mut machine, &state, driver.as_ref().map(|(driver, _)| &**driver), started);
+        history_store::restore(&mut machine, &config.state_dir, started.instant);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
         let reports = sources.iter().map(ProviderPoller::report).collect();
-        let inputs =
-            EventLoopInputs { datagrams, commands: queued, requests: requested, provider_updates: updated };
+        let (link, planner) = mpsc::channel(1);
+        let inputs = EventLoopInputs {
+            datagrams,
+            commands: queued,
+            planner,
+            requests: requested,
+            provider_updates: updated,
+        };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
         let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
@@ -242,7 +250,7 @@ impl Agent {
             event_loop: Box::new(event_loop),
             pollers: (sources, rng),
             driver,
-            change_requests,
+            reconciler_channels: (change_requests, PlannerLink(link)),
             listeners,
             streams: tcp,
             requests,
@@ -274,7 +282,7 @@ impl Agent {
             FinishedTask::EventLoop(core, exit)
         });
         let (configuration, handle, requests) =
-            (self.configuration.clone(), self.handle.clone(), self.change_requests);
+            (self.configuration.clone(), self.handle.clone(), self.reconciler_channels);
         let reconciler = self
             .driver
             .map(|driver| Reconciler::new(driver, configuration.clone(), handle.clone(), requests));
@@ -376,7 +384,7 @@ struct StartupState {
     fault: Option<StateError>,
 }
 
-/// Runs the watchers of the server's removal, the StatefulSet and the cloud. None of them stops the agent by ending.
+/// Runs the watchers of the server's removal, the history, the StatefulSet and the cloud. None of them stops the agent by ending.
 async fn watch_environment(handle: Handle, configuration: LiveConfig) -> FinishedTask {
     let removals = removal_watch::watch(handle.clone(), configuration.clone());
     let replicas = statefulset::watch(configuration.now().config.draft.statefulset.clone(), handle.clone());
@@ -384,8 +392,9 @@ async fn watch_environment(handle: Handle, configuration: LiveConfig) -> Finishe
     let notices = aws_lifecycle::watch(handle.clone(), configuration.clone());
     #[cfg(not(feature = "aws"))]
     let notices = std::future::ready(());
+    let history = history_store::watch(handle.clone(), configuration.now().config.state_dir.clone());
     let terminations = termination_watch::watch(handle, configuration);
-    match tokio::join!(removals, replicas, notices, terminations).0 {}
+    match tokio::join!(removals, replicas, notices, history, terminations).0 {}
 }
 
 /// Creates the `Handle` through which other tasks query and control `event_loop`. Also connects it to the data that is
@@ -398,6 +407,7 @@ fn connect_handle(
     let mut handle = Handle::new(snapshots, commands);
     handle.server_health = event_loop.server_health();
     handle.versions = event_loop.versions();
+    handle.shared = event_loop.shared();
     handle.data_loss = event_loop.data_loss();
     handle.maintenance = event_loop.maintenance();
     handle.terminations = event_loop.terminations();

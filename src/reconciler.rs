@@ -3,18 +3,16 @@
 
 mod apply;
 pub(crate) mod data_loss;
-mod decide;
 mod error_log;
-mod learner_progress;
 mod observe;
 mod operator_requests;
 mod pending_joins;
+pub(crate) mod planner_link;
 mod port_watch;
 mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
-pub(crate) mod shrink_request;
 mod verify_server;
 mod voter_agents;
 
@@ -23,21 +21,21 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::planner::{NOT_LEADER, Request};
 use tokio::sync::mpsc;
 
 pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
 use self::{
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
-    learner_progress::LearnerProgress,
-    observe::MembershipPolicy,
+    planner_link::PlannerLink,
     port_watch::PortWatch,
     verify_server::Verifier,
     voter_agents::VoterMap,
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
-    handle::{Handle, HandleError, Stopped, change_request::NOT_LEADER, live_config::LiveConfig},
+    handle::{Handle, HandleError, Stopped, live_config::LiveConfig},
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
@@ -45,15 +43,11 @@ use crate::{
         ServerPollResult, ServerRequestError,
     },
     snapshot::Snapshot,
-    statefulset,
     string_enum::StringEnum as _,
 };
 
-/// Interval between polls: short enough for membership changes to spread within seconds, and negligible load for the
-/// server.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between polls during a membership change, when an operator or a joining server is waiting for each step.
-const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest pause between polls. After a change, it lets the other servers apply the new configuration.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for one poll, in case the driver does not enforce its own.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of consecutive failed polls after which the server counts as unresponsive. One is enough if the server has
@@ -71,7 +65,6 @@ pub(crate) struct Reconciler {
     own_endpoints: Endpoints,
     /// The cluster's name.
     cluster_name: ClusterName,
-    configuration: LiveConfig,
     handle: Handle,
     status: PolledServerStatus,
     error_log: ServerErrorLog,
@@ -83,7 +76,6 @@ pub(crate) struct Reconciler {
     mismatches: u32,
     last_reported: Option<ReportedVoterList>,
     applier: ChangeApplier,
-    learner_progress: LearnerProgress,
     /// Operators' membership change requests.
     change_requests: mpsc::Receiver<QueuedChangeRequest>,
 }
@@ -104,26 +96,23 @@ impl Reconciler {
         (driver, own): (Box<dyn Driver>, Endpoints),
         configuration: LiveConfig,
         handle: Handle,
-        requests: mpsc::Receiver<QueuedChangeRequest>,
+        (requests, link): (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
     ) -> Self {
         let server = format!("{}={}", driver.kind().word(), driver.place());
         let driver: Arc<dyn Driver> = driver.into();
         let config = configuration.now().config.clone();
-        let policy = MembershipPolicy::of(&config);
         Self {
-            applier: ChangeApplier::new(driver.clone(), own.clone(), policy, handle.clone()),
+            applier: ChangeApplier::new(driver.clone(), own.clone(), configuration, handle.clone(), link),
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
             port: PortWatch::new(&driver.place()),
             driver,
             own_endpoints: own,
             cluster_name: config.cluster.clone(),
-            configuration,
             handle,
             failures: 0,
             mismatches: 0,
             last_reported: None,
-            learner_progress: LearnerProgress::default(),
             change_requests: requests,
         }
     }
@@ -133,30 +122,36 @@ impl Reconciler {
         if self.handle.see(self.status.clone(), false, None).await.is_err() {
             return;
         }
-        while self.poll_server().await.is_ok() && data_loss::check(&self.handle).await.is_ok() {
-            let pause = if self.applier.is_in_progress { FAST_POLL_INTERVAL } else { POLL_INTERVAL };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = self.port.changed() => {}
-                Some(request) = self.change_requests.recv() => {
-                    let ready = self.confirm_leader().await;
-                    self.refresh_policy();
-                    if self.applier.handle_change_request(request, ready).await.is_err() {
-                        return;
-                    }
-                }
-            }
+        while self.run_round().await.is_ok() {}
+    }
+
+    /// Polls the server, then waits for the next poll or answers one request.
+    async fn run_round(&mut self) -> Result<(), Stopped> {
+        let started = now();
+        self.poll_server().await?;
+        data_loss::check(&self.handle).await?;
+        let pause = self.applier.interval.saturating_sub(now() - started).max(MIN_PAUSE);
+        tokio::select! {
+            () = tokio::time::sleep(pause) => Ok(()),
+            () = self.port.changed() => Ok(()),
+            Some(queued) = self.change_requests.recv() => self.handle_change_request(queued).await,
         }
     }
 
-    /// Reads the membership policy from the live configuration. Maintenance mode overrides `--replace-failed`.
-    fn refresh_policy(&mut self) {
-        let mut policy = MembershipPolicy::of(&self.configuration.now().config);
-        policy.voters = statefulset::desired_voters(*self.handle.replicas.borrow(), policy.voters);
-        if self.handle.maintenance.borrow().until(now()).is_some() {
-            policy.replace_failed = None;
-        }
-        self.applier.set_policy(policy);
+    /// Answers an operator's request from a fresh poll, and makes the first step of its plan if asked to.
+    async fn handle_change_request(&mut self, queued: QueuedChangeRequest) -> Result<(), Stopped> {
+        let QueuedChangeRequest { operation, node, execute, requester } = queued;
+        let request =
+            Request { operation, node, execute, requester: requester.agent(self.handle.snapshot().about.id) };
+        let result = match self.poll_for_request().await {
+            Ok((response, cluster)) => {
+                Box::pin(self.applier.reconcile(&response, &cluster, Some(&request))).await?.response
+            }
+            Err(result) => Some(result),
+        };
+        let result =
+            result.unwrap_or_else(|| ChangeResult::of(ChangeResultKind::Waits)(NOT_LEADER.to_owned()));
+        requester.respond(result, &self.handle).await
     }
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
@@ -171,7 +166,6 @@ impl Reconciler {
 
     async fn poll_server(&mut self) -> Result<(), Stopped> {
         let polled = self.query_server().await;
-        self.refresh_policy();
         let snapshot = self.handle.snapshot();
         let has_lost_data = self.handle.data_loss.borrow().voters(&snapshot).contains(&snapshot.about.id);
         match polled {
@@ -239,7 +233,7 @@ impl Reconciler {
     ) -> Result<(), Stopped> {
         self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
         self.mismatches = 0;
-        self.applier.is_in_progress = false;
+        self.applier.skip_round().await?;
         self.error_log.record(&problem, should_warn, now());
         let seen = PolledServerStatus {
             answers: false,
@@ -301,12 +295,13 @@ impl Reconciler {
                     problems.extend(self.report_voters(report, list.clone(), cluster).await?);
                 }
                 differing = self.persistent_mismatch(&list, cluster.id, &response);
-                members = self.applier.reconcile(&response, cluster).await?;
-                let lag = self.learner_progress.check(&self.handle, (&response, cluster), now()).await?;
-                members.replication_pending = members.replication_pending.or(lag);
+                members = Box::pin(self.applier.reconcile(&response, cluster, None)).await?;
                 problems.extend(self.applier.problem());
             }
-            _ => problems.extend(self.verifier(&response, snapshot).cluster_mismatch()),
+            _ => {
+                self.applier.skip_round().await?;
+                problems.extend(self.verifier(&response, snapshot).cluster_mismatch());
+            }
         }
         match problems.first() {
             Some(problem) => self.error_log.record(problem, true, now()),
@@ -334,10 +329,10 @@ impl Reconciler {
         };
         let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Up };
-        let ReconcileStatus { unknown, replication_pending, next_repair, shrink_target, .. } = members;
+        let ReconcileStatus { unknown, replication_pending, shrink_target, .. } = members;
         self.publish_status(
             seen,
-            ServerHealth { state, unknown, replication_pending, next_repair, shrink_target },
+            ServerHealth { state, unknown, replication_pending, shrink_target },
             differing,
         )
         .await
@@ -395,20 +390,21 @@ impl Reconciler {
         !cluster.established || !is_reported
     }
 
-    /// Checks that the local server may carry out an operator's membership change: a fresh poll must show that it is
-    /// the leader of this agent's cluster. Returns the poll result and the cluster. If the check fails, the error is
+    /// Polls the local server for an operator's request, and checks that it is in this agent's cluster. The error is
     /// the reply that tells the operator to wait or refuses the request.
-    async fn confirm_leader(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
+    async fn poll_for_request(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
         let (waits, refused) =
             (ChangeResult::of(ChangeResultKind::Waits), ChangeResult::of(ChangeResultKind::Refused));
         let kind = self.driver.kind().word();
+        if self.driver.ability().is_none() {
+            return Err(refused(format!(
+                "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
+            )));
+        }
         let response = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
         let snapshot = self.handle.snapshot();
         if let Some((_, problem)) = self.verifier(&response, &snapshot).rejection() {
             return Err(refused(problem));
-        }
-        if response.leader.as_ref() != Some(&response.identity.member) {
-            return Err(waits(NOT_LEADER.to_owned()));
         }
         let cluster = snapshot.founding.cluster.clone();
         let cluster_match =

@@ -2,5 +2,6 @@
 
 pub mod api_token;
 pub mod key_file;
+pub(crate) mod membership_history;
 pub(crate) mod removal_record;
 pub mod state_dir;

@@ -39,7 +39,7 @@ use crate::{
         systemd::{ServiceManager, Stage},
         watchdog::WatchdogHeartbeat,
     },
-    reconciler::QueuedChangeRequest,
+    reconciler::{QueuedChangeRequest, planner_link::PlannerMessage},
     retry_join::Update,
     signing::NodeKey,
     snapshot::{AgentStartupInfo, ProviderReport, Snapshot},
@@ -80,6 +80,7 @@ pub enum AgentExit {
 pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) planner: mpsc::Receiver<PlannerMessage>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
 }
@@ -153,6 +154,7 @@ impl std::fmt::Debug for EventLoop {
 enum WakeReason {
     Stop,
     Command(Command),
+    Planner(Box<PlannerMessage>),
     Request(Request),
     Update(Update),
     DialCompleted(CompletedDial),
@@ -233,6 +235,7 @@ impl EventLoop {
                 Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
                 Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
                 Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
+                Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
                 Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
                 () = self.timer.wait(due, now()) => WakeReason::Timer,
             };
@@ -290,6 +293,9 @@ impl EventLoop {
                 self.leave(now);
             }
             WakeReason::Command(command) => self.handle_command(command, now),
+            WakeReason::Planner(message) => {
+                self.rpc_router.handle_planner_message(*message, &mut self.machine, now)
+            }
             WakeReason::Request(Request { from, mut frame, reply, reservation }) => {
                 if !self.cpu_limiter.allow(from.ip(), now) {
                     return;
@@ -351,6 +357,9 @@ impl EventLoop {
 
     /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
     fn handle_local_input(&mut self, now: Instant) {
+        if let Ok(message) = self.inputs.planner.try_recv() {
+            self.rpc_router.handle_planner_message(message, &mut self.machine, now);
+        }
         while let Ok(update) = self.inputs.provider_updates.try_recv() {
             self.handle_wake(WakeReason::Update(update), now);
         }
@@ -450,6 +459,7 @@ impl EventLoop {
         while let Some(event) = self.machine.poll_event() {
             self.handle_event(event, now);
         }
+        self.publisher.update_shared(self.machine.council().replica().state(), now);
         while let Some(event) = self.machine.council().poll_event() {
             self.rpc_router.handle_event(event, &mut self.machine, now);
         }

@@ -13,7 +13,7 @@ use crate::{
         AgentStatusReport, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind, Event,
     },
     node::{NodeId, Role},
-    reconciler::{ChangeRequester, QueuedChangeRequest},
+    reconciler::{ChangeRequester, QueuedChangeRequest, planner_link::PlannerMessage},
 };
 
 /// Capacity of the queue of membership change requests. It is small because operators issue few.
@@ -77,6 +77,17 @@ impl MembershipRpcRouter {
                 machine.council().answer_wish(to, &request, granted, now);
             }
         }
+    }
+
+    /// Applies the planner's update to the shared state, and starts its survey.
+    pub(super) fn handle_planner_message(
+        &mut self,
+        message: PlannerMessage,
+        machine: &mut Machine,
+        now: Instant,
+    ) {
+        machine.council().replica().update(message.update, now);
+        self.surveys.insert(machine.council().survey(message.asked, &message.about, now), message.reply);
     }
 
     /// Handles a membership RPC event from the state machine.

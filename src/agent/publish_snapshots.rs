@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
@@ -18,7 +19,6 @@ use crate::{
     machine::{Machine, Seed},
     membership::Membership,
     os::quota::QuotaUsage,
-    reconciler::shrink_request,
     retry_join::Update,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{
@@ -47,6 +47,7 @@ pub(super) struct Publisher {
     pub(super) server_health: watch::Sender<ServerHealth>,
     pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
+    pub(super) shared: watch::Sender<SharedState>,
     pub(super) maintenance: MaintenanceRelay,
     pub(super) terminations: watch::Sender<Terminations>,
     snapshots: watch::Sender<Arc<Snapshot>>,
@@ -78,6 +79,7 @@ impl Publisher {
                 server_health,
                 versions,
                 data_loss: watch::Sender::default(),
+                shared: watch::Sender::default(),
                 maintenance: MaintenanceRelay::default(),
                 terminations: watch::Sender::default(),
                 snapshots,
@@ -104,7 +106,7 @@ impl Publisher {
         let shrink_target = self.server_health.borrow().shrink_target.map(|voters| voters.to_string());
         let terminations = self.terminations.borrow();
         for (key, value) in [
-            (shrink_request::TAG, &shrink_target),
+            (chronik_core::planner::SHRINK_TAG, &shrink_target),
             (INSTANCE_TAG, &terminations.instance),
             (TERMINATED_TAG, &terminations.confirmations),
         ] {
@@ -158,6 +160,16 @@ impl Publisher {
             self.refresh(now);
         }
         self.server = Some(Arc::new(latest));
+    }
+
+    /// Stores the planners' shared state. Its subscribers are woken only by a new history.
+    pub(super) fn update_shared(&mut self, latest: &SharedState, now: Instant) {
+        if *self.shared.borrow() != *latest {
+            self.shared.send_if_modified(|shared| {
+                std::mem::replace(shared, latest.clone()).history != latest.history
+            });
+            self.refresh(now);
+        }
     }
 
     /// Returns true if any provider has not yet had a successful poll.

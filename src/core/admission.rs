@@ -13,8 +13,8 @@
 //!    data would remove a voter that has recovered.
 //! 2. If servers need ordinals, ask all voters' agents for the highest ordinal that they have persisted
 //!    ([`PersistedOrdinals`]). Do this after reading the member list, and omit agents that do not respond.
-//! 3. Pass the observation to [`Admission::handle_look`], even if the local server is not the leader. This keeps the
-//!    failure timers running on every agent, so they survive a change of leader.
+//! 3. Pass the observation to [`Admission::reconcile`] and [`Admission::plan_repair`], even if the local server is not
+//!    the leader. This keeps the failure timers running on every agent, so they survive a change of leader.
 //! 4. **On the leader's agent only**: apply the resulting [`Step`] at the leader, with its precondition
 //!    ([`Step::on_version`]), and observe again. If the server rejects the step or does not respond, discard the step
 //!    and observe again. Steps are never stored or retried.
@@ -23,7 +23,7 @@
 //!    replicated to all.
 //!
 //! Other agents forward their requests to the leader's agent. The server's own validation (etcd's strict
-//! reconfiguration check) stays enabled. Pass an operator's request to [`Admission::ask`] with a fresh observation. The
+//! reconfiguration check) stays enabled. Pass an operator's request to [`Admission::request`] with a fresh observation. The
 //! command prints the plan, has its step applied as in step 4, and repeats with a new observation until the result is
 //! [`RequestEvaluation::Done`]. Requests are not stored either.
 //!
@@ -33,35 +33,9 @@
 //!
 //! # The rules
 //!
-//! - If the server supports learners, a joining server is promoted only once it is running and has caught up. Otherwise
-//!   voters are added one at a time across the cluster: a majority of the new configuration must be up without the
-//!   joining server, and no previously added voter may still be waiting to start.
-//! - If an added member is not up after two minutes, the current leader's agent removes it. The same applies to a
-//!   learner that is unreachable for that long.
-//! - While the leader cannot reach some voter, no voter is added if that would make the voter count even. A change that
-//!   makes the count odd does not raise the quorum size, so it need not wait.
-//! - A voter is *dead* if the leader cannot reach it and all live voters' agents see its agent as failed,
-//!   left, retired or forgotten. It is replaced once it has been dead for `--replace-failed`, provided that a majority
-//!   of the other voters is up. With learners, the removal waits for a caught-up learner, which is promoted
-//!   immediately. Without learners, it waits for a joining server. If the voter count is even, the dead voter is
-//!   removed without a replacement. If the server rejects new learners while a voter is unreachable (etcd's strict
-//!   reconfiguration check), a waiting joining server also triggers the removal.
-//! - The voter count never exceeds `--voters`. The default is unlimited with learners, and the number of founders
-//!   without. Surplus servers run as learners or wait.
-//! - A server that leaves permanently is removed before it stops. Such removals happen one at a time and never remove
-//!   the last voter. If the voter count is odd, every other voter must be up.
-//! - A server is added automatically only if a gossip encryption key is set, its agent has proved that it holds the
-//!   key, and the server has no data.
-//! - A member's address is updated to the one that its agent advertises, provided that the other voters form a quorum.
-//! - Every change needs a quorum, and is conditional on the configuration version if the server has one. A server
-//!   without versions is safe only if the leader alone makes changes and the member list is read from the leader.
-//! - [`Admission::plan_repair`] also removes a voter that has crashed or lost its data, and lets a running spare take
-//!   over sooner. While all voters are up, it shrinks the cluster to a lower `--voters` and spreads the voters across
-//!   zones.
-//! - [`Admission::successor`] lets a waiting server vote before a voter leaves. This and a move between zones exceed
-//!   `--voters` by one for a moment.
-//! - [`Safeguards`] hold a change back while it depends on a member whose state is unknown, or on incomplete
-//!   replication.
+//! `policy`, `repair` and `layout` propose changes, and `request_planner` turns a request into one. Each passes `guard`,
+//! and `schedule` says when it is due. The manual's page "How repair decides" lists the rules. The agent runs them
+//! through its planner, which adds evidence of progress and a record of intent.
 //!
 //! # What the rules do not guarantee
 //!
@@ -86,6 +60,10 @@
 //! time and show what breaks.
 
 mod absence_timers;
+mod candidate;
+mod decider;
+mod facts;
+mod guard;
 mod layout;
 mod majority;
 mod member_list;
@@ -98,6 +76,7 @@ mod policy_output;
 mod repair;
 mod request_planner;
 mod safeguards;
+mod schedule;
 mod server_numbering;
 mod succession;
 mod voter_count;
@@ -117,7 +96,8 @@ use std::{
     time::Instant,
 };
 
-pub use layout::LayoutInputs;
+pub use candidate::{Repair, RepairCause};
+pub use facts::{LayoutInputs, RepairInputs};
 pub use member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
 pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use operator_request::{
@@ -125,53 +105,38 @@ pub use operator_request::{
 };
 pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
 pub use policy_output::PolicyOutcome;
-pub use repair::{Repair, RepairCause, RepairInputs};
 pub use safeguards::{Hold, Safeguards};
 pub use server_numbering::PersistedOrdinals;
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;
 
+pub(crate) use self::{
+    candidate::Timeout,
+    decider::Decider,
+    facts::{Facts, Handover},
+    schedule::Scheduled,
+};
+use self::{layout::LayoutRules, request_planner::RequestPlanner};
 use crate::{bootstrap::ServerId, node::NodeId};
-use absence_timers::AbsenceTimers;
-use layout::{LayoutRules, LayoutTimer};
-use mutants::Rules;
-use policy::PolicyEvaluator;
-use repair::{RepairRules, RepairTimers};
-use request_planner::Planner;
-use succession::SuccessionTimer;
 
 pub use crate::compat::admission::*;
 
-/// Membership change policy of one agent. See the module documentation for how to drive it.
+/// The membership change rules, for a caller that collects its own observations. See the module documentation for how
+/// to drive it.
 #[derive(Debug, Clone, Default)]
 pub struct Admission {
-    timers: AbsenceTimers,
-    repairs: RepairTimers,
-    layout: LayoutInputs,
-    layout_timer: LayoutTimer,
-    succession: SuccessionTimer,
-}
-
-/// Returns an evaluator of all rules that takes the agents' zones into account.
-fn evaluator<'a>(
-    observation: &'a ClusterObservation,
-    timers: &'a AbsenceTimers,
-    layout: &'a LayoutInputs,
-    now: Instant,
-) -> PolicyEvaluator<'a> {
-    PolicyEvaluator { zones: &layout.zones, ..PolicyEvaluator::new(observation, timers, now, Rules::ALL) }
+    decider: Decider,
 }
 
 impl Admission {
     /// Sets the zones and the requests for fewer voters that all later decisions use.
     pub fn set_layout(&mut self, layout: LayoutInputs) {
-        self.layout = layout;
+        self.decider.facts.layout = layout;
     }
 
     /// Returns true if there are more voters than `--voters`, or if a spare would spread them more evenly across zones.
     pub fn is_layout_uneven(&self, observation: &ClusterObservation, now: Instant) -> bool {
-        let policy = evaluator(observation, &self.timers, &self.layout, now);
-        LayoutRules { policy, inputs: &self.layout, disabled: None }.is_uneven()
+        LayoutRules { policy: self.decider.policy(observation, now) }.is_uneven()
     }
 
     /// Returns the server that must be added ([`OperatorRequest::Add`]) before the voter `leaver` leaves permanently.
@@ -182,17 +147,14 @@ impl Admission {
         observation: &ClusterObservation,
         now: Instant,
     ) -> Option<NodeId> {
-        let policy = evaluator(observation, &self.timers, &self.layout, now);
-        let should_wait = self.succession.should_wait(&policy);
-        succession::successor(&policy, leaver).filter(|_| should_wait)
+        self.decider.successor(leaver, observation, now)
     }
 
     /// Decides the next automatic membership change from a fresh observation of the cluster. The result also says why
     /// each other pending join, promotion or removal must wait. Updates the timers that track how long members have
     /// been down.
     pub fn handle_look(&mut self, observation: &ClusterObservation, now: Instant) -> PolicyOutcome {
-        self.timers.observe(observation, now);
-        evaluator(observation, &self.timers, &self.layout, now).outcome()
+        self.reconcile(observation, &Safeguards::default(), now).0
     }
 
     /// Decides the next automatic membership change, like [`Self::handle_look`], with two extra safeguards. If a
@@ -206,22 +168,11 @@ impl Admission {
         safeguards: &Safeguards,
         now: Instant,
     ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
-        // No failure timer runs for a member that may be up.
-        let optimistic = safeguards.assume_up(observation);
-        self.timers.observe(&optimistic, now);
-        let [if_down, if_up] = [observation, &optimistic]
-            .map(|observation| evaluator(observation, &self.timers, &self.layout, now));
-        let allowed_if_up = if_up.allowed_steps();
-        let step = if_down.allowed_steps().into_iter().find(|step| {
-            allowed_if_up.contains(step) && safeguards.replication_hold(&step.change, observation).is_none()
-        });
-        let (mut outcome, mut holds) = (if_down.outcome_for(step.clone()), BTreeMap::new());
-        if let Some(hold) = safeguards.unknown_hold(observation) {
-            let waits_if_up = if_up.outcome_for(step).waits;
-            let uncertain = outcome.waits.extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
-            holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
-        }
-        (outcome, holds)
+        self.decider.facts.safeguards.clone_from(safeguards);
+        let due =
+            self.decider.schedule(observation, now).into_iter().find(|it| it.candidate.wait == Timeout::None);
+        let step = due.map(|it| Step { change: it.candidate.change, on_version: observation.list.version });
+        self.decider.waits(step, observation, now)
     }
 
     /// Returns the next automatic repair or layout change, if one is planned. Call it after each [`Self::reconcile`], with the same
@@ -234,21 +185,24 @@ impl Admission {
         inputs: &RepairInputs,
         now: Instant,
     ) -> Option<Repair> {
-        if !safeguards.unknown.is_empty() {
-            self.repairs.clear_outages();
-            self.layout_timer.restart();
-            return None;
+        self.decider.facts.safeguards.clone_from(safeguards);
+        self.decider.facts.repair.clone_from(inputs);
+        let is_repair =
+            |it: &Scheduled| it.candidate.cause().is_some_and(|cause| cause != RepairCause::NotReady);
+        let Scheduled { candidate, since, due } =
+            self.decider.schedule(observation, now).into_iter().find(is_repair)?;
+        let (voter, cause) = candidate.removes?;
+        if let Change::Promote(learner) = &candidate.change {
+            self.decider.facts.handover =
+                (due <= now).then(|| Handover { voter: voter.id.clone(), learner: learner.id.clone() });
         }
-        let policy = evaluator(observation, &self.timers, &self.layout, now);
-        let repair = self.repairs.plan(&RepairRules { policy, inputs, disabled: None });
-        let rules = LayoutRules { policy, inputs: &self.layout, disabled: None };
-        let layout = self.layout_timer.plan(&rules, self.repairs.rate_limited_until());
-        repair.or(layout.filter(|_| safeguards.replication_pending.is_none()))
+        let step = Step { change: candidate.change, on_version: observation.list.version };
+        Some(Repair { voter, cause, replacement: candidate.replacement, since, due, step })
     }
 
     /// Counts a repair that has been applied towards the rate limit.
     pub fn record_repair(&mut self, now: Instant) {
-        self.repairs.record(now);
+        self.decider.record_repair(now);
     }
 
     /// Evaluates an operator's membership change request, like [`Self::ask`], but delays it if the result depends on a
@@ -264,22 +218,8 @@ impl Admission {
         safeguards: &Safeguards,
         now: Instant,
     ) -> Result<Result<RequestEvaluation, OperatorRequestRefused>, Hold> {
-        let if_up = self.ask(ask, &safeguards.assume_up(observation), now);
-        let if_down = Planner::new(evaluator(observation, &self.timers, &self.layout, now)).evaluate(ask);
-        let hold = match (&if_up, &if_down) {
-            // With two unknown members, the request could remove the one that is up and keep the one that is down.
-            (_, Ok(RequestEvaluation::Does(_))) if safeguards.unknown.len() > 1 => {
-                safeguards.unknown_hold(observation)
-            }
-            (Ok(RequestEvaluation::Does(one)), Ok(RequestEvaluation::Does(other)))
-                if one.step == other.step =>
-            {
-                safeguards.replication_hold(&one.step.change, observation)
-            }
-            _ if if_up == if_down => None,
-            _ => safeguards.unknown_hold(observation),
-        };
-        hold.map_or(Ok(if_down), Err)
+        self.decider.facts.safeguards.clone_from(safeguards);
+        self.decider.request(ask, observation, now)
     }
 
     /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
@@ -292,12 +232,7 @@ impl Admission {
         observation: &ClusterObservation,
         now: Instant,
     ) -> BTreeSet<ServerId> {
-        let policy = evaluator(observation, &self.timers, &self.layout, now);
-        let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
-        let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
-            policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter)
-        };
-        observation.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
+        self.decider.gone_beside(change, observation, now)
     }
 
     /// Updates the failure timers from an observation, and evaluates an operator's membership change request against
@@ -311,7 +246,7 @@ impl Admission {
         observation: &ClusterObservation,
         now: Instant,
     ) -> Result<RequestEvaluation, OperatorRequestRefused> {
-        self.timers.observe(observation, now);
-        Planner::new(evaluator(observation, &self.timers, &self.layout, now)).evaluate(ask)
+        self.decider.timers.observe(observation, now);
+        RequestPlanner::new(self.decider.policy(observation, now)).evaluate(ask)
     }
 }

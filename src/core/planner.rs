@@ -1,7 +1,395 @@
-//! The state that the agents' planners share.
+//! The planner: from the observed and the desired state of the server's cluster, it computes the health, the next
+//! membership change and the reason. It is internal to the agent and its simulator, and may change in any release.
+//!
+//! # How to drive it
+//!
+//! Every agent with a driver owns one [`Planner`], and repeats these steps:
+//!
+//! 1. Poll the local server. If that fails, pass an [`Update`] with only the host's facts to [`Replica::update`].
+//! 2. Call [`Planner::checks`], pass its update to the replica, probe the members and make the checks.
+//! 3. Call [`Planner::plan`] with the same poll, and with the gossip state, shared state and time as they are now.
+//! 4. Pass [`Plan::update`] to the replica, and publish [`Plan::shrink_target`] in the tag [`SHRINK_TAG`].
+//! 5. If there is a [`Plan::step`], survey the agents in [`PlannedChange::announce_to`], which gives them the record of
+//!    intent. Then ask the server to make the change. If it does, pass the result of [`Planner::applied`] to the replica
+//!    and start again at once. A refused change is not retried; the next round decides afresh.
+//! 6. Otherwise, send [`Plan::statuses`], and move the leadership if [`Plan::moves_leadership`] is set.
+//! 7. Start the next round [`Plan::interval`] after the start of this one.
+//!
+//! Store the replica's [`History`] whenever it changes, and restore it with an update after a restart.
 
+mod coordination;
+mod findings;
+mod inputs;
+mod intent;
+mod observation;
+mod progress;
+mod recorder;
+mod requests;
+mod waiting;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use self::{
+    coordination::{Coordination, others_verdict},
+    findings::Findings,
+    observation::Observer,
+    progress::Progress,
+    recorder::{Intended, ListWatch, Recorder},
+};
+pub use self::{
+    inputs::{
+        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, ServerView, Takeover, Writes,
+    },
+    observation::SHRINK_TAG,
+    requests::NOT_LEADER,
+    waiting::{WaitingServer, delay_from_error},
+};
 pub use crate::shared_state::{
     HostReport, LocalServer, Replica, SharedState, Update,
     history::{ChangeAction, ChangeRecord, History, SizeRecord},
     verdict::{Assessment, Finding, Health, MemberState, MemberVerdict, NextStep, Verdict},
 };
+use crate::{
+    admission::{
+        Change, ClusterObservation, Decider, Facts, ObservedHealth, Removal, RepairCause, Scheduled, Step,
+    },
+    bootstrap::{AdmissionStatus, ServerId},
+    membership_rpc::{ChangeResult, ChangeResultKind},
+    node::NodeId,
+};
+
+/// Interval between rounds: short enough for changes to spread within seconds, and negligible load for the server.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between rounds during a change, when an operator or a joining server is waiting for each step.
+pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time without a request after which the planner finishes a requested replacement by itself.
+const RESUME_DELAY: Duration = Duration::from_secs(10);
+
+/// One agent's planner. It remembers only timers and evidence, so a restart delays a change and loses nothing.
+#[derive(Debug, Default)]
+pub struct Planner {
+    decider: Decider,
+    progress: Progress,
+    coordination: Coordination,
+    list: ListWatch,
+    /// The last known agent of each member, which outlasts that agent's place in gossip.
+    agents: BTreeMap<ServerId, NodeId>,
+    /// The local server as of the last round.
+    own: LocalServer,
+    /// True if a member failed its probe or had no index in the last round.
+    has_doubts: bool,
+    requested_at: Option<Instant>,
+    disabled: Option<Safeguard>,
+}
+
+/// A rule that the simulator disables, to show that its checks notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Safeguard {
+    /// A member is judged by its progress, not by whether it answers.
+    Progress,
+    /// A running voter is removed only if a majority of the others is current.
+    CurrentCopies,
+    /// A change that concentrates the voters waits for the long timeout.
+    Spread,
+    /// A server that has failed to join, or lacks disk space, is no successor.
+    WorkingSuccessor,
+    /// A known termination shortens the waits.
+    Deadline,
+    /// Another agent takes over from the leader's.
+    Takeover,
+}
+
+/// The result of one round.
+#[derive(Debug)]
+pub struct Plan {
+    /// The members and agents as the rules saw them.
+    pub observation: ClusterObservation,
+    /// The members that could not be checked, each with the error.
+    pub unknown: BTreeMap<ServerId, String>,
+    /// The health, the records of intent and the local host's report.
+    pub update: Update,
+    /// True if this agent is the one that makes changes.
+    pub is_acting: bool,
+    /// The change to make now.
+    pub step: Option<PlannedChange>,
+    /// True if the leadership must move to the local server, because there is work and the leader has no agent.
+    pub moves_leadership: bool,
+    /// The response to the request. If there is a step, it holds only once that has been made.
+    pub response: Option<ChangeResult>,
+    /// The servers that wait for a change.
+    pub waiting: Vec<WaitingServer>,
+    /// What to tell the agents of servers that are not yet running voters.
+    pub statuses: Vec<(NodeId, AdmissionStatus)>,
+    /// The changes that have turned out to be complete, although the server never confirmed them.
+    pub confirmed: Vec<ChangeRecord>,
+    /// The number of voters that this agent asks the cluster to shrink to.
+    pub shrink_target: Option<usize>,
+    /// The time from the start of this round to the next.
+    pub interval: Duration,
+}
+
+/// A membership change that has passed the guard.
+#[derive(Debug, Clone)]
+pub struct PlannedChange {
+    /// The change and its precondition.
+    pub step: Step,
+    /// Other dead voters that may be removed with it. Some servers cannot forget one without forgetting all.
+    pub also_gone: BTreeSet<ServerId>,
+    /// Its records in the history.
+    pub records: Vec<ChangeRecord>,
+    /// The agents that must get those records first. Empty on a repeated attempt.
+    pub announce_to: BTreeSet<NodeId>,
+    /// How long the cause has held.
+    pub waited: Duration,
+}
+
+impl Planner {
+    /// Returns a planner that lacks one rule, for mutation tests.
+    pub fn without(safeguard: Safeguard) -> Self {
+        Self { disabled: Some(safeguard), ..Self::default() }
+    }
+
+    /// Returns the checks that this round needs, and an update that publishes the result of the poll. While all is
+    /// well, only the leader's agent makes any.
+    pub fn checks(&mut self, inputs: &Inputs<'_>) -> (Checks, Update) {
+        let server = &self.complete(inputs.server);
+        let inputs = &Inputs { server, ..*inputs };
+        let is_calm = others_verdict(inputs).is_some_and(|it| {
+            it.is_writable
+                && it.next.is_none()
+                && it.member(inputs.me).is_some()
+                && it.members.iter().all(|it| it.state_now(inputs.agents) == MemberState::Current)
+        });
+        let has_trouble = !is_calm || inputs.is_voter() && !inputs.has_leader();
+        let surveys = inputs.is_leader() || has_trouble || inputs.request.is_some();
+        let about = self.agents.values().copied().collect();
+        let checks = Checks {
+            survey: surveys.then(|| self.coordination.survey(inputs, &about)),
+            writes: surveys && inputs.is_voter() && inputs.has_leader(),
+            acknowledgements: inputs.is_leader()
+                && (self.has_doubts || about.iter().any(|it| !inputs.is_active(*it))),
+            about,
+        };
+        (self.own.applied, self.own.is_leader) = (server.index, inputs.is_leader());
+        (checks, self.update(inputs, History::default()))
+    }
+
+    /// Returns the health of the cluster, the change to make now, and the reason why each other change must wait.
+    pub fn plan(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) -> Plan {
+        let server = &self.complete(inputs.server);
+        let inputs = &Inputs { server, ..*inputs };
+        self.weigh(inputs, evidence);
+        let observation = Observer { inputs, evidence, progress: &self.progress }.observation();
+        let mut shared = inputs.shared.clone();
+        let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
+        let (before, inputs) = (inputs.shared, &Inputs { shared: &shared, ..*inputs });
+        self.decider.facts =
+            self.mutate(Observer { inputs, evidence, progress: &self.progress }.facts(&observation));
+        let mut schedule = self.decider.schedule(&observation, inputs.now);
+        schedule.retain(|_| server.abilities.changes.is_some());
+        let (next, due) = (
+            schedule.iter().find(|it| it.candidate.removes.is_some()),
+            schedule.first().filter(|it| it.due <= inputs.now),
+        );
+        let leads =
+            inputs.is_leader() || self.coordination.takeover(inputs) == Some(Takeover::ThroughFollower);
+        let is_acting = leads && server.abilities.changes.is_some();
+        let (intended, response) = self.choose(inputs, &observation, due, is_acting);
+        let mut update = self.update(inputs, shared.history.clone());
+        let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
+        let step = intended.map(|it| {
+            self.begin(
+                it,
+                waited,
+                Recorder { inputs, observation: &observation, history: &mut update.history },
+            )
+        });
+        let observer = Observer { inputs, evidence, progress: &self.progress };
+        let findings = Findings {
+            observer,
+            observation: &observation,
+            decider: &self.decider,
+            next,
+            is_stuck: self.coordination.is_stuck(inputs),
+        };
+        update.verdict = self.coordination.is_reporter.then(|| findings.verdict());
+        let is_known = |new: &Verdict| before.latest.as_ref().is_some_and(|(old, _)| old.is_same_as(new));
+        if update.history != before.history || !update.verdict.as_ref().is_none_or(is_known) {
+            self.coordination.news_at = Some(inputs.now);
+        }
+        let waits = is_acting
+            .then(|| self.decider.waits(step.as_ref().map(|it| it.step.clone()), &observation, inputs.now));
+        // A learner may need the leader's agent in order to start.
+        let has_work = !schedule.is_empty()
+            || inputs.request.is_some()
+            || observation.learners().any(|(_, it)| !it.is_up())
+            || intent::unfinished(inputs).next().is_some();
+        let is_settling = |id| self.progress.state(id) == MemberState::Current && self.progress.has_index(id);
+        let is_busy = self.coordination.has_news(inputs)
+            || is_acting && schedule.first().is_some_and(|it| it.due <= inputs.now + 2 * POLL_INTERVAL)
+            || is_acting
+                && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
+        let unknown = server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
+        Plan {
+            unknown: unknown.map(|id| (id.clone(), observer.probe_error(id))).collect(),
+            moves_leadership: has_work && self.coordination.take_move(inputs),
+            waiting: waits.as_ref().map(|it| waiting::servers(&observation, it)).unwrap_or_default(),
+            statuses: waits
+                .as_ref()
+                .map(|it| waiting::statuses(inputs, evidence, &observation, it))
+                .unwrap_or_default(),
+            shrink_target: intent::shrink_target(inputs),
+            interval: if is_busy { FAST_POLL_INTERVAL } else { POLL_INTERVAL },
+            observation,
+            update,
+            is_acting,
+            step,
+            response,
+            confirmed,
+        }
+    }
+
+    /// Notes that the server has made the plan's change, and returns the update that says so.
+    pub fn applied(&mut self, plan: &Plan, now: Instant) -> Update {
+        let records = plan.step.iter().flat_map(|step| &step.records);
+        let changes: Vec<_> =
+            records.map(|record| ChangeRecord { is_done: true, ..record.clone() }).collect();
+        if changes.iter().filter_map(ChangeRecord::repair_cause).any(|cause| cause != RepairCause::NotReady) {
+            self.decider.record_repair(now);
+        }
+        self.coordination.news_at = Some(now);
+        Update {
+            host: plan.update.host.clone(),
+            verdict: None,
+            history: History { changes, ..plan.update.history },
+        }
+    }
+
+    /// Returns the server's view with the agents that were identified in earlier rounds.
+    fn complete(&mut self, server: &ServerView) -> ServerView {
+        let mut server = server.clone();
+        for (id, member) in &mut server.members {
+            member.node = member.node.or(self.agents.get(id).copied());
+        }
+        self.agents = server.members.iter().filter_map(|(id, it)| Some((id.clone(), it.node?))).collect();
+        server.abilities.has_comparable_index &= self.disabled != Some(Safeguard::Progress);
+        if self.disabled == Some(Safeguard::Takeover) {
+            server.abilities.takeover = Takeover::Unsupported;
+        }
+        server
+    }
+
+    /// Updates the members' states and this agent's part from the evidence.
+    fn weigh(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+        let server = inputs.server;
+        self.progress.observe(inputs, evidence);
+        let mut others = server.members.keys().filter(|id| **id != server.me);
+        self.has_doubts = others.any(|id| !evidence.answering.contains(id) || !self.progress.has_index(id));
+        let reported = others_verdict(inputs).and_then(|verdict| verdict.member(inputs.me));
+        let state = reported.map_or(self.progress.state(&server.me), |me| me.state);
+        self.own.is_lagging_learner = !inputs.is_voter() && state != MemberState::Current;
+        self.own.reaches_quorum = inputs.has_leader() && evidence.writes != Writes::TimedOut;
+        self.coordination.observe(inputs, evidence, self.own);
+    }
+
+    /// Brings the history up to date with the member list, and returns the changes that this completes.
+    fn record_outcomes(
+        &mut self,
+        inputs: &Inputs<'_>,
+        observation: &ClusterObservation,
+        history: &mut History,
+    ) -> Vec<ChangeRecord> {
+        // Without a quorum, the list may be out of date.
+        if !self.own.reaches_quorum || !inputs.is_voter() {
+            return Vec::new();
+        }
+        let before = self.list.observe(&observation.list.members, inputs.now);
+        if !self.coordination.is_reporter {
+            return Vec::new();
+        }
+        let mut recorder = Recorder { inputs, observation, history };
+        let confirmed = recorder.confirm();
+        before.inspect(|before| recorder.record_external(before));
+        recorder.record_size();
+        confirmed
+    }
+
+    /// Returns the change to make now, and the response if there is a request.
+    fn choose(
+        &mut self,
+        inputs: &Inputs<'_>,
+        observation: &ClusterObservation,
+        due: Option<&Scheduled>,
+        is_acting: bool,
+    ) -> (Option<Intended>, Option<ChangeResult>) {
+        let requested_at = self.requested_at.get_or_insert(inputs.now);
+        if !is_acting || !self.own.reaches_quorum {
+            let why = if is_acting { "the leader cannot reach a majority of the voters" } else { NOT_LEADER };
+            return (None, inputs.request.map(|_| ChangeResult::of(ChangeResultKind::Waits)(why.to_owned())));
+        }
+        if let Some(request) = inputs.request {
+            *requested_at = if request.execute { inputs.now } else { *requested_at };
+            let (intended, response) = requests::answer(&mut self.decider, request, inputs, observation);
+            return (intended, Some(response));
+        }
+        let may_resume = inputs.now >= *requested_at + RESUME_DELAY && inputs.desired.has_gossip_key;
+        let resumed = may_resume.then(|| requests::resume(&mut self.decider, inputs, observation)).flatten();
+        (resumed.or_else(|| due.map(automatic)), None)
+    }
+
+    /// Records the intent to make a change.
+    fn begin(&self, intended: Intended, waited: Duration, mut recorder: Recorder<'_>) -> PlannedChange {
+        let Recorder { inputs, observation, .. } = recorder;
+        let records = recorder.begin(&intended);
+        let is_new = *recorder.history != inputs.shared.history;
+        let others =
+            self.agents.values().copied().filter(|it| is_new && *it != inputs.me && inputs.is_active(*it));
+        let optimistic = self.decider.facts.safeguards.assume_up(observation);
+        PlannedChange {
+            also_gone: self.decider.gone_beside(&intended.change, &optimistic, inputs.now),
+            step: Step { change: intended.change, on_version: observation.list.version },
+            announce_to: others.collect(),
+            records,
+            waited,
+        }
+    }
+
+    fn update(&self, inputs: &Inputs<'_>, history: History) -> Update {
+        let host = HostReport { server: Some(self.own), ..inputs.host.clone() };
+        Update { host, verdict: None, history: History { cluster_id: Some(inputs.cluster.id), ..history } }
+    }
+
+    fn mutate(&self, facts: Facts) -> Facts {
+        let none = Facts::default();
+        match self.disabled {
+            None | Some(Safeguard::Progress | Safeguard::Takeover) => facts,
+            Some(Safeguard::CurrentCopies) => Facts { lagging: none.lagging, ..facts },
+            Some(Safeguard::Spread) => Facts { failure_domains: none.failure_domains, ..facts },
+            Some(Safeguard::WorkingSuccessor) => {
+                Facts { failed_joins: none.failed_joins, unfit: none.unfit, ..facts }
+            }
+            Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
+        }
+    }
+}
+
+fn automatic(Scheduled { candidate, .. }: &Scheduled) -> Intended {
+    let routine = match candidate.change {
+        Change::AdmitLearner(_)
+        | Change::AdmitVoter(_)
+        | Change::Promote(_)
+        | Change::RemoveAndPromote { .. } => ChangeRecord::JOINED,
+        Change::Remove(_, Removal::Leaves) => ChangeRecord::LEAVING,
+        Change::Remove(..) | Change::UpdateAddress { .. } => ChangeRecord::ADDRESS_CHANGED,
+    };
+    Intended {
+        change: candidate.change.clone(),
+        cause: candidate.cause().map_or(routine, RepairCause::code),
+        requester: None,
+        replacement: candidate.replacement.clone(),
+        replaces: candidate.removes.as_ref().map(|(member, _)| member.id.clone()),
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chronik_core::planner::NOT_LEADER;
 use tokio::time::timeout;
 
 use super::{Handle, Stopped};
@@ -15,8 +16,8 @@ use crate::{
 /// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and
 /// 5 s to apply a change.
 pub(crate) const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
-/// The response of an agent whose server is not the leader.
-pub(crate) const NOT_LEADER: &str = "the server is no longer the leader";
+/// The responses of an agent that does not make the changes, in this release and in b04e171.
+const NOT_IN_CHARGE: [&str; 2] = [NOT_LEADER, "the server that led does not lead any more"];
 
 /// The reason why the leader's agent gave no response.
 #[derive(Debug)]
@@ -47,15 +48,22 @@ pub(crate) async fn forward(
     };
     // A server that is waiting to join cannot name the leader, but the leader's agent sends its admission status.
     let by_server = snapshot.server.as_ref().and_then(|server| server.leader.as_ref()?.id);
-    if let Some(leader) = by_server.or(snapshot.founding.admits) {
+    let leader = by_server.or(snapshot.founding.admits);
+    let is_working =
+        |id: &NodeId| snapshot.membership.members.get(id).is_some_and(|it| it.status.is_active());
+    if let Some(leader) = leader.filter(is_working) {
         return send(leader, ticket).await;
     }
-    // A stopped server cannot name the leader either, and some removals begin by stopping it.
-    if handle.server_health.borrow().state == LocalServerState::Down {
-        for voter in running_voters(&snapshot) {
+    // If the leader has no agent, another voter's takes over. A stopped server cannot name the leader at all, and some
+    // removals begin by stopping it.
+    let has_leader =
+        leader.is_some() || snapshot.server.as_ref().is_some_and(|server| server.leader.is_some());
+    if has_leader || handle.server_health.borrow().state == LocalServerState::Down {
+        for voter in running_voters(&snapshot).into_iter().filter(|id| has_leader || *id != snapshot.about.id)
+        {
             // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
             let plan = send(voter, None).await?;
-            if plan.text != NOT_LEADER {
+            if !NOT_IN_CHARGE.contains(&plan.text.as_str()) {
                 return if ticket.is_some() { send(voter, ticket).await } else { Ok(plan) };
             }
         }
@@ -63,9 +71,9 @@ pub(crate) async fn forward(
     Err(ForwardError::NoLeader)
 }
 
-/// Returns the live agents of the other voters whose servers are up.
+/// Returns the live agents of the voters whose servers are up.
 fn running_voters(snapshot: &Snapshot) -> Vec<NodeId> {
     let is_voter = |id| snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(id));
     let running = snapshot.membership.active().filter(|agent| agent.founding.server_up == Some(true));
-    running.map(|agent| agent.id).filter(|id| *id != snapshot.about.id && is_voter(*id)).collect()
+    running.map(|agent| agent.id).filter(|id| is_voter(*id)).collect()
 }

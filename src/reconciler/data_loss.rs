@@ -16,9 +16,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Finds the voters that have lost their data, and publishes that set in the agent's state. The candidates are voters
 /// whose data directory is empty according to gossip; each one's agent is asked to confirm the loss.
-///
-/// This must not run concurrently with the reconciler's own queries to other agents, because starting a query cancels
-/// the one in progress.
 pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
     let mut candidates = LostVoters::candidates(&handle.snapshot());
     if !candidates.is_empty() {

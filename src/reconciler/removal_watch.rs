@@ -1,15 +1,19 @@
-//! Detects that the local server was removed from its cluster while it was running.
+//! Records whether a removal of the local server was meant to keep it out of the cluster.
 //!
-//! A failed server is replaced only after it has been out of service for some time. A removal that comes sooner was
-//! therefore requested, unless this agent expected it as a layout change. This needs no message from the leader's agent, which may be an earlier version.
+//! The history of membership changes says so. It has no record of intent if an agent of an earlier release or the
+//! server's own tool made the change. Only then does timing decide: a failed server is replaced after some time out of
+//! service, so a removal that comes sooner was requested, unless it was expected as a layout change.
 
 use std::{
     convert::Infallible,
     time::{Duration, Instant},
 };
 
-use super::{POLL_INTERVAL, decide::member_name, now};
+use chronik_core::planner::POLL_INTERVAL;
+
+use super::now;
 use crate::{
+    admission::RepairCause,
     bootstrap::Reason,
     handle::{Handle, live_config::LiveConfig},
     snapshot::Snapshot,
@@ -55,21 +59,24 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         service.tick(now, window);
         if is_in_service {
             service.record(now, window);
-        } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. }))
-            && std::mem::take(&mut service).was_running(now, window)
-            && planned_at.is_none_or(|at| now - at > 2 * NOTICE_WINDOW)
-        {
-            removal_record::write(config);
+        } else if decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. })) {
+            let seems_requested = std::mem::take(&mut service).was_running(now, window)
+                && planned_at.is_none_or(|at| now - at > 2 * NOTICE_WINDOW);
+            let recorded = handle.shared.borrow().history.keeps_out(snapshot.about.id);
+            if recorded.map_or(seems_requested, |keeps_out| keeps_out && !removal_record::exists(config)) {
+                removal_record::write(config);
+            }
         }
     }
 }
 
 fn is_layout_removal_planned(handle: &Handle, snapshot: &Snapshot) -> bool {
-    let health = handle.server_health.borrow();
-    let planned = health.next_repair.as_ref().filter(|repair| repair.cause.is_layout_change());
-    let mut members = snapshot.server.iter().flat_map(|server| &server.members);
-    let me = members.find(|member| member.id == Some(snapshot.about.id));
-    planned.zip(me).is_some_and(|(repair, me)| member_name(&repair.voter.id) == me.member)
+    let shared = handle.shared.borrow();
+    let next = shared.latest.as_ref().and_then(|(verdict, _)| verdict.next.as_ref());
+    next.zip(snapshot.myself()).is_some_and(|(next, me)| {
+        next.member == me.name.as_str()
+            && RepairCause::ALL.iter().any(|it| it.is_layout_change() && it.code() == next.cause)
+    })
 }
 
 /// The times at which the local server appeared to be in service.

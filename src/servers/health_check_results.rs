@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::admission::Repair;
-
 /// The result of the latest poll of the local server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -32,8 +30,6 @@ pub(crate) struct ServerHealth {
     /// Members that could not be checked, each with the error.
     pub(crate) unknown: BTreeMap<String, String>,
     pub(crate) replication_pending: Option<String>,
-    /// The automatic repair that is due first.
-    pub(crate) next_repair: Option<Repair>,
     /// The value of `--voters`, while this agent asks for the cluster to shrink to it.
     pub(crate) shrink_target: Option<usize>,
 }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
+use chronik_core::planner::SharedState;
 use tokio::sync::watch;
 
 use super::EventLoop;
@@ -39,6 +40,10 @@ impl EventLoop {
     /// Returns the channel that publishes which voters are confirmed to have lost their server's data.
     pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
         self.publisher.data_loss.clone()
+    }
+
+    pub(crate) fn shared(&self) -> watch::Sender<SharedState> {
+        self.publisher.shared.clone()
     }
 
     /// Returns the channel that holds the maintenance window.

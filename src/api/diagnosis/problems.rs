@@ -77,12 +77,6 @@ pub(super) fn find(
             problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
     }
-    problems.extend(observations.server_health.next_repair.as_ref().and_then(layout_problem));
-    if let Some(repair) = &observations.server_health.next_repair
-        && let Some(problem) = problems.iter_mut().find(|it| it.node.as_ref() == Some(&repair.voter.name))
-    {
-        problem.next_action = Some(next_action(snapshot, repair));
-    }
     merge_datacenter_outages(snapshot, &mut problems);
     problems.extend(local_problems(observations, phase));
     problems.extend(snapshot.discovery.providers.iter().filter_map(provider_problem));

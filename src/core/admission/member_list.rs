@@ -68,7 +68,7 @@ pub enum ObservedHealth {
 
 impl ClusterMemberEntry {
     /// Returns true if the leader can reach this member.
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.seen != ObservedHealth::Down
     }
 }

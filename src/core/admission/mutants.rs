@@ -51,10 +51,34 @@ pub(super) enum Rule {
     Version,
 }
 
+/// A safety rule of automatic repair that the model check disables, to show that it is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RepairRule {
+    /// A voter that may still have its data is removed only if another server can replace it.
+    Replacement,
+    /// Without a running spare, such a voter is removed only from a cluster that is otherwise complete.
+    FullStrength,
+}
+
+/// A safety rule of layout changes that the model check disables, to show that it is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LayoutRule {
+    /// Every voter is up.
+    AllUp,
+    /// The cluster shrinks only if every voter's agent asks for it. During a rollout, the leader's value may be old.
+    Unanimous,
+    /// A voter moves only to a zone with at least two voters fewer.
+    ZoneGap,
+    /// The learner is promoted before the voter that it replaces is removed.
+    PromoteFirst,
+}
+
 /// The set of enabled rules. Only tests disable one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rules {
     disabled: Option<Rule>,
+    pub(super) disabled_repair: Option<RepairRule>,
+    pub(super) disabled_layout: Option<LayoutRule>,
 }
 
 #[cfg(test)]
@@ -87,7 +111,7 @@ impl Rule {
 
 impl Rules {
     /// The production rule set, with every rule enabled.
-    pub(super) const ALL: Self = Self { disabled: None };
+    pub(super) const ALL: Self = Self { disabled: None, disabled_repair: None, disabled_layout: None };
 
     /// Returns true if `rule` is enabled.
     pub(super) fn has(self, rule: Rule) -> bool {
@@ -97,6 +121,6 @@ impl Rules {
     /// Returns the rule set with `rule` disabled.
     #[cfg(test)]
     pub(super) const fn without(rule: Rule) -> Self {
-        Self { disabled: Some(rule) }
+        Self { disabled: Some(rule), ..Self::ALL }
     }
 }

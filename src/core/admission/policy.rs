@@ -1,12 +1,10 @@
-//! Applies the membership change rules to one observation, and lists every allowed change in order of preference.
+//! Answers the questions that all rules ask about one observation, and proposes the changes that grow the cluster.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{
     absence_timers::AbsenceTimers,
+    facts::Facts,
     majority::VoterTally,
     member_list::{ClusterMemberEntry, ObservedHealth},
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
@@ -31,47 +29,41 @@ pub(super) struct PolicyEvaluator<'a> {
     pub(super) now: Instant,
     pub(super) rules: Rules,
     pub(super) tally: VoterTally,
-    /// The agents' zones, which decide the order in which servers are added and promoted.
-    pub(super) zones: &'a BTreeMap<NodeId, String>,
+    pub(super) facts: &'a Facts,
 }
 
 impl<'a> PolicyEvaluator<'a> {
+    #[cfg(test)]
     pub(super) fn new(
         observation: &'a ClusterObservation,
         timers: &'a AbsenceTimers,
         now: Instant,
         rules: Rules,
     ) -> Self {
-        static NO_ZONES: BTreeMap<NodeId, String> = BTreeMap::new();
-        Self { observation, timers, now, rules, tally: observation.tally(), zones: &NO_ZONES }
+        static NO_FACTS: std::sync::LazyLock<Facts> = std::sync::LazyLock::new(Facts::default);
+        Self { rules, ..Self::with_facts(observation, timers, &NO_FACTS, now) }
+    }
+
+    pub(super) fn with_facts(
+        observation: &'a ClusterObservation,
+        timers: &'a AbsenceTimers,
+        facts: &'a Facts,
+        now: Instant,
+    ) -> Self {
+        Self { observation, timers, now, rules: Rules::ALL, tally: observation.tally(), facts }
     }
 
     /// Returns the number of running voters in an agent's zone. Agents without a zone count as one zone.
     pub(super) fn voters_in_zone_of(&self, node: Option<NodeId>) -> usize {
-        let zone = |node: Option<NodeId>| self.zones.get(&node?);
+        let zone = |node: Option<NodeId>| self.facts.layout.zones.get(&node?);
         self.observation.voters().filter(|(_, voter)| voter.is_up() && zone(voter.node) == zone(node)).count()
     }
 
     /// Returns a sort key that puts the servers in the zones with the fewest voters first, and those without a zone
     /// last.
     fn zone_order(&self, node: Option<NodeId>) -> (usize, Option<NodeId>) {
-        let has_zone = node.is_some_and(|node| self.zones.contains_key(&node));
+        let has_zone = node.is_some_and(|node| self.facts.layout.zones.contains_key(&node));
         (if has_zone { self.voters_in_zone_of(node) } else { usize::MAX }, node)
-    }
-
-    /// Returns every automatic change that the rules allow, in order of preference. Only the first is applied. The
-    /// order does not affect safety: the model check explores all orders.
-    pub(super) fn allowed_steps(&self) -> Vec<Step> {
-        if self.tally.voters == 0 || !self.has_quorum(self.tally) {
-            return Vec::new();
-        }
-        let mut changes = self.address_updates();
-        changes.extend(self.startup_timeout_removals());
-        changes.extend(self.dead_voter_replacements());
-        changes.extend(self.leaver_removals());
-        changes.extend(self.promotions());
-        changes.extend(self.admissions());
-        changes.into_iter().map(|change| self.conditional_step(change)).collect()
     }
 
     /// Attaches a precondition to a membership change: the server must apply it only if the cluster's configuration
@@ -84,6 +76,32 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns true if a majority of the voters counted in `tally` is up.
     pub(super) fn has_quorum(&self, tally: VoterTally) -> bool {
         tally.has_quorum() || !self.rules.has(Rule::Majority)
+    }
+
+    /// Checks that the cluster has the quorum that any membership change needs.
+    ///
+    /// # Errors
+    /// Fails if fewer than a majority of the voters are up.
+    pub(super) fn check_quorum(&self) -> Result<(), MembershipWaitReason> {
+        let (up, voters) = (self.tally.up, self.tally.voters);
+        if self.has_quorum(self.tally) {
+            Ok(())
+        } else {
+            Err(MembershipWaitReason::QuorumLost { up, voters })
+        }
+    }
+
+    /// Explains why a member that is down blocks a membership change: it has not started yet, is confirmed dead, or is
+    /// unreachable.
+    pub(super) fn absence_reason(&self, id: &ServerId, voter: &ClusterMemberEntry) -> MembershipWaitReason {
+        if self.timers.not_up_since(id).is_some() {
+            return self.not_started_reason(id, voter);
+        }
+        if self.observation.is_dead(voter) {
+            self.voter_down_reason(id, voter)
+        } else {
+            MembershipWaitReason::VoterDown { voter: named_member(id, voter) }
+        }
     }
 
     /// Returns a voter that is down, ignoring `except`. If there are several, one that is confirmed dead is preferred
@@ -122,61 +140,38 @@ impl<'a> PolicyEvaluator<'a> {
         self.tally.voters < self.observation.max_voters() || !self.rules.has(Rule::VoterLimit)
     }
 
-    /// Checks that enough remaining voters have persisted the highest ordinal (integer member id), so that it cannot be
-    /// assigned again after `member` is removed.
-    pub(super) fn check_ordinal_persisted(&self, member: &ServerId) -> Result<(), MembershipWaitReason> {
-        self.observation
-            .numbers
-            .as_ref()
-            .map_or(Ok(()), |numbers| numbers.may_remove(&self.observation.list, member))
+    /// Returns true if there are more voters than `--voters`.
+    pub(super) fn is_above_target(&self) -> bool {
+        self.observation.settings.voters.is_some_and(|target| self.tally.voters > target.get())
     }
 
-    /// Returns a change that updates the peer address of each member whose agent now advertises a different one. A
-    /// voter is updated only if the other voters form a quorum, so a wrong address cannot make the cluster unavailable.
-    fn address_updates(&self) -> Vec<Change> {
+    /// Returns true if voters may be removed automatically.
+    pub(super) fn is_repair_enabled(&self) -> bool {
+        self.observation.settings.has_group_key && self.observation.settings.replace_failed.is_some()
+    }
+
+    /// Returns the earliest time at which a running voter will be terminated, provided that another will remain.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let running = self.observation.voters().filter(|(_, voter)| voter.is_up());
+        let deadlines: Vec<_> =
+            running.filter_map(|(_, it)| self.facts.deadlines.get(&it.node?).copied()).collect();
+        deadlines.iter().copied().min().filter(|_| deadlines.len() < self.tally.up)
+    }
+
+    /// Returns a change for each member whose agent now advertises a different peer address.
+    pub(super) fn address_updates(&self) -> Vec<Change> {
         let wanted = |(id, member): (&ServerId, &ClusterMemberEntry)| {
             let agent =
                 self.observation.agent_of(member).filter(|agent| agent.is_alive() && agent.is_proven)?;
             let (listed, address) = (member.address.as_ref()?, agent.address.as_ref()?);
-            let without = VoterTally { up: self.tally.up - usize::from(member.is_up()), ..self.tally };
-            let keeps_quorum = !member.is_voter || self.has_quorum(without);
-            let is_wanted = listed != address && keeps_quorum && self.observation.settings.has_group_key;
-            is_wanted
-                .then(|| Change::UpdateAddress { member: named_member(id, member), address: address.clone() })
+            let change = if !member.is_voter && self.facts.is_learner_address_fixed {
+                Change::Remove(named_member(id, member), Removal::Asked)
+            } else {
+                Change::UpdateAddress { member: named_member(id, member), address: address.clone() }
+            };
+            (listed != address && self.observation.settings.has_group_key).then_some(change)
         };
         self.observation.list.members.iter().filter_map(wanted).collect()
-    }
-
-    /// Returns changes that remove the members that have been down for `STARTUP_TIMEOUT`: newly added voters that never
-    /// started, and unreachable learners.
-    fn startup_timeout_removals(&self) -> Vec<Change> {
-        let is_late = |id: &ServerId, member: &ClusterMemberEntry| {
-            let since = self.timers.not_up_since(id).filter(|_| !member.is_up());
-            let waited = since.map(|since| self.now.saturating_duration_since(since));
-            let timeout = if self.rules.has(Rule::StartupGrace) { STARTUP_TIMEOUT } else { Duration::ZERO };
-            waited.is_some_and(|waited| waited >= timeout) && self.rules.has(Rule::RemoveNeverStarted)
-        };
-        let late = self.observation.list.members.iter().filter(|(id, member)| is_late(id, member));
-        late.filter(|(id, member)| self.may_remove(id, member))
-            .map(|(id, member)| Change::Remove(named_member(id, member), Removal::NotUp))
-            .collect()
-    }
-
-    /// Returns true if this member can be removed safely. The remaining voters must have a quorum. If members have
-    /// ordinals (integer ids), a majority of those voters must also have stored the highest one, so that it is never
-    /// reused.
-    pub(super) fn may_remove(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
-        let rest = if member.is_voter { self.tally.without_voter(member.is_up()) } else { self.tally };
-        self.has_quorum(rest) && self.check_ordinal_persisted(id).is_ok()
-    }
-
-    /// Returns the replacements or removals for voters whose `--replace-failed` timeout has expired, longest dead
-    /// first.
-    fn dead_voter_replacements(&self) -> Vec<Change> {
-        let mut due: Vec<_> =
-            self.observation.voters().filter(|(id, voter)| self.is_due_for_replacement(id, voter)).collect();
-        due.sort_by_key(|(id, _)| self.timers.dead_since(id));
-        due.into_iter().filter_map(|(id, voter)| self.replacement(id, voter)).collect()
     }
 
     /// Returns true if the voter has been dead for at least `--replace-failed`.
@@ -190,34 +185,6 @@ impl<'a> PolicyEvaluator<'a> {
         since.is_some_and(|since| self.now.saturating_duration_since(since) >= timeout)
     }
 
-    /// Returns the change that replaces or removes a dead voter, or `None` if the voter must stay for now.
-    fn replacement(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Change> {
-        if !self.may_remove(id, voter) {
-            return None;
-        }
-        let remove = || Change::Remove(named_member(id, voter), Removal::Gone);
-        let learner_first =
-            self.observation.list.kind.has_learners() && self.rules.has(Rule::LearnerBeforeRemoval);
-        if learner_first && !self.tally.is_even() {
-            let takes_over = self.promotable_learners().next().is_some()
-                || self.is_joiner_blocked_by_dead_voter()
-                || self.has_joiner_at_same_address(voter);
-            return self.swap(id, voter).or_else(|| takes_over.then(remove));
-        }
-        let is_worth_it = self.tally.is_even() && self.rules.has(Rule::ShrinkEvenCount)
-            || self.has_joiner()
-            || self.has_joiner_at_same_address(voter)
-            || !self.rules.has(Rule::JoinerBeforeRemoval);
-        (is_worth_it && self.first_not_started().is_none()).then(remove)
-    }
-
-    /// Returns true if a joining server is waiting but cannot be added as a learner until the dead voters are removed.
-    fn is_joiner_blocked_by_dead_voter(&self) -> bool {
-        let has_room =
-            self.observation.list.kind.admits_beside_the_dead || self.observation.learners().next().is_some();
-        !has_room && self.joiners().next().is_some()
-    }
-
     /// Returns an atomic change that removes the voter and promotes a learner, if the server supports that and a
     /// learner is ready.
     pub(super) fn swap(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Change> {
@@ -227,65 +194,6 @@ impl<'a> PolicyEvaluator<'a> {
             voter: named_member(id, voter),
             learner: named_member(learner, member),
         })
-    }
-
-    /// Returns true if a caught-up learner or a joining server could replace a removed voter.
-    pub(super) fn has_joiner(&self) -> bool {
-        self.promotable_learners().next().is_some() || self.joiners().next().is_some()
-    }
-
-    /// Returns true if a new server is waiting at this dead voter's address. It can be added only after the voter is
-    /// removed.
-    fn has_joiner_at_same_address(&self, voter: &ClusterMemberEntry) -> bool {
-        let is_replacement = |(node, agent): (&NodeId, &Agent)| {
-            let waits =
-                || matches!(self.check_can_join(agent), Err(MembershipWaitReason::VoterToReplace { .. }));
-            agent.address == voter.address && self.is_candidate(*node, agent) && waits()
-        };
-        self.observation.agents.iter().any(is_replacement)
-    }
-
-    /// Returns removals for the members whose agents are leaving permanently.
-    fn leaver_removals(&self) -> Vec<Change> {
-        let leaves = |member: &ClusterMemberEntry| {
-            self.observation.agent_of(member).is_some_and(|agent| agent.is_leaving && agent.is_alive())
-        };
-        let members = self.observation.list.members.iter().filter(|(_, member)| leaves(member));
-        members
-            .filter(|(id, member)| self.check_can_leave(id, member).is_ok())
-            .map(|(id, member)| Change::Remove(named_member(id, member), Removal::Leaves))
-            .collect()
-    }
-
-    /// Checks whether a member may be removed even though it has not failed.
-    ///
-    /// # Errors
-    /// Returns the reason why the removal must wait.
-    pub(super) fn check_can_leave(
-        &self,
-        id: &ServerId,
-        member: &ClusterMemberEntry,
-    ) -> Result<(), MembershipWaitReason> {
-        if !member.is_voter {
-            return self.check_ordinal_persisted(id);
-        }
-        if self.tally.voters <= 1 && self.rules.has(Rule::Majority) {
-            return Err(MembershipWaitReason::LastVoter);
-        }
-        if let Some((id, late)) = self.first_not_started().filter(|(late, _)| *late != id) {
-            return Err(self.not_started_reason(id, late));
-        }
-        if let Some((down, voter)) = self.first_down(Some(id))
-            && !self.tally.is_even()
-            && self.rules.has(Rule::NoLeaveWhileVoterDown)
-        {
-            return Err(MembershipWaitReason::VoterDown { voter: named_member(down, voter) });
-        }
-        let rest = self.tally.without_voter(member.is_up());
-        if !self.has_quorum(rest) {
-            return Err(MembershipWaitReason::QuorumLost { up: rest.up, voters: rest.voters });
-        }
-        self.check_ordinal_persisted(id)
     }
 
     /// Builds the explanation that a newly added member is not running yet, with the time left before it is removed
@@ -302,8 +210,8 @@ impl<'a> PolicyEvaluator<'a> {
     }
 
     /// Returns promotions for the learners that have caught up.
-    fn promotions(&self) -> Vec<Change> {
-        if !self.is_below_voter_limit() || !self.may_grow() {
+    pub(super) fn promotions(&self) -> Vec<Change> {
+        if !self.is_below_voter_limit() {
             return Vec::new();
         }
         self.promotable_learners().map(|(id, learner)| Change::Promote(named_member(id, learner))).collect()
@@ -329,14 +237,14 @@ impl<'a> PolicyEvaluator<'a> {
     }
 
     /// Returns the changes that add waiting servers, as learners or as voters.
-    fn admissions(&self) -> Vec<Change> {
+    pub(super) fn admissions(&self) -> Vec<Change> {
         let has_learners = self.observation.list.kind.has_learners();
         let mut changes = Vec::new();
         for (node, agent) in self.joiners() {
             if (!has_learners || !self.rules.has(Rule::LearnerFirst)) && self.check_can_add_voter().is_ok() {
                 changes.extend(self.joining_server(node, agent).ok().map(Change::AdmitVoter));
             }
-            if has_learners && self.check_can_add_learner().is_ok() {
+            if has_learners {
                 changes.extend(self.joining_server(node, agent).ok().map(Change::AdmitLearner));
             }
         }
@@ -434,15 +342,21 @@ impl<'a> PolicyEvaluator<'a> {
         MembershipWaitReason::EnoughVoters { voters: self.tally.voters, most: self.observation.max_voters() }
     }
 
-    /// Returns the agents whose servers may be added without an operator's request, ordered by zone, then by node
-    /// id.
+    /// Returns the agents whose servers may be added without an operator's request, in order: those that have failed
+    /// least, then by zone, then by node id.
     pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
         let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
         let mut joiners: Vec<_> = agents
             .filter(|(node, agent)| self.is_candidate(*node, agent) && self.check_can_join(agent).is_ok())
+            .filter(|(node, _)| !self.facts.unfit.contains_key(node))
             .collect();
-        joiners.sort_by_key(|(node, _)| self.zone_order(Some(*node)));
+        joiners.sort_by_key(|(node, _)| (self.facts.failed_joins.get(node), self.zone_order(Some(*node))));
         joiners.into_iter()
+    }
+
+    /// Returns the server that is added next, unless it has recently failed to start.
+    pub(super) fn reliable_joiner(&self) -> Option<(NodeId, &'a Agent)> {
+        self.joiners().next().filter(|(node, _)| !self.facts.failed_joins.contains_key(node))
     }
 
     /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.

@@ -108,12 +108,12 @@ pub struct Settings {
 
 impl ClusterObservation {
     /// Returns the voting members.
-    pub(super) fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
         self.list.members.iter().filter(|(_, member)| member.is_voter)
     }
 
     /// Returns the non-voting members.
-    pub(super) fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+    pub(crate) fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
         self.list.members.iter().filter(|(_, member)| !member.is_voter)
     }
 
@@ -127,31 +127,31 @@ impl ClusterObservation {
 
     /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited if the server supports learners,
     /// and the number of initial voters if it does not.
-    pub(super) fn max_voters(&self) -> usize {
+    pub(crate) fn max_voters(&self) -> usize {
         let default_max = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
         self.settings.voters.map_or(default_max, VoterCount::get)
     }
 
     /// Returns a member's agent, if it is known.
-    pub(super) fn agent_of(&self, member: &ClusterMemberEntry) -> Option<&Agent> {
+    pub(crate) fn agent_of(&self, member: &ClusterMemberEntry) -> Option<&Agent> {
         self.agents.get(&member.node?)
     }
 
     /// Returns the member list entry of an agent's server, if there is one.
-    pub(super) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
+    pub(crate) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
         self.list.members.iter().find(|(_, member)| member.node == Some(node))
     }
 
     /// Returns true if the member is confirmed dead: the leader cannot reach it, and all live voters' agents see its
     /// agent as absent. A member that never had an agent is never considered dead, because only an operator can tell.
-    pub(super) fn is_dead(&self, member: &ClusterMemberEntry) -> bool {
+    pub(crate) fn is_dead(&self, member: &ClusterMemberEntry) -> bool {
         let is_away = |agent: &Agent| matches!(agent.life, AgentLiveness::AwayForAll(_));
         !member.is_up() && self.agent_of(member).is_some_and(is_away)
     }
 
     /// Returns true if the member was added but has never run. Uses the member list if it records this, and otherwise
     /// the status reported by the member's agent.
-    pub(super) fn has_never_run(&self, member: &ClusterMemberEntry) -> bool {
+    pub(crate) fn has_never_run(&self, member: &ClusterMemberEntry) -> bool {
         let is_waiting =
             || self.agent_of(member).is_some_and(|agent| agent.server == AgentServerState::Waiting);
         !member.is_up() && member.has_run.map_or_else(is_waiting, |has_run| !has_run)
@@ -160,7 +160,7 @@ impl ClusterObservation {
 
 impl Agent {
     /// Returns true if the local agent sees this agent as alive or suspect.
-    pub(super) fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.life == AgentLiveness::Alive
     }
 }

@@ -4,10 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::{
+    candidate::Candidate,
+    guard,
+    layout::LayoutRules,
     member_list::{ClusterMemberEntry, ObservedHealth},
-    membership_change::{Change, Step},
+    membership_change::{Change, Removal, Step},
     policy::{PolicyEvaluator, named_member},
     policy_input::Agent,
+    repair::RepairRules,
     wait_reason::MembershipWaitReason,
 };
 use crate::{bootstrap::ServerId, node::NodeId};
@@ -23,10 +27,26 @@ pub struct PolicyOutcome {
 }
 
 impl PolicyEvaluator<'_> {
-    /// Picks the most preferred membership change that the rules allow. The result also says why each other pending
-    /// join, promotion or removal must wait.
-    pub(super) fn outcome(&self) -> PolicyOutcome {
-        self.outcome_for(self.allowed_steps().into_iter().next())
+    /// Returns every automatic change that passes the guard, due or not, in order of preference. The order does not
+    /// affect safety: the model check explores all orders.
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
+        let mut candidates: Vec<_> = self.address_updates().into_iter().map(Candidate::from).collect();
+        candidates.extend(RepairRules { policy: *self }.candidates());
+        candidates.extend(self.promotions().into_iter().chain(self.admissions()).map(Candidate::from));
+        candidates.extend(LayoutRules { policy: *self }.candidate());
+        candidates.retain(|it| {
+            self.tally.voters > 0
+                && guard::check(self, &it.change).is_ok()
+                && guard::hold(self, &it.change).is_none()
+        });
+        candidates
+    }
+
+    /// Returns the changes that need no further wait.
+    #[cfg(test)]
+    pub(super) fn allowed_steps(&self) -> Vec<Step> {
+        let due = self.candidates().into_iter().filter(|it| it.wait == super::candidate::Timeout::None);
+        due.map(|it| self.conditional_step(it.change)).collect()
     }
 
     /// Builds the result in which `step` is the membership change to apply now. For every other agent whose server is
@@ -59,8 +79,7 @@ impl PolicyEvaluator<'_> {
         }
         match self.observation.member_of(node) {
             Some((id, member)) if agent.is_leaving => Some(
-                self.check_quorum()
-                    .and_then(|()| self.check_can_leave(id, member))
+                guard::check(self, &Change::Remove(named_member(id, member), Removal::Leaves))
                     .err()
                     .unwrap_or(MembershipWaitReason::InLine),
             ),
@@ -68,19 +87,6 @@ impl PolicyEvaluator<'_> {
             Some(_) => None,
             None if !self.is_candidate(node, agent) => None,
             None => Some(self.joiner_wait_reason(node, agent)),
-        }
-    }
-
-    /// Checks that the cluster has the quorum that any membership change needs.
-    ///
-    /// # Errors
-    /// Fails if fewer than a majority of the voters are up.
-    pub(super) fn check_quorum(&self) -> Result<(), MembershipWaitReason> {
-        let (up, voters) = (self.tally.up, self.tally.voters);
-        if self.has_quorum(self.tally) {
-            Ok(())
-        } else {
-            Err(MembershipWaitReason::QuorumLost { up, voters })
         }
     }
 
@@ -124,19 +130,6 @@ impl PolicyEvaluator<'_> {
             _ if !self.is_below_voter_limit() => Err(self.voter_limit_reason()),
             Some((id, voter)) if !self.may_grow() => Err(self.voter_down_reason(id, voter)),
             _ => Ok(()),
-        }
-    }
-
-    /// Explains why a member that is down blocks a membership change: it has not started yet, is confirmed dead, or is
-    /// unreachable.
-    pub(super) fn absence_reason(&self, id: &ServerId, voter: &ClusterMemberEntry) -> MembershipWaitReason {
-        if self.timers.not_up_since(id).is_some() {
-            return self.not_started_reason(id, voter);
-        }
-        if self.observation.is_dead(voter) {
-            self.voter_down_reason(id, voter)
-        } else {
-            MembershipWaitReason::VoterDown { voter: named_member(id, voter) }
         }
     }
 }

@@ -6,6 +6,7 @@
 //! until the new server starts, and the plan warns about it.
 
 use super::{
+    guard,
     majority::VoterTally,
     member_list::ClusterMemberEntry,
     membership_change::{Change, Removal},
@@ -25,11 +26,11 @@ use crate::{
 type PlannerResult = Result<RequestEvaluation, OperatorRequestRefused>;
 
 /// Evaluator that turns an operator's membership change request into a plan.
-pub(super) struct Planner<'a> {
+pub(super) struct RequestPlanner<'a> {
     policy: PolicyEvaluator<'a>,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> RequestPlanner<'a> {
     pub(super) fn new(policy: PolicyEvaluator<'a>) -> Self {
         Self { policy }
     }
@@ -66,9 +67,8 @@ impl<'a> Planner<'a> {
         if !self.policy.is_promotable(learner) {
             return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(id, learner)));
         }
-        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
         let notes = self.growth_notes(true);
-        Ok(self.build_plan(Change::Promote(named_member(id, learner)), Vec::new(), notes))
+        self.build_plan(Change::Promote(named_member(id, learner)), Vec::new(), notes)
     }
 
     /// Plans the addition of a server that is not yet a member.
@@ -85,67 +85,29 @@ impl<'a> Planner<'a> {
         let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
         let name = agent.name.clone();
         if self.policy.observation.list.kind.has_learners() {
-            self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
             let mut notes = self.growth_notes(true);
             notes.retain(|note| !matches!(note, Note::Spare { .. }));
-            notes.extend(self.check_can_grow().err().map(Note::VoteAfter));
+            notes.extend(guard::check_growth(&self.policy).err().map(Note::VoteAfter));
             let then = vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
-            return Ok(self.build_plan(Change::AdmitLearner(joiner), then, notes));
+            return self.build_plan(Change::AdmitLearner(joiner), then, notes);
         }
-        if let Some((id, late)) = self.policy.first_not_started() {
-            return Err(OperatorRequestRefused::For(self.policy.not_started_reason(id, late)));
-        }
-        self.check_can_grow().map_err(OperatorRequestRefused::For)?;
         let mut notes = self.growth_notes(false);
-        if !self.policy.tally.with_voter(false).has_quorum() {
-            if self.policy.tally.voters > 1 {
-                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
-                    up: self.policy.tally.up,
-                    voters: self.policy.tally.voters,
-                }));
-            }
+        if self.policy.tally.voters == 1 {
             notes.push(Note::NoQuorumUntilUp(name.clone()));
         }
-        Ok(self.build_plan(Change::AdmitVoter(joiner), vec![PlannedStep::Starts(name)], notes))
-    }
-
-    /// Checks that no unreachable voter blocks adding another voter.
-    fn check_can_grow(&self) -> Result<(), MembershipWaitReason> {
-        match self.policy.first_down(None).filter(|_| !self.policy.may_grow()) {
-            Some((id, voter)) => Err(self.policy.absence_reason(id, voter)),
-            None => Ok(()),
-        }
+        self.build_plan(Change::AdmitVoter(joiner), vec![PlannedStep::Starts(name)], notes)
     }
 
     fn remove(&self, id: &ServerId) -> PlannerResult {
         let Some(member) = self.policy.observation.list.members.get(id) else {
             return Ok(RequestEvaluation::Done);
         };
-        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
-        self.check_can_remove(id, member).map_err(OperatorRequestRefused::For)?;
         let notes = if member.is_voter {
             self.notes(self.policy.tally.without_voter(member.is_up()))
         } else {
             Vec::new()
         };
-        Ok(self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes))
-    }
-
-    /// Checks whether an operator may remove a member. A running voter must pass the same checks as one that leaves
-    /// with `leave --for-good`. A voter that is down may be removed if the remaining voters have a quorum.
-    fn check_can_remove(
-        &self,
-        id: &ServerId,
-        member: &ClusterMemberEntry,
-    ) -> Result<(), MembershipWaitReason> {
-        if member.is_up() || !member.is_voter || self.policy.tally.voters <= 1 {
-            return self.policy.check_can_leave(id, member);
-        }
-        let rest = self.policy.tally.without_voter(false);
-        if !rest.has_quorum() {
-            return Err(MembershipWaitReason::QuorumLost { up: rest.up, voters: rest.voters });
-        }
-        self.policy.check_ordinal_persisted(id)
+        self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes)
     }
 
     fn replace(&self, id: &ServerId) -> PlannerResult {
@@ -161,15 +123,8 @@ impl<'a> Planner<'a> {
         }
         self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
         if let Some(change) = self.policy.swap(id, voter) {
-            self.policy.check_ordinal_persisted(id).map_err(OperatorRequestRefused::For)?;
             let rest = self.policy.tally.without_voter(voter.is_up()).with_voter(true);
-            if !rest.has_quorum() {
-                return Err(OperatorRequestRefused::For(MembershipWaitReason::QuorumLost {
-                    up: rest.up,
-                    voters: rest.voters,
-                }));
-            }
-            return Ok(self.build_plan(change, Vec::new(), self.notes(rest)));
+            return self.build_plan(change, Vec::new(), self.notes(rest));
         }
         if let Some((_, learner)) = self.policy.promotable_learners().next() {
             return self.replace_by_removing_first(
@@ -203,15 +158,15 @@ impl<'a> Planner<'a> {
         if !voter.is_up() && !self.policy.observation.list.kind.admits_beside_the_dead {
             return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
         }
-        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
-        self.policy.check_can_add_learner().map_err(OperatorRequestRefused::For)?;
+        // The replacement begins only if it can finish.
+        self.remove(id)?;
         let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
         let learner = agent.name.clone();
         let then = vec![
             PlannedStep::Starts(learner.clone()),
             PlannedStep::Swapped { voter: named_member(id, voter), learner },
         ];
-        Ok(self.build_plan(Change::AdmitLearner(joiner), then, Vec::new()))
+        self.build_plan(Change::AdmitLearner(joiner), then, Vec::new())
     }
 
     /// Plans a replacement that starts by removing the old voter.
@@ -222,15 +177,14 @@ impl<'a> Planner<'a> {
         then: Vec<PlannedStep>,
         own: Option<&str>,
     ) -> PlannerResult {
-        self.check_can_remove(id, voter).map_err(OperatorRequestRefused::For)?;
         let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
         let needs_manual_add = own.filter(|_| !self.policy.observation.settings.has_group_key);
         notes.extend(needs_manual_add.map(|name| Note::AddAfterwards(name.to_owned())));
-        Ok(self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes))
+        self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes)
     }
 
     /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
-    /// agent, if its server has lost its data, or a new agent at the same address.
+    /// agent, if its server has lost its data or keeps failing on it, or a new agent at the same address.
     fn in_place_replacement(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
         if voter.is_up() {
             return None;
@@ -246,8 +200,9 @@ impl<'a> Planner<'a> {
             let is_free = self.policy.observation.member_of(*node).is_none();
             is_free && voter.address.is_some() && voter.address == agent.address
         };
+        let can_rebuild = voter.node.is_some_and(|node| self.policy.facts.rebuildable.contains(&node));
         let mut agents = self.policy.observation.agents.iter();
-        let own = self.policy.observation.agent_of(voter).filter(is_empty);
+        let own = self.policy.observation.agent_of(voter).filter(|agent| is_empty(agent) || can_rebuild);
         own.or_else(|| {
             agents.find(|(node, agent)| same_address((node, agent)) && is_empty(agent)).map(|it| it.1)
         })
@@ -273,8 +228,9 @@ impl<'a> Planner<'a> {
         self.policy.observation.agent_of(member).map_or(Ok(()), check_agent_eligible)
     }
 
-    fn build_plan(&self, change: Change, then: Vec<PlannedStep>, notes: Vec<Note>) -> RequestEvaluation {
-        RequestEvaluation::Does(Plan { step: self.policy.conditional_step(change), then, notes })
+    fn build_plan(&self, change: Change, then: Vec<PlannedStep>, notes: Vec<Note>) -> PlannerResult {
+        guard::check(&self.policy, &change).map_err(OperatorRequestRefused::For)?;
+        Ok(RequestEvaluation::Does(Plan { step: self.policy.conditional_step(change), then, notes }))
     }
 
     /// Returns the notes for the operator about adding one voter.

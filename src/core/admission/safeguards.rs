@@ -5,11 +5,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use super::{
-    member_list::ObservedHealth,
-    membership_change::{Change, NamedMember},
-    policy_input::ClusterObservation,
-};
+use super::{member_list::ObservedHealth, membership_change::NamedMember, policy_input::ClusterObservation};
 use crate::bootstrap::ServerId;
 
 /// Extra conditions that can delay a membership change: members whose health could not be checked, and replication that
@@ -37,6 +33,14 @@ pub enum Hold {
     },
     /// The change would remove a running voter before replication is complete.
     ReplicationPending(String),
+    /// The joining server's disk cannot hold the data.
+    #[non_exhaustive]
+    NoDiskSpace {
+        /// The space that the data needs, in MiB.
+        needed_mib: u64,
+    },
+    /// The joining server has repeatedly been added and did not start.
+    BackingOff,
 }
 
 impl Safeguards {
@@ -58,17 +62,6 @@ impl Safeguards {
             Some(Hold::MemberUnknown { member, error: error.clone() })
         })
     }
-
-    /// Returns a reason to delay the change if `change` removes a voter that may be running while replication is
-    /// incomplete.
-    pub(super) fn replication_hold(&self, change: &Change, observation: &ClusterObservation) -> Option<Hold> {
-        let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
-            return None;
-        };
-        let member = observation.list.members.get(&removed.id)?;
-        let may_run = member.is_up() || self.unknown.contains_key(&removed.id);
-        self.replication_pending.clone().filter(|_| member.is_voter && may_run).map(Hold::ReplicationPending)
-    }
 }
 
 impl Hold {
@@ -77,6 +70,8 @@ impl Hold {
         match self {
             Self::MemberUnknown { .. } => "member_unknown",
             Self::ReplicationPending(_) => "replication_pending",
+            Self::NoDiskSpace { .. } => "no_disk_space",
+            Self::BackingOff => "backing_off",
         }
     }
 
@@ -85,6 +80,12 @@ impl Hold {
         match self {
             Self::MemberUnknown { member, error } => format!("the state of {member} is unknown ({error})"),
             Self::ReplicationPending(detail) => format!("replication is not complete ({detail})"),
+            Self::NoDiskSpace { needed_mib } => {
+                format!("the joining server has less than {needed_mib} MiB of free disk space")
+            }
+            Self::BackingOff => {
+                "the joining server was added repeatedly, but did not start or catch up".to_owned()
+            }
         }
     }
 
@@ -100,6 +101,8 @@ impl Hold {
                 "a running voter can be removed once replication has caught up; check the server's log if this persists"
                     .to_owned()
             }
+            Self::NoDiskSpace { .. } => "free some space on its data volume, or enlarge the volume".to_owned(),
+            Self::BackingOff => "fix the error in the server's log; it is added again within ten minutes".to_owned(),
         }
     }
 }

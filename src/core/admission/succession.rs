@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::{
     absence_timers::MAX_OBSERVATION_GAP,
     policy::{PolicyEvaluator, STARTUP_TIMEOUT},
+    schedule::DEADLINE_MARGIN,
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
@@ -18,9 +19,19 @@ pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Opti
     if !is_running_voter || !can_grow || policy.tally.voters > observation.max_voters() {
         return None;
     }
-    let learners = policy.promotable_learners().chain(observation.learners());
-    let mut live = learners.filter(|(_, it)| observation.agent_of(it).is_some_and(|agent| agent.is_alive()));
-    live.find_map(|(_, learner)| learner.node).or_else(|| policy.joiners().next().map(|(node, _)| node))
+    let ready = policy.promotable_learners().find_map(|(_, learner)| learner.node);
+    let deadline = observation.list.members[leaver].node.and_then(|node| policy.facts.deadlines.get(&node));
+    // The last voter cannot leave without a successor, however late it is.
+    if policy.tally.voters > 1 && deadline.is_some_and(|at| *at <= policy.now + DEADLINE_MARGIN) {
+        return ready;
+    }
+    let may_succeed = |node: &NodeId| {
+        observation.agents.get(node).is_some_and(|agent| agent.is_alive() && !agent.is_leaving)
+            && !policy.facts.failed_joins.contains_key(node)
+    };
+    let learners = observation.learners().filter(|(id, _)| !policy.facts.slow_learners.contains(id));
+    let learner = learners.filter_map(|(_, learner)| learner.node).find(may_succeed);
+    ready.or(learner).or_else(|| policy.reliable_joiner().map(|(node, _)| node))
 }
 
 /// Limits how long departures wait for a successor whose server does not start.

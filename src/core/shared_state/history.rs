@@ -6,7 +6,7 @@
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::{bootstrap::ClusterId, node::NodeId};
+use crate::{admission::RepairCause, bootstrap::ClusterId, node::NodeId};
 
 /// Completed changes that are kept: enough for the replacement of seven voters, at four changes each.
 const MAX_DONE: usize = 32;
@@ -127,6 +127,14 @@ impl ChangeRecord {
         (self.sequence, self.author)
     }
 
+    /// Returns the cause if this is an automatic removal.
+    pub fn repair_cause(&self) -> Option<RepairCause> {
+        RepairCause::ALL
+            .iter()
+            .copied()
+            .find(|it| self.action == ChangeAction::Remove && it.code() == self.cause)
+    }
+
     /// Returns true if an operator or a departing host asked for this change.
     pub fn is_requested(&self) -> bool {
         self.cause == Self::REQUESTED || self.cause == Self::LEAVING
@@ -142,7 +150,8 @@ impl History {
     /// Returns whether the last removal of `node`'s server was meant to keep it out of the cluster, or `None` if no
     /// agent has recorded the intent.
     pub fn keeps_out(&self, node: NodeId) -> Option<bool> {
-        let last = self.done().rfind(|change| change.node == Some(node))?;
+        // The server can learn of its removal before the record is marked as done.
+        let last = self.changes.iter().rfind(|change| change.node == Some(node))?;
         let is_known = last.action == ChangeAction::Remove && last.cause != ChangeRecord::EXTERNAL;
         is_known.then(|| last.is_requested() && last.was_running)
     }

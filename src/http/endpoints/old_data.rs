@@ -69,6 +69,9 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
             );
         }
     };
+    // The reason for the removal may have arrived only with this check.
+    let is_unrecorded = !removal_record::exists(config)
+        && api.handle.shared.borrow().history.keeps_out(snapshot.about.id) == Some(true);
     let obstacles = [
         (config.encrypt_key_file.is_none(), "the agent has no --encrypt-key-file"),
         (config.replace_failed.0.is_none(), "--replace-failed is never"),
@@ -76,7 +79,7 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
         (status.fault.is_some(), "the agent cannot use its state directory"),
         // A StatefulSet runs only the pods that it wants as members.
         (
-            config.draft.statefulset.is_none() && removal_record::is_in_effect(config),
+            config.draft.statefulset.is_none() && (removal_record::is_in_effect(config) || is_unrecorded),
             "the server was removed on request while it was running",
         ),
         (

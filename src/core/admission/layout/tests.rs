@@ -1,8 +1,10 @@
 //! Tests the timing of layout changes and the choice of voter. Their safety is model-checked.
 
+use std::time::Instant;
+
 use super::*;
 use crate::admission::{
-    Admission, ClusterObservation, ObservedHealth, RepairInputs, Safeguards,
+    Admission, ClusterObservation, LayoutInputs, ObservedHealth, RepairInputs, Safeguards,
     fixture::{self, ETCD, id, mark_down, member, member_entry},
 };
 

@@ -8,13 +8,14 @@
 use std::collections::BTreeSet;
 
 use crate::admission::{
-    AgentServerState, Change, ClusterObservation, LayoutInputs, ObservedHealth, OperatorRequest,
-    ReconfigCapabilities, RequestEvaluation,
+    AgentServerState, Change, ClusterObservation, Facts, Handover, LayoutInputs, ObservedHealth,
+    OperatorRequest, ReconfigCapabilities, RepairCause, RequestEvaluation,
     absence_timers::AbsenceTimers,
-    evaluator,
+    candidate::Candidate,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, member, member_entry},
-    layout::{Handover, LayoutRule, LayoutRules},
-    request_planner::Planner,
+    mutants::{LayoutRule, Rule, Rules},
+    policy::PolicyEvaluator,
+    request_planner::RequestPlanner,
     succession,
 };
 
@@ -74,9 +75,9 @@ impl Model {
             let data = if is_empty { AgentServerState::Waiting } else { AgentServerState::Begun };
             observation.agents.insert(id(at), fixture::agent(at, data));
             layout.zones.insert(id(at), self.zones[at..=at].to_owned());
-            // An agent asks for fewer voters only if the cluster has never been within its target.
+            // A departure takes less time than the wait before a scale-down.
             let target = usize::from(if at == 1 { self.other_target } else { self.target });
-            layout.shrink_targets.extend((self.voters > target).then_some((id(at), target)));
+            layout.shrink_targets.extend((self.leavers == 0).then_some((id(at), target)));
             layout.leader = layout.leader.or((*server == Server::Voter && !is_down).then(|| id(at)));
         }
         (observation, layout)
@@ -87,16 +88,24 @@ impl Model {
         let ((observation, inputs), now) = (self.observe(state), fixture::start());
         let mut timers = AbsenceTimers::default();
         timers.observe(&observation, now);
-        let policy = evaluator(&observation, &timers, &inputs, now);
-        let mut next = state.clone();
-        let layout =
-            LayoutRules { policy, inputs: &inputs, disabled: self.disabled }.next(&mut next.handover);
-        let basic = policy.outcome().step.map(|step| step.change);
-        let mut changes = Vec::from_iter(basic.or(layout.map(|layout| layout.change)));
+        let facts = Facts { layout: inputs, handover: state.handover.clone(), ..Facts::default() };
+        let mut policy = PolicyEvaluator::with_facts(&observation, &timers, &facts, now);
+        // The guard has its own form of this rule.
+        if self.disabled == Some(LayoutRule::AllUp) {
+            policy.rules = Rules::without(Rule::NoLeaveWhileVoterDown);
+        }
+        policy.rules.disabled_layout = self.disabled;
+        let mut candidates = policy.candidates().into_iter();
+        let chosen = candidates.find(|it| it.cause().is_none_or(RepairCause::is_layout_change));
+        let mut next = State { handover: None, ..state.clone() };
+        if let Some(Candidate { change: Change::Promote(learner), removes: Some((voter, _)), .. }) = &chosen {
+            next.handover = Some(Handover { voter: voter.id.clone(), learner: learner.id.clone() });
+        }
+        let mut changes = Vec::from_iter(chosen.map(|it| it.change));
         for leaver in (0..self.leavers).map(member) {
             let successor = succession::successor(&policy, &leaver).filter(|_| self.has_succession);
             let request = successor.map_or(OperatorRequest::Remove(leaver), OperatorRequest::Add);
-            if let Ok(RequestEvaluation::Does(plan)) = Planner::new(policy).evaluate(&request) {
+            if let Ok(RequestEvaluation::Does(plan)) = RequestPlanner::new(policy).evaluate(&request) {
                 changes.push(plan.step.change);
             }
         }

@@ -1,9 +1,6 @@
 //! Parameters of a bounded model: the number of servers, the possible faults, and the rule to disable.
 
-use crate::admission::{
-    mutants::{Rule, Rules},
-    repair::RepairRule,
-};
+use crate::admission::mutants::{RepairRule, Rule, Rules};
 
 /// A way in which a voter can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +64,8 @@ pub(super) struct Instance {
     pub(super) is_strict: bool,
     /// True if the rules of automatic repair apply too.
     pub(super) repairs: bool,
+    /// True if faults may last until the extended timeout of repair.
+    pub(super) outlasts_rollout: bool,
     pub(super) disabled: DisabledSafetyRule,
 }
 
@@ -95,6 +94,7 @@ impl Instance {
             is_fine_grained: false,
             is_strict: false,
             repairs: false,
+            outlasts_rollout: true,
             disabled: DisabledSafetyRule::Nothing,
         }
     }
@@ -102,9 +102,12 @@ impl Instance {
     pub(super) fn rules(&self) -> Rules {
         match self.disabled {
             DisabledSafetyRule::Rule(rule) => Rules::without(rule),
-            DisabledSafetyRule::Nothing
-            | DisabledSafetyRule::Repair(_)
-            | DisabledSafetyRule::CallerGuarantee(_) => Rules::ALL,
+            DisabledSafetyRule::Repair(rule) => {
+                let mut rules = Rules::ALL;
+                rules.disabled_repair = Some(rule);
+                rules
+            }
+            DisabledSafetyRule::Nothing | DisabledSafetyRule::CallerGuarantee(_) => Rules::ALL,
         }
     }
 

@@ -5,12 +5,11 @@ use super::{
     parameters::{ALL_FAULTS, DisabledSafetyRule, ExploredChanges, Instance, VoterFault},
 };
 use crate::admission::{
-    AgentServerState, Change, RepairInputs,
+    AgentServerState, Change,
     absence_timers::AbsenceTimers,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down},
-    mutants::Rules,
+    mutants::{RepairRule, Rule, Rules},
     policy::PolicyEvaluator,
-    repair::{RepairRule, RepairRules},
 };
 
 /// Returns instances with repair that behave like etcd, like ZooKeeper and like a server without learners.
@@ -40,7 +39,14 @@ fn repair_keeps_the_quorum_and_needs_no_operator_after_data_loss() {
 /// Returns the lowest voter count while the servers of five voters crash one after another, as in a bad rollout.
 fn min_voters_in_bad_rollout(joiners: usize, disabled: DisabledSafetyRule) -> [usize; 3] {
     servers(5, joiners).map(|instance| {
-        explore(&Instance { faults: &[VoterFault::ServerDown], crashes: 3, disabled, ..instance }).min_voters
+        explore(&Instance {
+            faults: &[VoterFault::ServerDown],
+            crashes: 3,
+            disabled,
+            outlasts_rollout: false,
+            ..instance
+        })
+        .min_voters
     })
 }
 
@@ -58,7 +64,7 @@ fn crashed_voter_stays_if_nothing_can_replace_it() {
 
 /// Returns true if some cluster of up to six voters allows a repair while no majority has its data. The remaining
 /// voters might then lack an acknowledged write.
-fn repairs_without_majority(disabled: Option<RepairRule>) -> bool {
+fn repairs_without_majority(rules: Rules) -> bool {
     let sizes =
         [ETCD, ZOOKEEPER, CHRONIK].into_iter().flat_map(|kind| (1..=6).map(move |voters| (kind, voters)));
     sizes.into_iter().any(|(kind, voters)| {
@@ -68,9 +74,9 @@ fn repairs_without_majority(disabled: Option<RepairRule>) -> bool {
                 mark_down(&mut observation, server, false);
                 observation.agents.get_mut(&id(server)).unwrap().server = AgentServerState::Lost;
             }
-            let (timers, inputs) = (AbsenceTimers::default(), RepairInputs::default());
-            let policy = PolicyEvaluator::new(&observation, &timers, fixture::start(), Rules::ALL);
-            let steps = RepairRules { policy, inputs: &inputs, disabled }.allowed_steps();
+            let timers = AbsenceTimers::default();
+            let policy = PolicyEvaluator::new(&observation, &timers, fixture::start(), rules);
+            let steps = policy.candidates();
             assert!(steps.iter().all(|step| matches!(step.change, Change::Remove(..))));
             !steps.is_empty() && voters - lost <= voters / 2
         })
@@ -79,14 +85,6 @@ fn repairs_without_majority(disabled: Option<RepairRule>) -> bool {
 
 #[test]
 fn repair_needs_a_majority_with_data() {
-    assert!(!repairs_without_majority(None));
-    assert!(repairs_without_majority(Some(RepairRule::Quorum)));
-}
-
-impl RepairRules<'_> {
-    /// Returns every repair that is allowed once its timeout has expired.
-    pub(super) fn allowed_steps(&self) -> Vec<crate::admission::Step> {
-        let voters = self.policy.observation.voters();
-        voters.filter_map(|(id, voter)| Some(self.repair(id, voter, self.cause(id, voter)?)?.step)).collect()
-    }
+    assert!(!repairs_without_majority(Rules::ALL));
+    assert!(repairs_without_majority(Rules::without(Rule::Majority)));
 }

@@ -28,7 +28,7 @@ fn observe_past_timeouts(observation: &ClusterObservation, safeguards: &Safeguar
     let (mut admission, mut now) = (Admission::default(), fixture::start());
     for _ in 0..3 {
         now += MAX_OBSERVATION_GAP;
-        admission.timers.observe(&safeguards.assume_up(observation), now);
+        admission.decider.timers.observe(&safeguards.assume_up(observation), now);
     }
     (admission, now)
 }
@@ -73,7 +73,8 @@ fn find_unjustified_change(mutant: Mutant) -> Option<String> {
             _ => (observed, safeguards),
         };
         let (mut informed, then) = observe_past_timeouts(&truth, &Safeguards::default());
-        let allowed = PolicyEvaluator::new(&truth, &informed.timers, then, Rules::ALL).allowed_steps();
+        let allowed =
+            PolicyEvaluator::new(&truth, &informed.decider.timers, then, Rules::ALL).allowed_steps();
         let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
         let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
         if let Some(step) = outcome.step.filter(|step| !allowed.contains(step)) {

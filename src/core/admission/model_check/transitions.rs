@@ -4,16 +4,15 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use super::{
-    parameters::{CallerGuarantee, DisabledSafetyRule, ExploredChanges, Instance, VoterFault},
+    parameters::{CallerGuarantee, ExploredChanges, Instance, VoterFault},
     policy_adapter,
     state::{ModelServerCondition, Server, State},
 };
 use crate::admission::{
-    Change, ReconfigCapabilities, RepairInputs, Step,
+    Change, Facts, ReconfigCapabilities, RepairInputs, Step, Timeout,
     fixture::{self, id, member},
     majority::majority,
     policy::PolicyEvaluator,
-    repair::RepairRules,
 };
 
 /// Configuration version in every model state. The previous member list has this version minus one.
@@ -241,20 +240,24 @@ impl<'a> AdmissionModel<'a> {
             let policy = PolicyEvaluator::new(&observation, &timers, now, self.instance.rules());
             match self.instance.steps {
                 ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),
-                ExploredChanges::First { .. } => steps.extend(policy.outcome().step),
+                ExploredChanges::First { .. } => steps.extend(policy.allowed_steps().into_iter().next()),
             }
             if self.instance.repairs && policy.allowed_steps().is_empty() {
-                let disabled = match self.instance.disabled {
-                    DisabledSafetyRule::Repair(rule) => Some(rule),
-                    _ => None,
-                };
                 // The cloud may report any instance as terminated, even one whose volume later returns.
                 let terminated = policy.observation.agents.keys().copied().collect();
                 for inputs in
                     [RepairInputs::default(), RepairInputs { terminated, ..RepairInputs::default() }]
                 {
-                    let allowed = RepairRules { policy, inputs: &inputs, disabled }.allowed_steps();
-                    let new: Vec<_> = allowed.into_iter().filter(|step| !steps.contains(step)).collect();
+                    let rebuildable = if self.instance.outlasts_rollout {
+                        inputs.terminated.clone()
+                    } else {
+                        Default::default()
+                    };
+                    let facts = Facts { repair: inputs, rebuildable, ..Facts::default() };
+                    let mut allowed = PolicyEvaluator { facts: &facts, ..policy }.candidates();
+                    allowed.retain(|it| self.instance.outlasts_rollout || it.wait != Timeout::Extended);
+                    let allowed = allowed.into_iter().map(|it| policy.conditional_step(it.change));
+                    let new: Vec<_> = allowed.filter(|step| !steps.contains(step)).collect();
                     steps.extend(new);
                 }
             }

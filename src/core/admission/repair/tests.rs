@@ -1,8 +1,10 @@
 //! Tests the timeouts and the rate limit of automatic repair. Its safety is model-checked.
 
+use std::time::Instant;
+
 use super::*;
 use crate::admission::{
-    Admission, ClusterObservation, ObservedHealth, Safeguards,
+    Admission, ClusterObservation, ObservedHealth, RepairInputs, Safeguards,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down, member, member_entry},
 };
 

@@ -1,0 +1,37 @@
+//! Keeps the history of membership changes in the state directory.
+
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use chronik_core::planner::Update;
+
+use crate::{handle::Handle, machine::Machine, storage::membership_history};
+
+/// Interval between attempts after a failed write.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Gives the stored history to the state machine, if it is about the node's cluster.
+pub(super) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
+    let history = membership_history::load(state_dir);
+    if history.cluster_id == machine.founding().cluster.as_ref().map(|cluster| cluster.id) {
+        machine.council().replica().update(Update { history, ..Update::default() }, now);
+    }
+}
+
+/// Saves the history whenever it changes.
+pub(super) async fn watch(handle: Handle, state_dir: PathBuf) {
+    let mut shared = handle.shared.subscribe();
+    while shared.changed().await.is_ok() {
+        let (history, dir) = (shared.borrow_and_update().history.clone(), state_dir.clone());
+        if history.size.is_some()
+            && let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || membership_history::save(&dir, history)).await
+        {
+            tracing::debug!(%error, "cannot save the history of membership changes");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            shared.mark_changed();
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The inputs of the membership change rules that [`ClusterObservation`](super::ClusterObservation), a released type,
+//! has no fields for.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use super::safeguards::{Hold, Safeguards};
+use crate::{bootstrap::ServerId, node::NodeId};
+
+/// Everything that the rules know beyond the observation. The default value restricts nothing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Facts {
+    pub(crate) repair: RepairInputs,
+    pub(crate) layout: LayoutInputs,
+    pub(crate) safeguards: Safeguards,
+    /// The voters that are up, but are not known to keep up with the leader.
+    pub(crate) lagging: BTreeSet<ServerId>,
+    /// The members that count as down because they do not replicate, although they answer.
+    pub(crate) stalled: BTreeSet<ServerId>,
+    /// The learners that have been running for a long time without catching up.
+    pub(crate) slow_learners: BTreeSet<ServerId>,
+    /// The agents whose servers keep failing on their data, and can start again without it.
+    pub(crate) rebuildable: BTreeSet<NodeId>,
+    /// How often each agent's server has recently been added in vain.
+    pub(crate) failed_joins: BTreeMap<NodeId, u32>,
+    /// The agents whose servers must not be added now.
+    pub(crate) unfit: BTreeMap<NodeId, Hold>,
+    /// The times at which hosts will be terminated.
+    pub(crate) deadlines: BTreeMap<NodeId, Instant>,
+    /// The hosts, the zones and the datacenters of the members and their possible successors.
+    pub(crate) failure_domains: [BTreeMap<NodeId, String>; 3],
+    /// The move between zones whose first step has been made.
+    pub(crate) handover: Option<Handover>,
+    /// True if a learner must be removed and added again to change its address.
+    pub(crate) is_learner_address_fixed: bool,
+}
+
+/// A move of one vote from a crowded zone to a learner in another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Handover {
+    pub(crate) voter: ServerId,
+    pub(crate) learner: ServerId,
+}
+
+/// The inputs of automatic repair that are not part of a [`ClusterObservation`](super::ClusterObservation).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairInputs {
+    /// True if the operator has set `--replace-failed`, which then applies to every cause.
+    pub is_timeout_explicit: bool,
+    /// The agents that announce in gossip that their server has no data.
+    pub empty_servers: BTreeSet<NodeId>,
+    /// The agents whose cloud instances are confirmed to be terminated.
+    pub terminated: BTreeSet<NodeId>,
+    /// The agents in datacenters that are unreachable as a whole.
+    pub in_unreachable_datacenter: BTreeSet<NodeId>,
+}
+
+/// The facts about the desired layout that are not part of a [`ClusterObservation`](super::ClusterObservation).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LayoutInputs {
+    /// The zone of each agent that announces one.
+    pub zones: BTreeMap<NodeId, String>,
+    /// The agent of the cluster's leader.
+    pub leader: Option<NodeId>,
+    /// The `--voters` value of each agent that asks for the cluster to shrink.
+    pub shrink_targets: BTreeMap<NodeId, usize>,
+}

@@ -1,0 +1,138 @@
+//! The guard that every membership change passes, whether a rule proposes it or an operator requests it.
+
+use super::{
+    majority::{VoterTally, majority},
+    membership_change::{Change, Removal},
+    mutants::Rule,
+    policy::{PolicyEvaluator, named_member},
+    safeguards::Hold,
+    wait_reason::MembershipWaitReason,
+};
+use crate::{bootstrap::ServerId, node::NodeId};
+
+/// The reason for the long wait if [`worsens_spread`] holds.
+pub(super) const WORSE_SPREAD: &str =
+    "the change would put more voters on one host or in one zone or datacenter";
+
+/// Checks that the cluster has a quorum before and after `change`, and that the server can make it.
+///
+/// # Errors
+/// Returns the reason why the change must wait.
+pub(super) fn check(policy: &PolicyEvaluator<'_>, change: &Change) -> Result<(), MembershipWaitReason> {
+    let (members, tally) = (&policy.observation.list.members, policy.tally);
+    policy.check_quorum()?;
+    match change {
+        Change::AdmitLearner(_) => policy.check_can_add_learner(),
+        Change::AdmitVoter(_) => {
+            if let Some((id, late)) =
+                policy.first_not_started().filter(|_| policy.rules.has(Rule::OneAtATime))
+            {
+                return Err(policy.not_started_reason(id, late));
+            }
+            check_growth(policy)?;
+            // Only an operator adds a second voter, after a warning that the quorum is suspended until it starts.
+            let is_safe = tally.with_voter(false).has_quorum()
+                || tally.voters == 1
+                || !policy.rules.has(Rule::NewMajority);
+            is_safe
+                .then_some(())
+                .ok_or(MembershipWaitReason::QuorumLost { up: tally.up, voters: tally.voters })
+        }
+        Change::Promote(_) => check_growth(policy),
+        Change::Remove(removed, why) => check_removal(policy, &removed.id, *why),
+        Change::RemoveAndPromote { voter, .. } => {
+            check_ordinal_persisted(policy, &voter.id)?;
+            check_quorum(policy, tally.without_voter(members[&voter.id].is_up()).with_voter(true))
+        }
+        // The other voters must form a quorum, so that a wrong address cannot make the cluster unavailable.
+        Change::UpdateAddress { member, .. } => {
+            let counts = members[&member.id].is_voter && members[&member.id].is_up();
+            check_quorum(policy, VoterTally { up: tally.up - usize::from(counts), ..tally })
+        }
+    }
+}
+
+/// Returns the reason why the data does not allow `change` yet: it would give up a copy that is needed, or add a server
+/// that has no room for one.
+pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
+    let facts = policy.facts;
+    let (removed, promoted) = match change {
+        Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
+            return facts
+                .unfit
+                .get(&joiner.node)
+                .filter(|it| matches!(it, Hold::NoDiskSpace { .. }))
+                .cloned();
+        }
+        Change::Promote(_) | Change::UpdateAddress { .. } => return None,
+        Change::Remove(removed, _) => (&removed.id, 0),
+        Change::RemoveAndPromote { voter, .. } => (&voter.id, 1),
+    };
+    // The removal of a voter that is down commits only if a majority of the others is current.
+    let member = &policy.observation.list.members[removed];
+    if !member.is_voter || !member.is_up() && !facts.safeguards.unknown.contains_key(removed) {
+        return None;
+    }
+    let others = policy.observation.voters().filter(|(id, voter)| *id != removed && voter.is_up());
+    let (lagging, current): (Vec<_>, Vec<_>) = others.partition(|(id, _)| facts.lagging.contains(id));
+    let is_needed = current.len() + promoted < majority(policy.tally.voters - 1 + promoted);
+    let lag = lagging
+        .first()
+        .filter(|_| is_needed)
+        .map(|(_, it)| format!("{} is not known to have caught up", it.name));
+    facts.safeguards.replication_pending.clone().or(lag).map(Hold::ReplicationPending)
+}
+
+/// Returns true if moving a vote between two agents would concentrate the voters on a host, in a zone or in a
+/// datacenter.
+pub(super) fn worsens_spread(policy: &PolicyEvaluator<'_>, from: Option<NodeId>, to: Option<NodeId>) -> bool {
+    policy.facts.failure_domains.iter().any(|domains| {
+        let domain = |node: Option<NodeId>| domains.get(&node?);
+        let voters_in =
+            |name| policy.observation.voters().filter(|(_, it)| domain(it.node) == Some(name)).count();
+        domain(from).zip(domain(to)).is_some_and(|(from, to)| from != to && voters_in(to) >= voters_in(from))
+    })
+}
+
+/// Checks that no unreachable voter blocks adding another voter.
+pub(super) fn check_growth(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitReason> {
+    let down = policy.first_down(None).filter(|_| !policy.may_grow());
+    down.map_or(Ok(()), |(id, voter)| Err(policy.absence_reason(id, voter)))
+}
+
+fn check_removal(
+    policy: &PolicyEvaluator<'_>,
+    id: &ServerId,
+    why: Removal,
+) -> Result<(), MembershipWaitReason> {
+    let (member, tally) = (&policy.observation.list.members[id], policy.tally);
+    if member.is_voter && (member.is_up() || why == Removal::Leaves) {
+        if tally.voters <= 1 && policy.rules.has(Rule::Majority) {
+            return Err(MembershipWaitReason::LastVoter);
+        }
+        if let Some((id, late)) = policy.first_not_started().filter(|(late, _)| *late != id) {
+            return Err(policy.not_started_reason(id, late));
+        }
+        if let Some((down, voter)) = policy.first_down(Some(id))
+            && !tally.is_even()
+            && policy.rules.has(Rule::NoLeaveWhileVoterDown)
+        {
+            return Err(MembershipWaitReason::VoterDown { voter: named_member(down, voter) });
+        }
+    }
+    check_quorum(policy, if member.is_voter { tally.without_voter(member.is_up()) } else { tally })?;
+    check_ordinal_persisted(policy, id)
+}
+
+fn check_quorum(policy: &PolicyEvaluator<'_>, tally: VoterTally) -> Result<(), MembershipWaitReason> {
+    PolicyEvaluator { tally, ..*policy }.check_quorum()
+}
+
+/// Checks that enough remaining voters have persisted the highest ordinal, so that it is never assigned again.
+fn check_ordinal_persisted(
+    policy: &PolicyEvaluator<'_>,
+    removed: &ServerId,
+) -> Result<(), MembershipWaitReason> {
+    let observation = policy.observation;
+    observation.numbers.as_ref().map_or(Ok(()), |numbers| numbers.may_remove(&observation.list, removed))
+}

@@ -1,0 +1,239 @@
+//! Puts the result of a round into words: the verdict, with each problem and its fix.
+
+use super::{inputs::Writes, intent, observation::Observer};
+use crate::{
+    admission::{
+        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, RepairCause, Scheduled, Timeout,
+        VoterCount,
+    },
+    bootstrap::ServerId,
+    shared_state::{
+        millis,
+        verdict::{Finding, MemberState, MemberVerdict, NextStep, Verdict},
+    },
+};
+
+/// The result of one round.
+pub(super) struct Findings<'a> {
+    pub(super) observer: Observer<'a>,
+    pub(super) observation: &'a ClusterObservation,
+    pub(super) decider: &'a Decider,
+    /// The removal or replacement that is due first.
+    pub(super) next: Option<&'a Scheduled>,
+    /// True if no agent can make changes, because the leader has none.
+    pub(super) is_stuck: bool,
+}
+
+fn problem(code: &str, node: Option<&str>, message: String, fix: Option<&str>) -> Finding {
+    Finding {
+        code: code.to_owned(),
+        degrades: true,
+        node: node.map(str::to_owned),
+        message,
+        fix: fix.map(str::to_owned),
+    }
+}
+
+fn remark(finding: Finding) -> Finding {
+    Finding { degrades: false, ..finding }
+}
+
+impl Findings<'_> {
+    pub(super) fn verdict(&self) -> Verdict {
+        let Observer { inputs, evidence, progress } = self.observer;
+        let members = &self.observation.list.members;
+        let member = |(id, it): (&ServerId, &ClusterMemberEntry)| MemberVerdict {
+            name: it.name.clone(),
+            node: it.node,
+            is_voter: it.is_voter,
+            is_leader: inputs.server.leader.as_ref() == Some(id),
+            state: progress.state(id),
+            has_agent: it.node.is_some_and(|node| inputs.is_active(node)),
+        };
+        let outage = self.outage();
+        let mut verdict = Verdict {
+            author: inputs.me,
+            members: members.iter().map(member).collect(),
+            is_writable: outage.is_none(),
+            findings: Vec::new(),
+            next: self.next_step().filter(|_| !self.is_stuck),
+        };
+        let pending = evidence.replication_pending.as_ref().map(|it| {
+            problem("replication_pending", None, format!("replication is not complete: {it}"), None)
+        });
+        let colocated = Vec::from_iter(verdict.colocated_voters(inputs.agents)).join(", ");
+        let shared_host = (!colocated.is_empty()).then(|| {
+            let message = format!("{colocated} each share a host with another voter, and fail with it");
+            remark(problem("shared_host", None, message, Some("run each voter on a host of its own")))
+        });
+        verdict
+            .findings
+            .extend(outage.into_iter().chain(members.iter().filter_map(|(id, it)| self.member(id, it))));
+        verdict.findings.extend(
+            [self.unmanaged_leader(), self.size(), pending, self.layout(), shared_host].into_iter().flatten(),
+        );
+        verdict.findings.extend(self.observation.voters().filter_map(|(id, it)| self.obstacle(id, it)));
+        verdict
+    }
+
+    /// Returns why writes fail, if they do.
+    fn outage(&self) -> Option<Finding> {
+        let Observer { inputs, evidence, progress } = self.observer;
+        let fix = Some(
+            "check that a majority of the voters is running, can reach each other and can write to disk",
+        );
+        let may_work = self
+            .observation
+            .voters()
+            .filter(|(id, it)| it.is_up() || progress.state(id) == MemberState::Unknown);
+        let has_majority = may_work.count() > self.observation.voters().count() / 2;
+        match &evidence.writes {
+            Writes::Refused { problem: why, fix } => {
+                Some(problem("writes_failing", None, format!("the cluster refuses writes: {why}"), Some(fix)))
+            }
+            Writes::Committed => None,
+            _ if !inputs.has_leader() => {
+                Some(problem("no_leader", None, "the cluster has no leader".to_owned(), fix))
+            }
+            Writes::Unknown if has_majority => None,
+            Writes::Unknown | Writes::TimedOut => Some(problem(
+                "writes_failing",
+                None,
+                "writes do not reach a majority of the voters".to_owned(),
+                fix,
+            )),
+        }
+    }
+
+    fn member(&self, id: &ServerId, member: &ClusterMemberEntry) -> Option<Finding> {
+        let name = &member.name;
+        let check = format!("check the disk, the network and the server's log on {name}");
+        let is_volume_missing =
+            member.node.and_then(|node| self.observer.host(node)).is_some_and(|it| it.is_volume_missing);
+        let (code, message, fix) = match self.observer.progress.state(id) {
+            MemberState::Current => return None,
+            _ if is_volume_missing => (
+                "volume_missing",
+                format!("the data volume of {name} is not mounted"),
+                format!("mount it on {name}; the server then starts by itself"),
+            ),
+            _ if !member.is_voter => (
+                "spare_not_ready",
+                format!("learner {name} is not keeping up with the leader, so it cannot replace a voter"),
+                format!("if this persists, {check}"),
+            ),
+            MemberState::Down => return None,
+            MemberState::Stalled => {
+                ("voter_stalled", format!("the server of {name} responds, but does not replicate"), check)
+            }
+            MemberState::Behind => (
+                "voter_behind",
+                format!("the server of {name} lags behind the leader"),
+                format!("if this persists, {check}"),
+            ),
+            MemberState::Unverified | MemberState::Unknown => (
+                "voter_unverified",
+                format!("cannot confirm that the server of {name} replicates"),
+                format!("if this persists, run `chronik-agent status` on {name}"),
+            ),
+        };
+        Some(Finding { degrades: member.is_voter, ..problem(code, Some(name), message, Some(&fix)) })
+    }
+
+    fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
+        let is_down = matches!(self.observer.progress.state(id), MemberState::Down | MemberState::Stalled);
+        let why =
+            is_down.then(|| self.decider.obstacle(id, self.observation, self.observer.inputs.now))??;
+        Some(remark(problem(
+            "repair_blocked",
+            Some(&voter.name),
+            format!("{} is not being replaced, because {why}", voter.name),
+            None,
+        )))
+    }
+
+    fn unmanaged_leader(&self) -> Option<Finding> {
+        let leader = self.observer.inputs.server.leader.as_ref().filter(|_| self.is_stuck)?;
+        let name = &self.observation.list.members.get(leader)?.name;
+        let message =
+            format!("the leader, {name}, has no working agent, and no other agent can change the members");
+        Some(problem(
+            "leader_agent_down",
+            Some(name),
+            message,
+            Some(&format!("start the agent on {name}, with --server")),
+        ))
+    }
+
+    fn size(&self) -> Option<Finding> {
+        let (inputs, voters) = (self.observer.inputs, self.observation.voters().count());
+        // An even size tolerates no more failures than the odd one below it.
+        let desired = inputs
+            .desired
+            .voters
+            .map(VoterCount::get)
+            .or_else(|| Some(intent::recorded_size(inputs)?.checked_sub(1)? | 1))?;
+        if voters < desired {
+            let fix =
+                "start another host with an agent and a server, or set --voters to the size that you want";
+            return Some(problem(
+                "below_target",
+                None,
+                format!("the cluster has {voters} of its {desired} voters"),
+                Some(fix),
+            ));
+        }
+        let servers = self
+            .observation
+            .agents
+            .values()
+            .filter(|it| it.is_alive() && it.server != AgentServerState::Unknown);
+        (inputs.desired.voters.is_some() && desired == 1 && servers.count() >= 3).then(|| {
+            let message =
+                "with --voters 1 the cluster tolerates no failure, although it has hosts for three voters"
+                    .to_owned();
+            problem(
+                "single_voter",
+                None,
+                message,
+                Some("set --voters 3 on every agent, unless one voter is intended"),
+            )
+        })
+    }
+
+    fn layout(&self) -> Option<Finding> {
+        let (member, cause) =
+            self.next?.candidate.removes.as_ref().filter(|(_, cause)| cause.is_layout_change())?;
+        let message = if *cause == RepairCause::ScaleDown {
+            "the cluster has more voters than --voters"
+        } else {
+            "the voters are not spread evenly across datacenters or zones"
+        };
+        Some(remark(problem(cause.code(), Some(&member.name), message.to_owned(), None)))
+    }
+
+    fn next_step(&self) -> Option<NextStep> {
+        let Scheduled { candidate, due, .. } = self.next?;
+        let (member, cause) = candidate.removes.as_ref()?;
+        let action = match &candidate.replacement {
+            Some(replacement) if *replacement == member.name => format!("add {member} again as a new member"),
+            Some(replacement) => format!("replace {member} with {replacement}"),
+            None => format!("remove {member}"),
+        };
+        let delay = match candidate.wait {
+            Timeout::None | Timeout::Short(_) => None,
+            Timeout::Long(why) => Some(why.to_owned()),
+            Timeout::Extended => {
+                Some("another voter is down or missing, which suggests a bad rollout".to_owned())
+            }
+        };
+        let due_in_ms = millis(due.saturating_duration_since(self.observer.inputs.now));
+        Some(NextStep {
+            member: member.name.clone(),
+            action,
+            cause: cause.code().to_owned(),
+            due_in_ms,
+            delay,
+        })
+    }
+}

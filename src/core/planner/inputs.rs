@@ -1,0 +1,207 @@
+//! The planner's inputs: the desired state, the local server's view, and the results of the checks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    admission::{ReconfigCapabilities, VoterCount},
+    bootstrap::{Cluster, ServerId},
+    membership::Membership,
+    membership_rpc::{AgentStatusReport, ChangeOperation},
+    node::{EndpointName, NodeId},
+    shared_state::{HostReport, SharedState},
+};
+
+/// What an agent knows after a poll of its server.
+#[derive(Debug, Clone, Copy)]
+pub struct Inputs<'a> {
+    /// The local agent.
+    pub me: NodeId,
+    /// The operator's settings.
+    pub desired: Desired,
+    /// The result of the poll.
+    pub server: &'a ServerView,
+    /// The agents' record of the cluster.
+    pub cluster: &'a Cluster,
+    /// The gossip members.
+    pub agents: &'a Membership,
+    /// The agents whose cloud instances are confirmed to be terminated.
+    pub terminated: &'a BTreeSet<NodeId>,
+    /// The facts about the local host. The planner fills in [`HostReport::server`].
+    pub host: &'a HostReport,
+    /// The local copy of the shared state.
+    pub shared: &'a SharedState,
+    /// A request to answer. No automatic change is made in the same round.
+    pub request: Option<&'a Request>,
+    /// The monotonic clock.
+    pub now: Instant,
+    /// The wall clock, for the history.
+    pub unix_ms: u64,
+}
+
+/// The operator's settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Desired {
+    /// `--voters`.
+    pub voters: Option<VoterCount>,
+    /// `--replace-failed`; `None` for `never` and during maintenance.
+    pub replace_failed: Option<Duration>,
+    /// True if `--replace-failed` was set, which replaces the shorter default timeouts.
+    pub is_timeout_explicit: bool,
+    /// True if a gossip encryption key is configured.
+    pub has_gossip_key: bool,
+}
+
+/// The cluster according to the local server.
+#[derive(Debug, Clone)]
+pub struct ServerView {
+    /// What this kind of server can do.
+    pub abilities: Abilities,
+    /// The local server.
+    pub me: ServerId,
+    /// The leader, if the local server knows one.
+    pub leader: Option<ServerId>,
+    /// The applied log index.
+    pub index: Option<u64>,
+    /// The version of the configuration, if changes can be conditional on it.
+    pub version: Option<u64>,
+    /// The space that a new member needs, if that is known.
+    pub data_bytes: Option<u64>,
+    /// The voters and learners.
+    pub members: BTreeMap<ServerId, ListedMember>,
+    /// The names under which agents announce their server's peer address, in order of preference.
+    pub peer_endpoints: Vec<EndpointName>,
+}
+
+/// What a kind of server can do.
+#[derive(Debug, Clone, Copy)]
+pub struct Abilities {
+    /// The supported membership changes, or `None` if the agents can only observe.
+    pub changes: Option<ReconfigCapabilities>,
+    /// True if every working member reaches the leader's index within seconds.
+    pub has_comparable_index: bool,
+    /// False if a learner must be removed and added again to change its address.
+    pub can_move_learner: bool,
+    /// True if the server may work without naming a leader, and may leave its members' liveness to their agents.
+    pub is_status_optional: bool,
+    /// How another agent takes over from the leader's.
+    pub takeover: Takeover,
+}
+
+/// How membership changes continue while the leader's agent is gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Takeover {
+    /// They do not.
+    Unsupported,
+    /// A follower's agent moves the leadership.
+    MoveLeadership,
+    /// A follower's agent makes them through its own server.
+    ThroughFollower,
+}
+
+/// A member in the server's configuration.
+#[derive(Debug, Clone)]
+pub struct ListedMember {
+    /// The server's name for the member.
+    pub name: String,
+    /// The member's agent, if it can be identified now.
+    pub node: Option<NodeId>,
+    /// True for a voter, false for a learner.
+    pub is_voter: bool,
+    /// Whether the member has ever started, if the server says.
+    pub has_run: Option<bool>,
+    /// Whether the member is up, if the server says.
+    pub is_up: Option<bool>,
+    /// The peer addresses.
+    pub addresses: Vec<String>,
+    /// The member's ordinal, if the server needs one.
+    pub number: Option<u16>,
+}
+
+/// The checks to make after a poll, in addition to probing the members. They may run concurrently.
+#[derive(Debug, Clone, Default)]
+pub struct Checks {
+    /// The agents to survey, or `None` for no survey.
+    pub survey: Option<BTreeSet<NodeId>>,
+    /// The members' agents, which the survey asks about.
+    pub about: BTreeSet<NodeId>,
+    /// True to check that writes commit.
+    pub writes: bool,
+    /// True to ask the leader which members acknowledge its messages.
+    pub acknowledgements: bool,
+}
+
+/// The results of the checks. None may be older than the poll.
+#[derive(Debug, Clone, Default)]
+pub struct Evidence {
+    /// The members that answered a probe.
+    pub answering: BTreeSet<ServerId>,
+    /// The members whose probe was inconclusive, each with the error.
+    pub unknown: BTreeMap<ServerId, String>,
+    /// Whether each member acknowledges the leader's messages, where that is known.
+    pub acknowledging: BTreeMap<ServerId, bool>,
+    /// Whether writes commit.
+    pub writes: Writes,
+    /// Why the data is not known to have all its replicas.
+    pub replication_pending: Option<String>,
+    /// The responses to the survey, including the local agent's. Empty if there was no survey.
+    pub reports: BTreeMap<NodeId, AgentStatusReport>,
+}
+
+/// The result of checking that writes commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Writes {
+    /// There was no conclusive check.
+    #[default]
+    Unknown,
+    /// A majority took part in a request.
+    Committed,
+    /// No majority responded.
+    TimedOut,
+    /// The cluster works, but refuses writes.
+    Refused {
+        /// The server's reason.
+        problem: String,
+        /// What an operator must do.
+        fix: String,
+    },
+}
+
+/// An operator's request for a membership change.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// The operation.
+    pub operation: ChangeOperation,
+    /// The agent or member to change, by id or name. A host that leaves permanently names its own node id.
+    pub node: String,
+    /// The agent that received the request.
+    pub requester: NodeId,
+    /// False for a dry run.
+    pub execute: bool,
+}
+
+impl Inputs<'_> {
+    pub(super) fn is_leader(&self) -> bool {
+        self.server.leader.as_ref() == Some(&self.server.me)
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.server.leader.is_some() || self.server.abilities.is_status_optional
+    }
+
+    pub(super) fn is_voter(&self) -> bool {
+        self.server.members.get(&self.server.me).is_some_and(|me| me.is_voter)
+    }
+
+    pub(super) fn is_active(&self, node: NodeId) -> bool {
+        node == self.me || self.agents.members.get(&node).is_some_and(|agent| agent.status.is_active())
+    }
+
+    /// Returns the peer address that an agent announces for its server.
+    pub(super) fn address_of(&self, node: NodeId) -> Option<&String> {
+        let endpoints = &self.agents.members.get(&node)?.endpoints;
+        self.server.peer_endpoints.iter().find_map(|name| endpoints.get(name))
+    }
+}

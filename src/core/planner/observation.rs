@@ -1,0 +1,236 @@
+//! Combines the server's view, gossip and the evidence into the input of the membership change rules.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{
+    inputs::{Evidence, Inputs, ListedMember},
+    intent,
+    progress::Progress,
+};
+use crate::{
+    admission::{
+        AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry, ClusterMemberList,
+        ClusterObservation, Facts, Hold, LayoutInputs, ObservedHealth, PersistedOrdinals,
+        ReconfigCapabilities, RepairInputs, Safeguards, Settings,
+    },
+    bootstrap::{Attestation, ServerId},
+    machine::zone_of,
+    membership::{Member, MemberStatus, datacenter},
+    node::{NodeId, Role},
+    shared_state::{
+        HostReport,
+        verdict::{MemberState, host_of},
+    },
+};
+
+/// The reserved gossip tag in which an agent asks for fewer voters. A running voter is removed only if all voters'
+/// agents do, so neither a half-finished rollout nor an older agent can shrink the cluster.
+pub const SHRINK_TAG: &str = "chronik.voters";
+
+const NO_CHANGES: ReconfigCapabilities =
+    ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: false };
+
+/// All that is known in one round.
+#[derive(Clone, Copy)]
+pub(super) struct Observer<'a> {
+    pub(super) inputs: &'a Inputs<'a>,
+    pub(super) evidence: &'a Evidence,
+    pub(super) progress: &'a Progress,
+}
+
+impl Observer<'_> {
+    pub(super) fn observation(&self) -> ClusterObservation {
+        let Inputs { server, cluster, desired, agents, .. } = self.inputs;
+        let servers =
+            agents.members.values().filter(|agent| agent.role == Role::Server).map(|agent| agent.id);
+        let nodes = servers.chain(server.members.values().filter_map(|member| member.node));
+        let ordinals =
+            self.evidence.reports.iter().filter_map(|(node, report)| Some((*node, report.number?)));
+        ClusterObservation {
+            list: ClusterMemberList {
+                kind: server.abilities.changes.unwrap_or(NO_CHANGES),
+                version: server.version,
+                members: server.members.iter().map(|(id, it)| (id.clone(), self.member(id, it))).collect(),
+            },
+            agents: nodes.map(|node| (node, self.agent(node))).collect(),
+            settings: Settings {
+                voters: desired.voters,
+                founders: cluster.founding.as_ref().map_or(cluster.voters.len(), |it| it.founders().len()),
+                replace_failed: desired.replace_failed.filter(|_| server.abilities.changes.is_some()),
+                has_group_key: desired.has_gossip_key,
+            },
+            numbers: server
+                .members
+                .values()
+                .any(|it| it.number.is_some())
+                .then(|| PersistedOrdinals { on_disk: ordinals.collect() }),
+        }
+    }
+
+    pub(super) fn facts(&self, observation: &ClusterObservation) -> Facts {
+        let Inputs { server, agents, now, .. } = *self.inputs;
+        let voters = |states: &[MemberState]| -> BTreeSet<ServerId> {
+            observation
+                .voters()
+                .map(|(id, _)| id)
+                .filter(|id| states.contains(&self.progress.state(id)))
+                .cloned()
+                .collect()
+        };
+        let by_agent = |value: &dyn Fn(&Member) -> Option<String>| -> BTreeMap<NodeId, String> {
+            observation
+                .agents
+                .keys()
+                .filter_map(|node| Some((*node, value(agents.members.get(node)?)?)))
+                .collect()
+        };
+        let hosts = || self.evidence.reports.keys().filter_map(|node| Some((*node, self.host(*node)?)));
+        let zones = by_agent(&|it| zone_of(&it.tags));
+        let datacenters = by_agent(&|it| datacenter::of(&it.tags).map(str::to_owned));
+        let shrink_target =
+            |it: &Member| it.tags.iter().find(|(key, _)| key.as_str() == SHRINK_TAG)?.1.parse().ok();
+        let empty = agents.members.values().filter(|agent| agent.founding.attestation == Attestation::Blank);
+        let unknown =
+            voters(&[MemberState::Unknown]).into_iter().map(|id| (id.clone(), self.probe_error(&id)));
+        let failed_joins = intent::failed_joins(self.inputs);
+        // A server that still has data must first hear that it was removed.
+        let empty_servers = observation
+            .agents
+            .iter()
+            .filter(|(_, it)| matches!(it.server, AgentServerState::Waiting | AgentServerState::Lost));
+        let unfit = empty_servers.filter_map(|(node, _)| {
+            let backs_off = failed_joins.get(node).is_some_and(|it| it.backs_off);
+            Some((*node, self.lack_of_space(*node).or(backs_off.then_some(Hold::BackingOff))?))
+        });
+        Facts {
+            repair: RepairInputs {
+                is_timeout_explicit: self.inputs.desired.is_timeout_explicit,
+                empty_servers: empty.map(|agent| agent.id).collect(),
+                terminated: self.inputs.terminated.clone(),
+                in_unreachable_datacenter: datacenter::unreachable(agents)
+                    .values()
+                    .flatten()
+                    .map(|it| it.id)
+                    .collect(),
+            },
+            layout: LayoutInputs {
+                zones: if datacenter::spans_several(agents) { &datacenters } else { &zones }.clone(),
+                leader: server.leader.as_ref().and_then(|id| server.members.get(id)?.node),
+                shrink_targets: agents.active().filter_map(|it| Some((it.id, shrink_target(it)?))).collect(),
+            },
+            safeguards: Safeguards {
+                unknown: unknown.collect(),
+                replication_pending: self.evidence.replication_pending.clone(),
+            },
+            lagging: voters(&[MemberState::Behind, MemberState::Unverified]),
+            stalled: voters(&[MemberState::Stalled]),
+            slow_learners: observation
+                .learners()
+                .map(|(id, _)| id)
+                .filter(|id| self.progress.is_slow(id, now))
+                .cloned()
+                .collect(),
+            rebuildable: hosts().filter(|(_, host)| host.can_rebuild).map(|(node, _)| node).collect(),
+            unfit: unfit.collect(),
+            failed_joins: failed_joins.iter().map(|(node, it)| (*node, it.count)).collect(),
+            deadlines: hosts()
+                .filter_map(|(node, it)| {
+                    Some((node, now.checked_add(Duration::from_millis(it.deadline_in_ms?))?))
+                })
+                .collect(),
+            failure_domains: [
+                by_agent(&|it| host_of(agents, it.id).map(|ip| ip.to_string())),
+                zones,
+                datacenters,
+            ],
+            handover: intent::handover(self.inputs),
+            is_learner_address_fixed: !server.abilities.can_move_learner,
+        }
+    }
+
+    /// Returns an agent's report on its host in this round.
+    pub(super) fn host(&self, node: NodeId) -> Option<&HostReport> {
+        if node == self.inputs.me { Some(self.inputs.host) } else { self.evidence.reports.get(&node)?.host() }
+    }
+
+    /// Returns why the state of a member is unknown.
+    pub(super) fn probe_error(&self, id: &ServerId) -> String {
+        self.evidence.unknown.get(id).map_or("its agent cannot query it", String::as_str).to_owned()
+    }
+
+    fn lack_of_space(&self, node: NodeId) -> Option<Hold> {
+        let needed = self.inputs.server.data_bytes?;
+        (self.host(node)?.free_bytes? < needed)
+            .then(|| Hold::NoDiskSpace { needed_mib: needed.div_ceil(1 << 20) })
+    }
+
+    fn member(&self, id: &ServerId, member: &ListedMember) -> ClusterMemberEntry {
+        let agent = member.node.and_then(|node| self.inputs.agents.members.get(&node));
+        let announced = member.node.and_then(|node| self.inputs.address_of(node));
+        let seen = match self.progress.state(id) {
+            MemberState::Down | MemberState::Stalled => ObservedHealth::Down,
+            MemberState::Unknown if member.is_voter => ObservedHealth::Down,
+            _ if member.is_voter || self.progress.is_stable(id, self.inputs.now) => ObservedHealth::CaughtUp,
+            // A learner that cannot be checked is neither promoted nor timed out, and so holds up nothing else.
+            MemberState::Unknown | MemberState::Current | MemberState::Unverified | MemberState::Behind => {
+                ObservedHealth::Up
+            }
+        };
+        ClusterMemberEntry {
+            name: agent.map_or_else(|| member.name.clone(), |agent| agent.name.to_string()),
+            node: member.node,
+            is_voter: member.is_voter,
+            seen,
+            has_run: member.has_run,
+            address: announced
+                .filter(|it| member.addresses.contains(it))
+                .or(member.addresses.first())
+                .cloned(),
+            number: member.number,
+        }
+    }
+
+    fn agent(&self, node: NodeId) -> Agent {
+        let (gossiped, report) = (self.inputs.agents.members.get(&node), self.evidence.reports.get(&node));
+        let is_me = node == self.inputs.me;
+        let absent = |reason| {
+            if self.is_confirmed_absent(node) {
+                AgentLiveness::AwayForAll(reason)
+            } else {
+                AgentLiveness::AwayForSome(reason)
+            }
+        };
+        // The local server has just responded, so it has been started.
+        let unreported = if is_me { AgentServerState::Begun } else { AgentServerState::Unknown };
+        Agent {
+            name: gossiped.map_or_else(|| node.to_string(), |agent| agent.name.to_string()),
+            life: match gossiped.map(|agent| agent.status) {
+                _ if is_me => AgentLiveness::Alive,
+                Some(MemberStatus::Alive | MemberStatus::Suspect) => AgentLiveness::Alive,
+                Some(MemberStatus::Failed) => absent(AbsenceReason::Failed),
+                Some(MemberStatus::Left) => absent(AbsenceReason::Left),
+                None => absent(AbsenceReason::Forgotten),
+            },
+            role: gossiped.map_or(Role::Server, |agent| agent.role),
+            server: report.map_or(unreported, |report| report.server.into()),
+            is_proven: self.inputs.desired.has_gossip_key && (is_me || report.is_some()),
+            // A voter that is about to be terminated requests its own removal, which waits for a successor.
+            is_leaving: self.host(node).is_some_and(|it| it.deadline_in_ms.is_some())
+                && !self.voters().any(|it| it == node),
+            address: self.inputs.address_of(node).cloned(),
+        }
+    }
+
+    fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.inputs.server.members.values().filter(|member| member.is_voter).filter_map(|member| member.node)
+    }
+
+    /// Returns true if the live agents of all other voters have confirmed that `node` is down.
+    fn is_confirmed_absent(&self, node: NodeId) -> bool {
+        let mut others = self.voters().filter(|it| *it != self.inputs.me && self.inputs.is_active(*it));
+        others.all(|other| self.evidence.reports.get(&other).is_some_and(|report| report.has_away(node)))
+    }
+}

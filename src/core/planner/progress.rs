@@ -1,0 +1,201 @@
+//! Judges each member by its progress: it works if it keeps up with the leader's commits, whatever a probe says.
+//!
+//! Lag is measured in time, as the age of the oldest index of the leader that a member has not applied. Unlike a number
+//! of entries, that means the same under any load.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use super::inputs::{Evidence, Inputs, ListedMember, Writes};
+use crate::{bootstrap::ServerId, membership_rpc::AgentStatusReport, shared_state::verdict::MemberState};
+
+/// The lag of a current member. Its agent's report can be two slow polls old.
+const MAX_LAG: Duration = Duration::from_secs(5);
+/// Time without progress after which a member that is behind counts as stalled.
+const STALL_TIME: Duration = Duration::from_secs(8);
+/// Time for which a learner must be current before it may vote. It is no shorter than [`MAX_LAG`], so the learner has
+/// applied all that the leader had at its start.
+const STABLE_PERIOD: Duration = MAX_LAG;
+/// Time after which a learner that has not caught up gives way to a waiting server.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time for which the leader's indexes are kept. A longer gap between observations discards all evidence.
+const MEMORY: Duration = Duration::from_secs(20);
+
+/// The leader's recent indexes, and how each member has followed them.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Each index, with the time at which it was first seen.
+    indexes: VecDeque<(u64, Instant)>,
+    members: BTreeMap<ServerId, MemberProgress>,
+    observed_at: Option<Instant>,
+}
+
+/// The evidence about one member. Each time is the start of an unbroken period.
+#[derive(Debug, Clone, Copy, Default)]
+struct MemberProgress {
+    state: Option<MemberState>,
+    /// The applied index, and the times of its first and latest report.
+    applied: Option<(u64, Instant, Instant)>,
+    has_advanced: bool,
+    current_since: Option<Instant>,
+    unstable_since: Option<Instant>,
+    unacknowledged_since: Option<Instant>,
+}
+
+impl Progress {
+    /// Updates the state of every member.
+    pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+        let now = inputs.now;
+        if self.observed_at.replace(now).is_some_and(|before| now > before + MEMORY) {
+            *self = Self { observed_at: Some(now), ..Self::default() };
+        }
+        self.record_index(inputs, evidence);
+        let keep = |since: Option<Instant>, holds: bool| holds.then(|| since.unwrap_or(now));
+        let members = inputs.server.members.iter().map(|(id, member)| {
+            let mut it = self.members.get(id).copied().unwrap_or_default();
+            let answers = answers(id, member, inputs, evidence);
+            match member.node.and_then(|node| evidence.reports.get(&node)) {
+                _ if *id == inputs.server.me => it.record(inputs.server.index, now),
+                Some(report) => it.record(applied(report), now),
+                // One missed report is no evidence against a member that still answers.
+                None => {
+                    it.applied = it.applied.filter(|(.., at)| answers == Some(true) && now < *at + MAX_LAG)
+                }
+            }
+            it.unacknowledged_since =
+                keep(it.unacknowledged_since, evidence.acknowledging.get(id) == Some(&false));
+            it.state = Some(self.judge((id, member), &it, answers, inputs, evidence));
+            it.current_since =
+                keep(it.current_since, it.state == Some(MemberState::Current) && it.applied.is_some());
+            it.unstable_since = keep(it.unstable_since, !it.is_stable(now) && !evidence.reports.is_empty());
+            (id.clone(), it)
+        });
+        self.members = members.collect();
+    }
+
+    pub(super) fn state(&self, id: &ServerId) -> MemberState {
+        self.members.get(id).and_then(|member| member.state).unwrap_or(MemberState::Unknown)
+    }
+
+    /// Returns true if the member has been current for long enough to be promoted.
+    pub(super) fn is_stable(&self, id: &ServerId, now: Instant) -> bool {
+        self.members.get(id).is_some_and(|member| member.is_stable(now))
+    }
+
+    /// Returns true if the member has had enough time to become stable, and has not.
+    pub(super) fn is_slow(&self, id: &ServerId, now: Instant) -> bool {
+        self.members.get(id).and_then(|it| it.unstable_since).is_some_and(|at| now >= at + CATCH_UP_TIMEOUT)
+    }
+
+    /// Returns true if the member's agent reports its index.
+    pub(super) fn has_index(&self, id: &ServerId) -> bool {
+        self.members.get(id).is_some_and(|member| member.applied.is_some())
+    }
+
+    /// Records the leader's index. On another host, the highest index of any voter stands for it.
+    fn record_index(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+        let voters = evidence
+            .reports
+            .iter()
+            .filter(|(node, _)| !inputs.is_leader() && inputs.cluster.has_voter(**node));
+        let own = inputs.server.index.filter(|_| inputs.is_voter());
+        let Some(index) = voters.filter_map(|(_, report)| applied(report)).chain(own).max() else { return };
+        self.indexes.retain(|(before, _)| *before <= index);
+        if self.indexes.back().is_none_or(|(last, _)| *last < index) {
+            self.indexes.push_back((index, inputs.now));
+        }
+        while self.indexes.get(1).is_some_and(|(_, at)| inputs.now > *at + MEMORY) {
+            self.indexes.pop_front();
+        }
+    }
+
+    fn judge(
+        &self,
+        (id, member): (&ServerId, &ListedMember),
+        it: &MemberProgress,
+        answers: Option<bool>,
+        inputs: &Inputs<'_>,
+        evidence: &Evidence,
+    ) -> MemberState {
+        let age = |at: Instant| inputs.now.saturating_duration_since(at);
+        let is_comparable = inputs.server.abilities.has_comparable_index;
+        let acknowledges = evidence.acknowledging.get(id).copied();
+        let advances =
+            is_comparable && it.has_advanced && it.applied.is_some_and(|(_, at, _)| age(at) <= STALL_TIME);
+        if answers != Some(true) && !acknowledges.unwrap_or(advances) {
+            return if answers.is_none() { MemberState::Unknown } else { MemberState::Down };
+        }
+        if !is_comparable {
+            return MemberState::Current;
+        }
+        let Some((applied, unchanged_since, _)) = it.applied else {
+            let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == Writes::Committed;
+            return match acknowledges.or(member.is_up) {
+                _ if it.unacknowledged_since.is_some_and(|at| age(at) > STALL_TIME) => MemberState::Stalled,
+                Some(true) if member.is_voter => MemberState::Current,
+                _ if leads => MemberState::Current,
+                Some(_) | None => MemberState::Unverified,
+            };
+        };
+        let lag = self
+            .indexes
+            .iter()
+            .find(|(index, _)| *index > applied)
+            .map_or(Duration::ZERO, |(_, at)| age(*at));
+        if lag.min(age(unchanged_since)) > STALL_TIME {
+            MemberState::Stalled
+        } else if lag > MAX_LAG {
+            MemberState::Behind
+        } else if self.indexes.front().is_some_and(|(oldest, _)| *oldest <= applied) {
+            MemberState::Current
+        } else {
+            MemberState::Unverified
+        }
+    }
+}
+
+impl MemberProgress {
+    fn record(&mut self, applied: Option<u64>, now: Instant) {
+        match (&mut self.applied, applied) {
+            (Some((before, _, reported)), Some(index)) if *before == index => *reported = now,
+            (before, _) => {
+                self.has_advanced = before.is_some_and(|(before, ..)| Some(before) < applied);
+                *before = applied.map(|index| (index, now, now));
+            }
+        }
+    }
+
+    fn is_stable(&self, now: Instant) -> bool {
+        self.current_since.is_some_and(|since| now >= since + STABLE_PERIOD)
+    }
+}
+
+fn applied(report: &AgentStatusReport) -> Option<u64> {
+    report.host().map_or(report.applied, |host| host.server?.applied)
+}
+
+/// Returns whether a member responds, or `None` if that is unknown. Its own agent speaks for it only if it cannot be
+/// checked from this host.
+fn answers(id: &ServerId, member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<bool> {
+    if *id == inputs.server.me || evidence.answering.contains(id) {
+        return Some(true);
+    }
+    let is_inconclusive = evidence.unknown.contains_key(id);
+    let is_delegated = inputs.server.abilities.is_status_optional && member.is_up.is_none();
+    let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
+    if let Some(agent) = agent.filter(|it| it.status.is_active() && (is_delegated || is_inconclusive)) {
+        let report = evidence.reports.get(&agent.id);
+        // An agent reports an applied index only while its server responds, and sooner than gossip would.
+        match report.and_then(applied).map(|_| true).or(agent.founding.server_up) {
+            Some(true) if is_delegated || report.is_some() || evidence.reports.is_empty() => {
+                return Some(true);
+            }
+            None => return None,
+            // Older agents also report a server as down if they cannot authenticate, so that settles nothing.
+            Some(_) => {}
+        }
+    }
+    (!is_inconclusive).then_some(false)
+}

@@ -1,0 +1,220 @@
+//! Answers operators' requests, and finishes a requested replacement whose command has been interrupted.
+
+use super::{
+    inputs::{Inputs, Request},
+    intent,
+    recorder::Intended,
+};
+use crate::{
+    admission::{
+        Agent, AgentLiveness, Change, ClusterMemberEntry, ClusterObservation, Decider, Hold, OperatorRequest,
+        Plan, PlannedStep, RequestEvaluation,
+    },
+    bootstrap::ServerId,
+    membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind},
+    node::NodeId,
+    shared_state::history::{ChangeAction, ChangeRecord},
+};
+
+/// The response of an agent that does not make the changes. Agents of all releases recognise it by this text.
+pub const NOT_LEADER: &str = "the server is no longer the leader";
+
+/// Returns the change to make now for a request, and the response.
+pub(super) fn answer(
+    decider: &mut Decider,
+    request: &Request,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> (Option<Intended>, ChangeResult) {
+    let respond = |verdict, text: String| (None, ChangeResult::of(verdict)(text));
+    let is_departure =
+        request.operation == ChangeOperation::Remove && request.node == request.requester.to_string();
+    let resolved = after_removal(request, inputs, observation)
+        .unwrap_or_else(|| resolve_request(request.operation, &request.node, observation));
+    let (next, replaces) = match resolved {
+        Ok(OperatorRequest::Remove(id)) if is_departure => {
+            let successor =
+                decider.successor(&id, &decider.facts.safeguards.assume_up(observation), inputs.now);
+            (successor.map_or(OperatorRequest::Remove(id.clone()), OperatorRequest::Add), Some(id))
+        }
+        Ok(OperatorRequest::Replace(id)) => {
+            let is_succeeded =
+                intent::unfinished(inputs).any(|(voter, it)| voter == id && votes(it, observation));
+            (
+                if is_succeeded {
+                    OperatorRequest::Remove(id.clone())
+                } else {
+                    OperatorRequest::Replace(id.clone())
+                },
+                Some(id),
+            )
+        }
+        Ok(other) => (other, None),
+        Err(response) => return (None, response),
+    };
+    let plan = match decider.request(&next, observation, inputs.now) {
+        // Replication finishes without an operator, so the command waits for it.
+        Err(hold @ Hold::ReplicationPending(_)) => return respond(ChangeResultKind::Waits, hold.to_string()),
+        Err(hold) => return respond(ChangeResultKind::Refused, hold.to_string()),
+        Ok(Err(refused)) => return respond(ChangeResultKind::Refused, refused.to_string()),
+        Ok(Ok(RequestEvaluation::Done)) => {
+            return respond(
+                ChangeResultKind::Done,
+                "the cluster is already in the requested state".to_owned(),
+            );
+        }
+        Ok(Ok(RequestEvaluation::Waits(wait))) => return respond(ChangeResultKind::Waits, wait.sentence()),
+        Ok(Ok(RequestEvaluation::Does(plan))) => plan,
+    };
+    let is_removal = matches!(plan.step.change, Change::Remove(..));
+    let successor = intent::unfinished(inputs).find(|(id, _)| !is_departure && Some(id) == replaces.as_ref());
+    let replacement = replacement(&plan).or(successor.map(|(_, it)| it.name.clone()));
+    let newcomer = replacement.as_ref().filter(|_| is_removal).and_then(|name| live_agent(name, observation));
+    if !request.execute {
+        return (None, ChangeResult { verdict: ChangeResultKind::Plan, text: plan.to_string(), newcomer });
+    }
+    // A voter whose successor is added still waits for its own removal.
+    let verdict = if is_departure && !is_removal { ChangeResultKind::Waits } else { ChangeResultKind::Made };
+    let response = ChangeResult { verdict, text: format!("{}: done", plan.step.change), newcomer };
+    let cause = if is_departure { ChangeRecord::LEAVING } else { ChangeRecord::REQUESTED };
+    let requester = inputs.agents.members.get(&request.requester).map(|agent| agent.name.to_string());
+    (Some(Intended { change: plan.step.change, cause, requester, replacement, replaces }), response)
+}
+
+/// Returns the removal that finishes a requested replacement, once the successor is ready.
+pub(super) fn resume(
+    decider: &mut Decider,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> Option<Intended> {
+    intent::unfinished(inputs).find_map(|(id, begun)| {
+        let cause = if begun.cause == ChangeRecord::LEAVING {
+            ChangeRecord::LEAVING
+        } else {
+            ChangeRecord::REQUESTED
+        };
+        let request = if votes(begun, observation) {
+            OperatorRequest::Remove(id.clone())
+        } else {
+            // A departure that has only added a spare leaves nothing half done.
+            (cause == ChangeRecord::REQUESTED).then(|| OperatorRequest::Replace(id.clone()))?
+        };
+        let RequestEvaluation::Does(plan) = decider.request(&request, observation, inputs.now).ok()?.ok()?
+        else {
+            return None;
+        };
+        let replacement = replacement(&plan).or(Some(begun.name.clone()));
+        Some(Intended {
+            change: plan.step.change,
+            cause,
+            requester: begun.requester.clone(),
+            replacement,
+            replaces: Some(id),
+        })
+    })
+}
+
+/// Returns true if the server that `record` added is now a running voter.
+fn votes(record: &ChangeRecord, observation: &ClusterObservation) -> bool {
+    record.node.and_then(|node| observation.member_of(node)).is_some_and(|(_, it)| it.is_voter && it.is_up())
+}
+
+/// Resolves a request about a member that has recently been removed: a removal is complete, and a replacement waits for
+/// the successor to vote. Returns `None` if there was no such removal, or the request is about a later membership.
+fn after_removal(
+    request: &Request,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> Option<Result<OperatorRequest, ChangeResult>> {
+    let node = &request.node;
+    let is_named = |it: &ChangeRecord| {
+        it.name == *node
+            || it.node.is_some_and(|id| id.to_string() == *node)
+            || it.member.as_ref().is_some_and(|id| id.ends_with(&format!("/{node}")))
+    };
+    let removal = intent::recent(inputs).find(|it| it.action == ChangeAction::Remove && is_named(it))?;
+    let again = observation.list.members.values().find(|member| member.name == removal.name);
+    match request.operation {
+        ChangeOperation::Remove
+            if again.is_none() && removal.node.is_none_or(|it| observation.member_of(it).is_none()) =>
+        {
+            Some(Err(ChangeResult::of(ChangeResultKind::Done)(format!(
+                "{node} is not in the cluster configuration"
+            ))))
+        }
+        ChangeOperation::Replace => {
+            let replacement = removal.replacement.as_ref()?;
+            let is_rebuilt = |it: &ClusterMemberEntry| {
+                *replacement == it.name && (it.is_up() || it.has_run == Some(false))
+            };
+            again
+                .is_none_or(|it| !it.is_voter || is_rebuilt(it))
+                .then(|| resolve_request(ChangeOperation::Add, replacement, observation))
+        }
+        ChangeOperation::Add | ChangeOperation::Remove => None,
+    }
+}
+
+/// Returns the name of the server that the plan makes a voter.
+fn replacement(plan: &Plan) -> Option<String> {
+    if let Change::RemoveAndPromote { learner, .. } = &plan.step.change {
+        return Some(learner.name.clone());
+    }
+    let (PlannedStep::Starts(name)
+    | PlannedStep::Votes(name)
+    | PlannedStep::Admitted(name)
+    | PlannedStep::Swapped { learner: name, .. }) = plan.then.first()?;
+    Some(name.clone())
+}
+
+/// Returns the id of the only live agent with this name.
+fn live_agent(name: &str, observation: &ClusterObservation) -> Option<String> {
+    let mut named = observation.agents.iter().filter(|(_, agent)| agent.name == name && agent.is_alive());
+    named.next().map(|(node, _)| node.to_string()).filter(|_| named.next().is_none())
+}
+
+/// Resolves the name or id in an operator's request to an agent or a cluster member.
+fn resolve_request(
+    operation: ChangeOperation,
+    node: &str,
+    observation: &ClusterObservation,
+) -> Result<OperatorRequest, ChangeResult> {
+    let refuse =
+        |text: String| Err(ChangeResult { verdict: ChangeResultKind::Refused, text, newcomer: None });
+    let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
+    let agents: Vec<(&NodeId, &Agent)> = observation.agents.iter().filter(is_named).collect();
+    // If several agents have this name, the live one is meant; the others are its predecessors.
+    let alive: Vec<_> = agents.iter().filter(|(_, agent)| agent.life == AgentLiveness::Alive).collect();
+    let is_of = |member: &ClusterMemberEntry| agents.iter().any(|(id, _)| member.node == Some(**id));
+    let is_member = |(id, member): &(&ServerId, &ClusterMemberEntry)| {
+        is_of(member) || member.name == node || id.to_string().ends_with(&format!("/{node}"))
+    };
+    let members: Vec<(&ServerId, &ClusterMemberEntry)> =
+        observation.list.members.iter().filter(is_member).collect();
+    match (operation, members.as_slice(), alive.as_slice()) {
+        (ChangeOperation::Remove, [(id, _)], _) => Ok(OperatorRequest::Remove((*id).clone())),
+        (ChangeOperation::Replace, [(id, _)], _) => Ok(OperatorRequest::Replace((*id).clone())),
+        (ChangeOperation::Remove | ChangeOperation::Replace, [_, _, ..], _) => {
+            let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
+            let all = all.join(", ");
+            refuse(format!(
+                "several members are called {node:?}: specify one by the part after the `/` in {all}"
+            ))
+        }
+        (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
+            let text = format!("{node} is not in the cluster configuration");
+            Err(ChangeResult { verdict: ChangeResultKind::Done, text, newcomer: None })
+        }
+        // For a replacement, the old member has already been removed, so only adding remains.
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [(id, _)]) => Ok(OperatorRequest::Add(**id)),
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [_, _, ..]) => refuse(format!(
+            "several agents are called {node:?}: specify one by its id, which `chronik-agent members` lists"
+        )),
+        (ChangeOperation::Add, _, []) if !agents.is_empty() => {
+            refuse(format!("agent {node} is not alive: start it first"))
+        }
+        _ => refuse(format!(
+            "no agent or member is called {node:?}: `chronik-agent members` and `chronik-agent voters` list them"
+        )),
+    }
+}
