@@ -9,6 +9,7 @@ mod operator_requests;
 mod pending_joins;
 pub(crate) mod planner_link;
 mod port_watch;
+mod progress_counter;
 mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
@@ -30,6 +31,7 @@ use self::{
     error_log::ServerErrorLog,
     planner_link::PlannerLink,
     port_watch::PortWatch,
+    progress_counter::ProgressCounter,
     verify_server::Verifier,
     voter_agents::VoterMap,
 };
@@ -76,6 +78,7 @@ pub(crate) struct Reconciler {
     mismatches: u32,
     last_reported: Option<ReportedVoterList>,
     applier: ChangeApplier,
+    progress: ProgressCounter,
     /// Operators' membership change requests.
     change_requests: mpsc::Receiver<QueuedChangeRequest>,
 }
@@ -113,6 +116,7 @@ impl Reconciler {
             failures: 0,
             mismatches: 0,
             last_reported: None,
+            progress: ProgressCounter::default(),
             change_requests: requests,
         }
     }
@@ -341,7 +345,7 @@ impl Reconciler {
     /// Passes the local server's identity and progress, as read by the latest poll, to the agent's bootstrap state
     /// machine.
     async fn report_server(
-        &self,
+        &mut self,
         response: &ServerPollResult,
         cluster_match: ClusterMatch,
         snapshot: &Snapshot,
@@ -367,7 +371,14 @@ impl Reconciler {
                 self.handle.see(self.status.clone(), true, None).await?;
             }
             // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
-            let applied = response.index.filter(|_| kind.facts().data.is_some());
+            let applied = response.index.filter(|_| kind.facts().data.is_some()).map(|applied| {
+                self.progress.next(
+                    last.and_then(|it| it.report.starts),
+                    applied,
+                    self.driver.data_version(),
+                    &response.members,
+                )
+            });
             let starts = kept.and_then(|kept| kept.starts).or(applied);
             let report = ServerReport::running(server_id, cluster_id, starts);
             self.handle.attest(report).await?;

@@ -166,6 +166,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns a number that changes with the application data, as of the last poll. A driver whose
+    /// [`Self::check_writes`] advances the log index must provide it, so that an idle cluster stays quiet.
+    fn data_version(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the least disk space that a new member needs, as of the last poll; `None` if it is unknown.
     fn data_bytes(&self) -> Option<u64> {
         None

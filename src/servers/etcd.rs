@@ -73,6 +73,7 @@ impl Etcd {
                 peers: EtcdPeerClient::new(client.clone()),
                 session: Session::new(client),
                 address,
+                data_version: Default::default(),
                 database_bytes: watch::Sender::new(None),
             },
         }
@@ -251,6 +252,10 @@ impl Driver for Etcd {
 
     fn has_comparable_index(&self) -> bool {
         true
+    }
+
+    fn data_version(&self) -> Option<u64> {
+        Some(*self.local.data_version.borrow())
     }
 
     fn data_bytes(&self) -> Option<u64> {

@@ -144,11 +144,13 @@ impl Progress {
             .iter()
             .find(|(index, _)| *index > applied)
             .map_or(Duration::ZERO, |(_, at)| age(*at));
+        // Behind a one-way link, a member applies the log and yet does not count for the quorum.
+        let is_heard = acknowledges.unwrap_or(answers != Some(false));
         if lag.min(age(unchanged_since)) > STALL_TIME {
             MemberState::Stalled
         } else if lag > MAX_LAG {
             MemberState::Behind
-        } else if self.indexes.front().is_some_and(|(oldest, _)| *oldest <= applied) {
+        } else if is_heard && self.indexes.front().is_some_and(|(oldest, _)| *oldest <= applied) {
             MemberState::Current
         } else {
             MemberState::Unverified

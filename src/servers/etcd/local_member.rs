@@ -44,6 +44,8 @@ pub(super) struct LocalEtcdMember {
     pub(super) address: Option<String>,
     /// The size of the database file in the latest status.
     pub(super) database_bytes: watch::Sender<Option<u64>>,
+    /// The sum of the revision and the term in the latest status, which changes whenever either does.
+    pub(super) data_version: watch::Sender<u64>,
 }
 
 impl LocalEtcdMember {
@@ -77,6 +79,7 @@ impl LocalEtcdMember {
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
         let identity = self.identity(STATUS, &status.header)?;
+        self.data_version.send_replace(status.header.revision.wrapping_add(status.header.raft_term));
         self.database_bytes.send_replace(Some(status.database_bytes));
         let members = if status.is_learner {
             self.learner_members(&identity, self.peer_list().await).await?

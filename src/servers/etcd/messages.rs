@@ -98,6 +98,12 @@ pub(super) struct Header {
     #[prost(uint64, tag = "2")]
     #[serde(deserialize_with = "number")]
     member_id: u64,
+    #[prost(uint64, tag = "3")]
+    #[serde(deserialize_with = "number")]
+    pub(super) revision: u64,
+    #[prost(uint64, tag = "4")]
+    #[serde(deserialize_with = "number")]
+    pub(super) raft_term: u64,
 }
 
 impl Header {
