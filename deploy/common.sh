@@ -93,6 +93,13 @@ is_static() {
     [[ $(LC_ALL=C readelf --program-headers "$1") != *INTERP* ]]
 }
 
+# require_builtin_lookups FILE: exits if FILE contains glibc's loader of NSS modules, but not deploy/build/builtin_lookups.c.
+require_builtin_lookups() {
+    if grep -qF 'libnss_%s.so' "$1" && ! grep -qF 'cannot disable NSS modules' "$1"; then
+        die "$1 would load the host's NSS modules, and crash on other distributions; build it with deploy/release" 64
+    fi
+}
+
 compile() {
     if [[ -n $cross_tools ]]; then
         local linker=CARGO_TARGET_${triple//-/_}_LINKER
@@ -110,6 +117,7 @@ compile() {
 # Sets `binary` to a stripped copy of the program, compiling it unless --binary was given. Also sets `version`.
 prepare_binary() {
     [[ -n $prebuilt ]] || compile
+    require_builtin_lookups "$prebuilt"
     binary=$work/chronik-agent
     "${cross_tools}strip" --remove-section=.comment -o "$binary" "$prebuilt"
     chmod 755 "$binary"
