@@ -8,6 +8,7 @@ mod migration;
 mod older_agent;
 mod openapi;
 mod rust_api_9312a66;
+mod rust_api_features;
 mod state;
 
 use std::{

@@ -1,4 +1,7 @@
-"""Compares two directories of rustdoc JSON and reports what the first one offers and the second does not.
+"""Compares directories of rustdoc JSON: those of the releases, oldest first, and then the current one.
+
+Reports what a release offers and the current API does not, and types added since the last release that could never gain
+a variant or a field. rustdoc omits `#[doc(hidden)]` items, so they are exempt.
 
 Each API becomes a set of one-line facts, such as a function's signature or the complete list of an enum's variants.
 Unlike cargo-semver-checks, this compares types and follows re-exports between the crates. It is stricter than the
@@ -238,16 +241,37 @@ class Api:
             crate.public_names = names
         return {fact for name, crate in self.crates.items() for fact in crate.facts(crate.root, name)}
 
+    def frozen_types(self) -> set[str]:
+        """Returns the paths of the exhaustive enums, and of the structs that a program can build with a literal."""
+        facts = (fact.split() for fact in self.facts(set()))
+        return {path for kind, path, *_ in facts if kind in ("exhaustive", "literal") and path in self.definitions}
 
-def main(baseline: str, current: str) -> int:
-    old, new = Api(Path(baseline)), Api(Path(current))
+
+def keeps_release(release: str, old: Api, new: Api) -> bool:
     common_paths = old.definitions.keys() & new.definitions.keys()
     before, after = old.facts(common_paths), new.facts(common_paths)
     broken = sorted(before - after)
     for fact in broken:
         print(f"no longer holds: {fact}")
-    print(f"Rust API: {len(broken)} of the release's {len(before)} facts no longer hold; {len(after - before)} are new")
-    return 1 if broken else 0
+    print(f"Rust API of {release}: {len(broken)} of {len(before)} facts no longer hold; {len(after - before)} are new")
+    return not broken
+
+
+def new_types_can_grow(old: Api, new: Api) -> bool:
+    # Compared by definition, because another path to a released type is not a new type.
+    released = {new.definitions.get(path) for path in old.frozen_types()}
+    frozen = {new.definitions[path] for path in new.frozen_types()} - released
+    for definition in sorted(frozen):
+        print(f"cannot grow after a release: {'::'.join(definition)}; mark it #[non_exhaustive] or make it private")
+    return not frozen
+
+
+def main(*directories: str) -> int:
+    *baselines, current = map(Path, directories)
+    new = Api(current)
+    results = [keeps_release(baseline.name[:8], Api(baseline), new) for baseline in baselines]
+    results.append(new_types_can_grow(Api(baselines[-1]), new))
+    return 0 if all(results) else 1
 
 
 if __name__ == "__main__":

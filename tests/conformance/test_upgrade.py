@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from hosts import AGENT, eventually
 
-RELEASE = os.environ.get("CHRONIK_AGENT_B04E171")
 REPAIRING_RELEASE = os.environ.get("CHRONIK_AGENT_4ED6FEC8")
+RELEASES = ("b04e171", "4ed6fec8")
 
 
 def identity(host):
@@ -31,10 +31,13 @@ def wait_until_healthy(cluster):
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not RELEASE, reason="NOT TESTED: set CHRONIK_AGENT_B04E171 to the binary of that release")
-def test_rolling_upgrade_and_rollback(new_cluster, record_property):
-    old, new = Path(RELEASE).resolve(strict=True), AGENT
-    assert old.read_bytes() != new.read_bytes(), "CHRONIK_AGENT_B04E171 is the binary under test"
+@pytest.mark.parametrize("release", RELEASES)
+def test_rolling_upgrade_and_rollback(new_cluster, record_property, release):
+    variable = f"CHRONIK_AGENT_{release.upper()}"
+    if not os.environ.get(variable):
+        pytest.skip(f"NOT TESTED: set {variable} to the binary of that release")
+    old, new = Path(os.environ[variable]).resolve(strict=True), AGENT
+    assert old.read_bytes() != new.read_bytes(), f"{variable} is the binary under test"
     cluster = new_cluster("etcd")
 
     def add_host(binary):
