@@ -8,9 +8,8 @@
 //! acceptable **final state**, with no recovery, further crash or operator action.
 //!
 //! Each model state is translated into input for the real rules. Some instances explore every step that the rules
-//! allow, in any order; others explore only the step that the rules choose. In the former, the state counts match the
-//! reference model from which the rules were derived, with or without a rule disabled. The tests document the
-//! exceptions.
+//! allow, in any order; others explore only the step that the rules choose. The tests pin the state counts, so that
+//! any change to the rules shows.
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "each match distinguishes only a few of the many server conditions"

@@ -99,10 +99,10 @@ pub(super) struct Header {
     #[serde(deserialize_with = "number")]
     member_id: u64,
     #[prost(uint64, tag = "3")]
-    #[serde(deserialize_with = "number")]
+    #[serde(default, deserialize_with = "number")]
     pub(super) revision: u64,
     #[prost(uint64, tag = "4")]
-    #[serde(deserialize_with = "number")]
+    #[serde(default, deserialize_with = "number")]
     pub(super) raft_term: u64,
 }
 

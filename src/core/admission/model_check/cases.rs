@@ -190,7 +190,7 @@ fn removing_dead_voters_keeps_quorum_under_strict_reconfig_check() {
 #[test]
 fn disabling_a_rule_fails_the_model_check() {
     assert_rule_is_needed(Rule::NoGrowthWhileVoterDown, two_crashes(), (3710, 162, 0));
-    assert_rule_is_needed(Rule::LearnerFirst, two_crashes(), (8986, 1527, 0));
+    assert_rule_is_needed(Rule::LearnerFirst, two_crashes(), (8083, 1419, 0));
     assert_rule_is_needed(Rule::Version, Instance { joiners: 1, leaves: 2, ..two_crashes() }, (1416, 66, 66));
     assert_rule_is_needed(
         Rule::Version,
