@@ -110,7 +110,7 @@ def test_spare_with_a_hung_disk_is_not_promoted(start):
     leader, second, third = voters = cluster.leader_first()
     spare = cluster.add_spare()
     # With this much history, a stalled learner stays within the 90% of the log that etcd requires.
-    leader.check("""curl -sSf -d '{"key": "eA=="}' 'http://127.0.0.1:2379/v3/kv/put?[1-5000]'""")
+    leader.check("""curl -sSf -d '{"key": "eA=="}' 'http://127.0.0.1:2379/v3/kv/put?[1-1500]'""")
     eventually(lambda: spare.run("chronik-agent health --for caught-up").ok)
     with spare.hung_disk():
         third.kill()
