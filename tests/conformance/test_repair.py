@@ -110,14 +110,14 @@ def test_spare_with_a_hung_disk_is_not_promoted(start):
     leader, second, third = voters = cluster.leader_first()
     spare = cluster.add_spare()
     # With this much history, a stalled learner stays within the 90% of the log that etcd requires.
-    leader.check("""curl -sSf -d '{"key": "eA=="}' 'http://127.0.0.1:2379/v3/kv/put?[1-1500]'""")
+    leader.check("""curl -sSf --parallel -d '{"key": "eA=="}' 'http://127.0.0.1:2379/v3/kv/put?[1-1500]'""")
     eventually(lambda: spare.run("chronik-agent health --for caught-up").ok)
     with spare.hung_disk():
         third.kill()
         consistently(lambda: cluster.kind.voters(leader) == set(voters), 35)
         eventually(third.start().votes)
         second.kill()
-        eventually(lambda: cluster.kind.write(leader, -1), timeout=25)
+        eventually(lambda: cluster.kind.write(leader, 10**9), timeout=25)
         second.start()
     spare.destroy()
 
@@ -198,7 +198,7 @@ def test_corrupt_member_is_rebuilt_in_place(start):
     host.kill("server")
     host.check("dd if=/dev/zero of=/var/lib/etcd/member/snap/db bs=16k count=1 conv=notrunc")
     host.start()
-    eventually(lambda: cluster.kind.write(host, -1))
+    eventually(lambda: cluster.kind.write(host, 10**9))
     cluster.wait_for_voters()
     assert len(host.check("find /var/lib/etcd/.chronik-old-data -name db").split()) == 1
 
