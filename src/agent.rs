@@ -3,12 +3,14 @@
 mod address_watch;
 #[cfg(feature = "aws")]
 mod aws_lifecycle;
+mod change_events;
 mod cloud_region;
 mod core_settings;
 mod datacenter_notices;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
+mod finding_log;
 mod history_store;
 mod key_reload;
 mod maintenance_relay;
@@ -305,7 +307,7 @@ impl Agent {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
             FinishedTask::Other("retry-join")
         });
-        let hooks = event_hooks::run_hooks(config.reactions.clone(), self.handle.clone());
+        let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
         tasks.spawn(async move {
             hooks.await;
             FinishedTask::Other("reactions")
@@ -408,6 +410,7 @@ fn connect_handle(
     handle.server_health = event_loop.server_health();
     handle.versions = event_loop.versions();
     handle.shared = event_loop.shared();
+    handle.verdict = event_loop.verdict();
     handle.data_loss = event_loop.data_loss();
     handle.maintenance = event_loop.maintenance();
     handle.terminations = event_loop.terminations();

@@ -5,7 +5,7 @@ mod address;
 mod apply_reload;
 mod enums;
 mod error;
-mod event_hook;
+pub(crate) mod event_hook;
 mod file;
 mod flag_definition;
 pub mod flags;

@@ -28,7 +28,7 @@ use crate::{
     maintenance::Maintenance,
     node::{NodeId, PersonName},
     servers::{PolledServerStatus, ServerHealth},
-    snapshot::{LostVoters, MemberVersions, Snapshot},
+    snapshot::{LostVoters, MemberVersions, ShownVerdict, Snapshot},
     termination::Terminations,
     wire::{KeyChange, Keyring, MemberKeys},
 };
@@ -206,6 +206,7 @@ pub struct Handle {
     pub(crate) server_health: watch::Sender<ServerHealth>,
     /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
+    pub(crate) verdict: watch::Sender<ShownVerdict>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
     /// The planners' verdict and history. The event loop publishes a snapshot after either has changed.
     pub(crate) shared: watch::Sender<SharedState>,
@@ -229,6 +230,7 @@ impl Handle {
             commands,
             server_health: Default::default(),
             versions: Default::default(),
+            verdict: Default::default(),
             data_loss: Default::default(),
             shared: Default::default(),
             repairs: Default::default(),

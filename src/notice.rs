@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::planner::ChangeRecord;
 use tracing::Level;
 
 use crate::{membership::MemberStatus, node::NodeId, os::kubernetes, string_enum::StringEnum};
@@ -87,6 +88,46 @@ impl StringEnum for EventName {
     }
 }
 
+/// The type of an event. It extends [`EventName`], which cannot gain variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// An event that is also available as a [`Notice`].
+    Notice(EventName),
+    /// A member of the server's cluster was added, promoted, removed or given a new address.
+    VotersChanged,
+}
+
+impl StringEnum for EventKind {
+    const ALL: &'static [Self] = &[
+        Self::Notice(EventName::MemberJoined),
+        Self::Notice(EventName::MemberLeft),
+        Self::Notice(EventName::MemberFailed),
+        Self::Notice(EventName::VoterFailed),
+        Self::Notice(EventName::QuorumLost),
+        Self::Notice(EventName::QuorumBack),
+        Self::Notice(EventName::Decision),
+        Self::Notice(EventName::Conflict),
+        Self::Notice(EventName::ProviderFailed),
+        Self::Notice(EventName::ProviderBack),
+        Self::VotersChanged,
+    ];
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::Notice(name) => name.word(),
+            Self::VotersChanged => "voters-changed",
+        }
+    }
+
+    fn meaning(self) -> &'static str {
+        match self {
+            Self::Notice(name) => name.meaning(),
+            Self::VotersChanged => "The members of the server's cluster changed",
+        }
+    }
+}
+
 /// The template of a notice, which is an event reported to operators. In its texts, a name in braces is a placeholder.
 #[derive(Debug, Clone, Copy)]
 pub struct NoticeRow {
@@ -100,30 +141,54 @@ pub struct NoticeRow {
     pub remedy: &'static str,
 }
 
-const fn row(event: EventName, level: Level, message: &'static str, remedy: &'static str) -> NoticeRow {
-    NoticeRow { event, level, sentence: message, remedy }
+/// The template of an event. It extends [`NoticeRow`], which cannot gain fields.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct EventTemplate {
+    /// The event type.
+    pub kind: EventKind,
+    /// The code that distinguishes this event from others of its type. It may be a placeholder.
+    pub cause: Option<&'static str>,
+    /// The log level.
+    pub level: Level,
+    /// The message that describes what happened.
+    pub sentence: &'static str,
+    /// The suggested fix; empty if no action is needed.
+    pub remedy: &'static str,
+}
+
+impl EventTemplate {
+    const fn with_cause(self, cause: &'static str) -> Self {
+        Self { cause: Some(cause), ..self }
+    }
+}
+
+const fn row(event: EventName, level: Level, message: &'static str, remedy: &'static str) -> EventTemplate {
+    EventTemplate { kind: EventKind::Notice(event), cause: None, level, sentence: message, remedy }
 }
 
 /// Notice that members joined.
-pub(crate) const JOINED: NoticeRow = row(EventName::MemberJoined, Level::INFO, "{names} joined", "");
+pub(crate) const JOINED: EventTemplate = row(EventName::MemberJoined, Level::INFO, "{names} joined", "");
 /// Notice that members left gracefully.
-pub(crate) const LEFT: NoticeRow = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
+pub(crate) const LEFT: EventTemplate = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
 /// Notice that members were declared failed.
-pub(crate) const FAILED: NoticeRow = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
+pub(crate) const FAILED: EventTemplate = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
 /// Notice that all members of a datacenter were declared failed.
-pub(crate) const DATACENTER_UNREACHABLE: NoticeRow = row(
+pub(crate) const DATACENTER_UNREACHABLE: EventTemplate = row(
     EventName::MemberFailed,
     Level::WARN,
     "datacenter {datacenter} is unreachable: {names} failed",
     "check the network connection to {datacenter}",
-);
+)
+.with_cause("datacenter_unreachable");
 /// Notice that members of an unreachable datacenter have returned.
-pub(crate) const DATACENTER_RECOVERED: NoticeRow = row(
+pub(crate) const DATACENTER_RECOVERED: EventTemplate = row(
     EventName::MemberJoined,
     Level::INFO,
     "datacenter {datacenter} is reachable again: {names} joined",
     "",
-);
+)
+.with_cause("datacenter_recovered");
 /// Suggested fix when agents are down.
 const START_AGENTS_FIX: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
@@ -136,76 +201,94 @@ const QUORUM_LOST_MESSAGE: &str =
     "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
 
 /// Notice that voters are unavailable while quorum holds.
-pub(crate) const VOTER_FAILED: NoticeRow =
-    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_AGENTS_FIX);
+pub(crate) const VOTER_FAILED: EventTemplate =
+    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_AGENTS_FIX)
+        .with_cause("agent_down");
 /// Notice that voters are unavailable although their agents are all alive.
-pub(crate) const VOTER_SERVER_UNRESPONSIVE: NoticeRow =
-    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_SERVERS_FIX);
+pub(crate) const VOTER_SERVER_UNRESPONSIVE: EventTemplate =
+    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_SERVERS_FIX)
+        .with_cause("server_down");
 /// Notice that voters are unavailable because their datacenter is. Its own notice has the suggested fix.
-pub(crate) const VOTER_CUT_OFF: NoticeRow =
-    row(EventName::VoterFailed, Level::INFO, VOTER_UNAVAILABLE_MESSAGE, "");
+pub(crate) const VOTER_CUT_OFF: EventTemplate =
+    row(EventName::VoterFailed, Level::INFO, VOTER_UNAVAILABLE_MESSAGE, "")
+        .with_cause("datacenter_unreachable");
 /// Notice that quorum is lost while a missing voter's datacenter is unreachable.
-pub(crate) const QUORUM_CUT_OFF: NoticeRow = row(
+pub(crate) const QUORUM_CUT_OFF: EventTemplate = row(
     EventName::QuorumLost,
     Level::ERROR,
     QUORUM_LOST_MESSAGE,
     "restore the network connection to the datacenters of {hosts}",
-);
+)
+.with_cause("datacenter_unreachable");
 /// Notice that a voter's server has lost its data.
-pub(crate) const VOTER_DATA_LOST: NoticeRow =
-    row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}");
+pub(crate) const VOTER_DATA_LOST: EventTemplate =
+    row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}")
+        .with_cause("data_lost");
 /// Notice that quorum is lost, and that a missing voter cannot be restarted because its data is lost.
-pub(crate) const QUORUM_DATA_LOST: NoticeRow = row(
+pub(crate) const QUORUM_DATA_LOST: EventTemplate = row(
     EventName::QuorumLost,
     Level::ERROR,
     QUORUM_LOST_MESSAGE,
     "a voter has lost its data, so run `chronik-agent status` and follow its advice",
-);
+)
+.with_cause("data_lost");
 /// Notice that quorum is lost.
-pub(crate) const QUORUM_LOST: NoticeRow =
-    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_AGENTS_FIX);
+pub(crate) const QUORUM_LOST: EventTemplate =
+    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_AGENTS_FIX).with_cause("agent_down");
 /// Notice that quorum is lost although the missing voters' agents are all alive.
-pub(crate) const QUORUM_LOST_SERVERS_UNRESPONSIVE: NoticeRow =
-    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_SERVERS_FIX);
+pub(crate) const QUORUM_LOST_SERVERS_UNRESPONSIVE: EventTemplate =
+    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_SERVERS_FIX)
+        .with_cause("server_down");
 /// Notice that this node cannot see a quorum because it is cut off from the other members.
-pub(crate) const QUORUM_NOT_VISIBLE: NoticeRow = row(
+pub(crate) const QUORUM_NOT_VISIBLE: EventTemplate = row(
     EventName::QuorumLost,
     Level::ERROR,
     "cannot see a quorum: this agent has no contact with {names}",
     "restore this host's network connection to {hosts}",
-);
+)
+.with_cause("no_contact");
 /// Notice that too little is known about the voters to determine quorum.
-pub(crate) const QUORUM_UNKNOWN: NoticeRow = row(
+pub(crate) const QUORUM_UNKNOWN: EventTemplate = row(
     EventName::QuorumLost,
     Level::WARN,
     "cannot confirm quorum: {reason}",
     "run `chronik-agent bootstrap` and follow its advice",
-);
+)
+.with_cause("quorum_unknown");
 /// Notice that quorum is restored.
-pub(crate) const QUORUM_RESTORED: NoticeRow = row(
+pub(crate) const QUORUM_RESTORED: EventTemplate = row(
     EventName::QuorumBack,
     Level::INFO,
     "quorum is back after {lasted}: {alive} of {voters} voters are alive",
     "",
 );
 /// Notice that the decision for the local server changed.
-pub(crate) const DECISION: NoticeRow =
+pub(crate) const DECISION: EventTemplate =
     row(EventName::Decision, Level::INFO, "the decision for the local server is `{decision}`{cluster}", "");
 /// Notice of a conflict, such as split brain or a duplicate node id.
-pub(crate) const CONFLICT: NoticeRow = row(EventName::Conflict, Level::ERROR, "{reason}", "{remedy}");
+pub(crate) const CONFLICT: EventTemplate =
+    row(EventName::Conflict, Level::ERROR, "{reason}", "{remedy}").with_cause("{code}");
 /// Notice that a seed provider keeps failing.
-pub(crate) const PROVIDER_FAILED: NoticeRow = row(
+pub(crate) const PROVIDER_FAILED: EventTemplate = row(
     EventName::ProviderFailed,
     Level::WARN,
     "provider {provider} has failed {failures} times in a row, so its {known} previously discovered seeds are used: {reason}",
     "fix the cause; the provider is retried automatically, and immediately on SIGHUP",
 );
 /// Notice that a seed provider has recovered.
-pub(crate) const PROVIDER_RECOVERED: NoticeRow =
+pub(crate) const PROVIDER_RECOVERED: EventTemplate =
     row(EventName::ProviderBack, Level::INFO, "provider {provider} answers again after {lasted}", "");
+/// Event for a completed change to the members of the server's cluster.
+pub(crate) const VOTERS_CHANGED: EventTemplate = EventTemplate {
+    kind: EventKind::VotersChanged,
+    cause: Some("{cause}"),
+    level: Level::INFO,
+    sentence: "{names} {change}{why}",
+    remedy: "",
+};
 
-/// All notice templates, in the order in which the documentation lists them.
-pub const NOTICES: &[NoticeRow] = &[
+/// All event templates, in the order in which the documentation lists them.
+pub const TEMPLATES: &[EventTemplate] = &[
     QUORUM_LOST,
     QUORUM_LOST_SERVERS_UNRESPONSIVE,
     QUORUM_DATA_LOST,
@@ -226,7 +309,25 @@ pub const NOTICES: &[NoticeRow] = &[
     LEFT,
     JOINED,
     DECISION,
+    VOTERS_CHANGED,
 ];
+
+/// The [`TEMPLATES`] whose events have an [`EventName`].
+pub const NOTICES: &[NoticeRow] = NOTICE_ROWS.0.split_at(NOTICE_ROWS.1).0;
+
+/// The storage of [`NOTICES`], and the number of rows in use.
+const NOTICE_ROWS: &([NoticeRow; TEMPLATES.len()], usize) = &{
+    let unused = NoticeRow { event: EventName::Decision, level: Level::INFO, sentence: "", remedy: "" };
+    let (mut rows, mut count, mut rest) = ([unused; TEMPLATES.len()], 0, TEMPLATES);
+    while let [first, others @ ..] = rest {
+        if let EventTemplate { kind: EventKind::Notice(event), level, sentence, remedy, .. } = *first {
+            rows[count] = NoticeRow { event, level, sentence, remedy };
+            count += 1;
+        }
+        rest = others;
+    }
+    (rows, count)
+};
 
 /// A member or voter that a notice is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -278,11 +379,42 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// Returns the message, followed by the suggested fix if there is one.
+    pub fn line(&self) -> String {
+        line(&self.sentence, &self.remedy)
+    }
+
+    pub(crate) fn to_event(&self) -> Event {
+        let Self { number, event, level, at, since, subjects, tally, sentence, remedy } = self.clone();
+        let (kind, cause, change, is_past) = (EventKind::Notice(event), None, None, false);
+        Event { number, kind, cause, level, at, since, subjects, tally, sentence, remedy, change, is_past }
+    }
+}
+
+/// One event. [`Notice`] is its public view, and describes the fields that they share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Event {
+    pub(crate) number: u64,
+    pub(crate) kind: EventKind,
+    pub(crate) cause: Option<String>,
+    pub(crate) level: Level,
+    pub(crate) at: Instant,
+    pub(crate) since: Instant,
+    pub(crate) subjects: Vec<Subject>,
+    pub(crate) tally: Option<Tally>,
+    pub(crate) sentence: String,
+    pub(crate) remedy: String,
+    pub(crate) change: Option<ChangeRecord>,
+    /// True if the event happened before this agent started. It is listed, but not logged, counted or passed on.
+    pub(crate) is_past: bool,
+}
+
+impl Event {
     /// Creates a notice (an event for operators) from the message template `row`. The template's placeholders are
     /// filled from `subjects`, `tally` and the name-value pairs in `more`. The sequence number is assigned later, when
     /// the notice is added to the history.
     pub(crate) fn new(
-        row: &NoticeRow,
+        row: &EventTemplate,
         (at, since): (Instant, Instant),
         mut subjects: Vec<Subject>,
         tally: Option<Tally>,
@@ -307,7 +439,8 @@ impl Notice {
         );
         Self {
             number: 0,
-            event: row.event,
+            kind: row.kind,
+            cause: row.cause.map(|cause| fill_placeholders(cause, &values)),
             level: row.level,
             at,
             since,
@@ -315,26 +448,27 @@ impl Notice {
             tally,
             sentence: message,
             remedy,
+            change: None,
+            is_past: false,
         }
     }
 
-    /// Returns the message, followed by the suggested fix if there is one.
-    pub fn line(&self) -> String {
-        match self.remedy.as_str() {
-            "" => self.sentence.clone(),
-            remedy => format!("{}: {remedy}", self.sentence),
-        }
+    fn to_notice(&self) -> Option<Notice> {
+        let Self { number, kind, level, at, since, subjects, tally, sentence, remedy, .. } = self.clone();
+        let EventKind::Notice(event) = kind else { return None };
+        Some(Notice { number, event, level, at, since, subjects, tally, sentence, remedy })
     }
 
     /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
-        let (event, line) = (self.event.word(), self.line());
+        let (event, cause, line) =
+            (self.kind.word(), self.cause.as_deref(), line(&self.sentence, &self.remedy));
         let who = join_names(self.subjects.iter().map(|subject| subject.name.clone()));
         let who = Some(who).filter(|who| !who.is_empty());
         let (voters, alive) = (self.tally.map(|tally| tally.voters), self.tally.map(|tally| tally.alive));
         macro_rules! say {
             ($level:ident) => {
-                tracing::$level!(event, since, who, voters, voters_alive = alive, "{line}")
+                tracing::$level!(event, since, who, voters, voters_alive = alive, cause, "{line}")
             };
         }
         match self.level {
@@ -344,6 +478,10 @@ impl Notice {
             _ => say!(debug),
         }
     }
+}
+
+fn line(sentence: &str, remedy: &str) -> String {
+    if remedy.is_empty() { sentence.to_owned() } else { format!("{sentence}: {remedy}") }
 }
 
 /// Replaces the `{name}` placeholders in `text`. Uses a single pass, because a value may itself contain braces.
@@ -372,10 +510,11 @@ fn join_names(all: impl Iterator<Item = String>) -> String {
 /// The latest notices, oldest first.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    notices: VecDeque<Arc<Notice>>,
+    /// Each event, with its public view if it has one.
+    events: VecDeque<(Arc<Event>, Option<Arc<Notice>>)>,
     last: u64,
     /// Total number of notices per event type.
-    counts: BTreeMap<EventName, u64>,
+    counts: BTreeMap<EventKind, u64>,
     /// Start of the current loss of quorum, as reported in its notice.
     quorum_lost_since: Option<Instant>,
     /// Total duration of earlier losses of quorum.
@@ -390,7 +529,11 @@ impl History {
 
     /// Returns the number of notices of this event type since the agent started.
     pub fn count(&self, event: EventName) -> u64 {
-        self.counts.get(&event).copied().unwrap_or_default()
+        self.count_kind(EventKind::Notice(event))
+    }
+
+    pub(crate) fn count_kind(&self, kind: EventKind) -> u64 {
+        self.counts.get(&kind).copied().unwrap_or_default()
     }
 
     /// Returns the total time spent without quorum, including any current outage.
@@ -399,25 +542,41 @@ impl History {
             + self.quorum_lost_since.map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
     }
 
-    /// Returns the retained notices whose sequence number is greater than `number`.
+    /// Returns the retained notices whose sequence number is greater than `number`. Events that have no
+    /// [`EventName`] are left out.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Arc<Notice>> {
-        self.notices.iter().filter(move |notice| notice.number > number)
+        self.events
+            .iter()
+            .filter_map(|(_, notice)| notice.as_ref())
+            .filter(move |notice| notice.number > number)
+    }
+
+    /// Returns all retained events.
+    pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter().map(|(event, _)| &**event)
+    }
+
+    /// Returns the events after `number` that happened while this agent was running.
+    pub(crate) fn new_events(&self, number: u64) -> impl Iterator<Item = &Event> {
+        self.events().filter(move |event| event.number > number && !event.is_past)
     }
 
     /// Assigns the next sequence number to a notice and stores it, dropping the oldest one if the history is full.
-    pub(crate) fn add(&mut self, notice: Notice) {
+    pub(crate) fn add(&mut self, notice: Event) {
         self.last += 1;
-        *self.counts.entry(notice.event).or_default() += 1;
-        if notice.event == EventName::QuorumLost {
+        *self.counts.entry(notice.kind).or_default() += u64::from(!notice.is_past);
+        if notice.kind == EventKind::Notice(EventName::QuorumLost) {
             self.quorum_lost_since = Some(notice.since);
-        } else if notice.event == EventName::QuorumBack {
+        } else if notice.kind == EventKind::Notice(EventName::QuorumBack) {
             self.past_outage_total = self.quorum_away(notice.at);
             self.quorum_lost_since = None;
         }
-        if self.notices.len() == HISTORY_CAPACITY {
-            self.notices.pop_front();
+        if self.events.len() == HISTORY_CAPACITY {
+            self.events.pop_front();
         }
-        self.notices.push_back(Arc::new(Notice { number: self.last, ..notice }));
+        let event = Event { number: self.last, ..notice };
+        let view = event.to_notice().map(Arc::new);
+        self.events.push_back((Arc::new(event), view));
     }
 }
 
@@ -439,7 +598,7 @@ mod tests {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
-        let mut add = |row, at, since| history.add(Notice::new(row, (at, since), vec![], None, &[]));
+        let mut add = |row, at, since| history.add(Event::new(row, (at, since), vec![], None, &[]));
         add(&QUORUM_LOST, at(12), at(10));
         add(&QUORUM_RESTORED, at(20), at(20));
         add(&QUORUM_LOST, at(31), at(30));
@@ -451,6 +610,7 @@ mod tests {
     fn every_event_has_notice_template() {
         for event in EventName::ALL {
             assert!(NOTICES.iter().any(|row| row.event == *event), "{event:?}");
+            assert!(EventKind::ALL.contains(&EventKind::Notice(*event)), "{event:?}");
         }
     }
 }

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use chronik_core::planner::{SharedState, Verdict};
 use chronik_providers::Instance;
 
 use crate::{
@@ -54,6 +55,30 @@ impl LostVoters {
         } else {
             &self.confirmed & &Self::candidates(snapshot)
         }
+    }
+}
+
+/// The planners' verdict as this agent shows it. Published just before each [`Snapshot`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShownVerdict {
+    /// A change index for long polling. It also increases when a verdict expires.
+    pub(crate) index: u64,
+    /// The verdict and the time of its observation, unless it is outdated.
+    pub(crate) current: Option<(Verdict, Instant)>,
+}
+
+impl ShownVerdict {
+    /// Returns the value to publish with `snapshot`.
+    pub(crate) fn next(&self, shared: &SharedState, snapshot: &Snapshot) -> Self {
+        let Snapshot { about, membership, quorum, taken, .. } = snapshot;
+        // An isolated agent still lists the author as alive.
+        let current = shared.verdict(about.id, membership, *taken);
+        let current = current.filter(|(verdict, _)| !quorum.stale || verdict.author == about.id);
+        let is_same = match (&self.current, current) {
+            (Some((before, _)), Some((after, _))) => before.is_same_as(after),
+            (before, after) => before.is_none() && after.is_none(),
+        };
+        Self { index: self.index + u64::from(!is_same), current: current.map(|(it, at)| (it.clone(), at)) }
     }
 }
 

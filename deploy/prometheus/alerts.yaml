@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports that too few voters are alive for a quorum"
           description: "`chronik-agent quorum` lists the missing voters. Start them; if they are permanently lost, run `chronik-agent voters recover`."
+      - alert: ChronikAgentWritesFailing
+        expr: chronik_agent_writable == 0 unless on(instance) chronik_agent_quorum_status{status="lost"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster does not accept writes"
+          description: "`chronik-agent status` shows the cause, such as a missing leader or a full database, and the fix."
       - alert: ChronikAgentConflict
         expr: chronik_agent_conflict == 1
         for: 1m
@@ -30,7 +37,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports a missing voter: only {{ $value }} are alive"
-          description: "`chronik-agent quorum` lists the missing voters. If a voter's disk is lost, run `chronik-agent voters replace NODE`."
+          description: "Start the missing voters. `chronik-agent status` lists them, with any planned repair."
+      - alert: ChronikAgentDegraded
+        expr: chronik_agent_health{health="degraded"} == 1 unless on(instance) chronik_agent_voters_alive < chronik_agent_voters
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a degraded cluster, although no voter is missing"
+          description: "`chronik-agent status` shows the cause, such as a stalled voter or too few voters, and the fix."
       - alert: ChronikAgentServerSilent
         expr: chronik_agent_server_up == 0
         for: 1m

@@ -34,6 +34,15 @@ tests:
         values: "1x80"
       - series: 'chronik_agent_provider_failures{instance="a", provider="dns", number="1"}'
         values: "0 1+1x80"
+      # Instance a has more specific alerts for the same faults, so these fire only for instance c.
+      - series: 'chronik_agent_writable{instance="a"}'
+        values: "1 1 0x20 1"
+      - series: 'chronik_agent_writable{instance="c"}'
+        values: "1 1 0x20 1"
+      - series: 'chronik_agent_health{instance="a", health="degraded"}'
+        values: "0 1x80"
+      - series: 'chronik_agent_health{instance="c", health="degraded"}'
+        values: "0 1x80"
       - series: 'up{job="chronik-agent", instance="a"}'
         values: "1 0x80"
     promql_expr_test:
@@ -48,6 +57,7 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="ChronikAgentQuorumLost"}', value: 1}
+          - {labels: '{alertname="ChronikAgentWritesFailing"}', value: 1}
           - {labels: '{alertname="ChronikAgentConflict"}', value: 1}
           - {labels: '{alertname="ChronikAgentCannotRecord"}', value: 1}
           - {labels: '{alertname="ChronikAgentServerSilent"}', value: 1}
@@ -61,3 +71,4 @@ tests:
           - {labels: '{alertname="ChronikAgentProviderFails"}', value: 1}
           - {labels: '{alertname="ChronikAgentDown"}', value: 1}
           - {labels: '{alertname="ChronikAgentServerUnknown"}', value: 1}
+          - {labels: '{alertname="ChronikAgentDegraded"}', value: 1}

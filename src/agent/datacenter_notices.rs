@@ -8,7 +8,7 @@ use std::{
 use crate::{
     membership::{Member, MemberStatus, Membership, datacenter},
     node::NodeId,
-    notice::{self, Notice, Subject},
+    notice::{self, Event, Subject},
 };
 
 /// The datacenters that were reported as unreachable, each with the members that were lost in its outage.
@@ -47,7 +47,7 @@ impl DatacenterOutages {
         membership: &Membership,
         (joined, failed): (&mut Vec<Subject>, &mut Vec<Subject>),
         times: (Instant, Instant),
-    ) -> Vec<Notice> {
+    ) -> Vec<Event> {
         let unreachable = datacenter::unreachable(membership);
         let mut notices = Vec::new();
         let mut report = |row, name: &str, subjects: &mut Vec<Subject>| {
@@ -57,7 +57,7 @@ impl DatacenterOutages {
             };
             let subjects: Vec<_> = subjects.extract_if(.., is_there).collect();
             let more = [("datacenter", name.to_owned())];
-            notices.extend((!subjects.is_empty()).then(|| Notice::new(row, times, subjects, None, &more)));
+            notices.extend((!subjects.is_empty()).then(|| Event::new(row, times, subjects, None, &more)));
         };
         for name in self.reported.keys().filter(|name| !unreachable.contains_key(name.as_str())) {
             report(&notice::DATACENTER_RECOVERED, name, joined);

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::process::Command;
 
 use crate::{
-    api::notices, config::EventHook, handle::Handle, notice::Notice, servers::run_program,
+    api::notices, config::event_hook::AnyEventHook, handle::Handle, notice::Event, servers::run_program,
     string_enum::StringEnum as _,
 };
 
@@ -17,7 +17,7 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
 /// Runs each hook command on its events, until the agent stops.
-pub(crate) async fn run_hooks(hooks: Vec<EventHook>, handle: Handle) {
+pub(crate) async fn run_hooks(hooks: Vec<AnyEventHook>, handle: Handle) {
     if hooks.is_empty() {
         std::future::pending::<()>().await;
     }
@@ -26,15 +26,14 @@ pub(crate) async fn run_hooks(hooks: Vec<EventHook>, handle: Handle) {
 
 /// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
 /// run are passed together, in order, to the next run.
-async fn run_hook(hook: EventHook, handle: Handle) {
+async fn run_hook(hook: AnyEventHook, handle: Handle) {
     let mut last = 0;
-    let is_match = |notice: &Notice| notice.event == hook.event;
-    while let Ok(snapshot) =
-        handle.wait_for(|snapshot| snapshot.notices.after(last).any(|notice| is_match(notice))).await
+    let is_match = |notice: &Event| notice.kind == hook.event;
+    while let Ok(snapshot) = handle.wait_for(|snapshot| snapshot.notices.new_events(last).any(is_match)).await
     {
-        let events = snapshot.notices.after(last).filter(|notice| is_match(notice));
+        let events = snapshot.notices.new_events(last).filter(|notice| is_match(notice));
         let lines = events.map(|notice| {
-            let notice = notices::Notice::of(notice, &snapshot.about);
+            let notice = notices::Event::of(notice, &snapshot.about);
             serde_json::to_string(&notice).expect("texts and numbers serialise infallibly") + "\n"
         });
         let input: String = lines.collect();

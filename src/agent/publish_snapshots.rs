@@ -10,8 +10,8 @@ use chronik_core::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
-    cloud_region, maintenance_relay::MaintenanceRelay, reserved_tags, snapshot_diff::SnapshotDiffer,
-    wait_reason_log::ReasonLog,
+    change_events::ChangeEvents, cloud_region, finding_log::FindingLog, maintenance_relay::MaintenanceRelay,
+    reserved_tags, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog,
 };
 use crate::{
     api::diagnosis::voter_states::Observations,
@@ -22,7 +22,8 @@ use crate::{
     retry_join::Update,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{
-        AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
+        AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, ShownVerdict, Snapshot,
+        StateWriteStats,
     },
     termination::{INSTANCE_TAG, TERMINATED_TAG, Terminations},
 };
@@ -48,10 +49,13 @@ pub(super) struct Publisher {
     pub(super) versions: watch::Sender<Arc<MemberVersions>>,
     pub(super) data_loss: watch::Sender<LostVoters>,
     pub(super) shared: watch::Sender<SharedState>,
+    pub(super) verdict: watch::Sender<ShownVerdict>,
     pub(super) maintenance: MaintenanceRelay,
     pub(super) terminations: watch::Sender<Terminations>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
+    change_events: ChangeEvents,
+    finding_log: FindingLog,
     reason_log: ReasonLog,
     refresh_at: Instant,
 }
@@ -80,10 +84,13 @@ impl Publisher {
                 versions,
                 data_loss: watch::Sender::default(),
                 shared: watch::Sender::default(),
+                verdict: watch::Sender::default(),
                 maintenance: MaintenanceRelay::default(),
                 terminations: watch::Sender::default(),
                 snapshots,
                 differ,
+                change_events: ChangeEvents::default(),
+                finding_log: FindingLog::default(),
                 reason_log,
                 refresh_at,
             },
@@ -206,12 +213,22 @@ impl Publisher {
         };
         let data_lost = &self.data_loss.borrow().voters(&next);
         let server_health = &self.server_health.borrow().clone();
-        let mut notices = self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost });
+        let verdict = &self.verdict.borrow().next(&self.shared.borrow(), &next);
+        let has_new_verdict = self.verdict.send_replace(verdict.clone()).index != verdict.index;
+        let mut notices =
+            self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost, verdict });
         notices.extend(self.differ.diff(&last, &next));
+        let started = self.about.started;
+        notices.extend(self.change_events.update(
+            &self.shared.borrow().history,
+            &next.membership,
+            started,
+            now,
+        ));
         for notice in notices {
-            notice.log(
-                &humantime::format_rfc3339_seconds(self.about.started.wall_at(notice.since)).to_string(),
-            );
+            if !notice.is_past {
+                notice.log(&humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string());
+            }
             Arc::make_mut(&mut next.notices).add(notice);
         }
         let next = Arc::new(next);
@@ -219,8 +236,12 @@ impl Publisher {
             self.versions.send_replace(versions(machine));
             log_changes(&last.membership, &next.membership);
         }
+        if let Some((verdict, _)) = &verdict.current {
+            self.finding_log.update(verdict, now);
+        }
         self.reason_log.update(&next.founding, &self.about, now);
-        let has_changed = last.membership.index != next.membership.index
+        let has_changed = has_new_verdict
+            || last.membership.index != next.membership.index
             || last.quorum.index != next.quorum.index
             || last.founding.index != next.founding.index
             || last.discovery.index != next.discovery.index

@@ -13,7 +13,7 @@ use crate::{
     bootstrap::{ClusterId, Decision, Reason},
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
-    notice::{self, Notice, Subject, Tally},
+    notice::{self, Event, Subject, Tally},
     quorum::{Missing, Quorum, QuorumStatus},
     snapshot::{Discovery, LostVoters, ProviderReport, Snapshot},
 };
@@ -74,19 +74,19 @@ impl SnapshotDiffer {
     }
 
     /// Returns a notice for each voter that is newly known to have lost its data. Call this before [`Self::diff`].
-    pub(super) fn data_loss(&mut self, observations: Observations<'_>) -> Vec<Notice> {
+    pub(super) fn data_loss(&mut self, observations: Observations<'_>) -> Vec<Event> {
         let Snapshot { membership, taken, .. } = observations.snapshot;
         let reported = std::mem::replace(&mut self.data_lost, observations.data_lost.clone());
         let new = self.data_lost.difference(&reported).filter_map(|id| membership.members.get(id));
         new.map(|member| {
             let fix = [("fix", data_loss_fix(observations, member.name.as_str()))];
-            Notice::new(&notice::VOTER_DATA_LOST, (*taken, *taken), vec![subject(member)], None, &fix)
+            Event::new(&notice::VOTER_DATA_LOST, (*taken, *taken), vec![subject(member)], None, &fix)
         })
         .collect()
     }
 
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
-    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Notice> {
+    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Event> {
         let now = next.taken;
         let mut notices = Vec::new();
         if last.founding.index != next.founding.index {
@@ -122,7 +122,7 @@ impl SnapshotDiffer {
     }
 
     /// Returns notices for all membership and quorum changes since the previous call.
-    fn flush_changes(&mut self, next: &Snapshot) -> Vec<Notice> {
+    fn flush_changes(&mut self, next: &Snapshot) -> Vec<Event> {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);
         let before = std::mem::replace(&mut self.members, next.membership.clone());
@@ -137,9 +137,9 @@ impl SnapshotDiffer {
         };
         let is_covered = !failed.is_empty() && failed.iter().all(is_named);
         let about = |row, subjects: Vec<Subject>| {
-            (!subjects.is_empty()).then(|| Notice::new(row, moved, subjects, None, &[]))
+            (!subjects.is_empty()).then(|| Event::new(row, moved, subjects, None, &[]))
         };
-        let failed = about(&notice::FAILED, failed).map(|notice| Notice {
+        let failed = about(&notice::FAILED, failed).map(|notice| Event {
             level: if is_covered { tracing::Level::DEBUG } else { notice.level },
             ..notice
         });
@@ -148,14 +148,14 @@ impl SnapshotDiffer {
     }
 
     /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
-    fn quorum_notice(&mut self, next: &Snapshot, since: Instant) -> Option<Notice> {
+    fn quorum_notice(&mut self, next: &Snapshot, since: Instant) -> Option<Event> {
         let (now, quorum) = (next.taken, &next.quorum);
         let before = std::mem::replace(&mut self.missing, missing_voters(quorum));
         let tally = Tally { voters: quorum.voters, alive: quorum.voters_alive, required: quorum.required };
         let build_notice = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
             let subjects =
                 missing.iter().map(|missing| missing_voter_subject(missing, quorum, &next.membership));
-            Notice::new(row, (now, since), subjects.collect(), Some(tally), more)
+            Event::new(row, (now, since), subjects.collect(), Some(tally), more)
         };
         let has_agent =
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
@@ -206,7 +206,7 @@ impl SnapshotDiffer {
     }
 
     /// Returns notices for providers that keep failing or have recovered.
-    fn provider_notices(&mut self, discovery: &Discovery, now: Instant) -> Vec<Notice> {
+    fn provider_notices(&mut self, discovery: &Discovery, now: Instant) -> Vec<Event> {
         self.providers_down.retain(|spec, _| discovery.providers.iter().any(|report| report.spec == *spec));
         let mut notices = Vec::new();
         for report in &discovery.providers {
@@ -218,12 +218,12 @@ impl SnapshotDiffer {
                     self.providers_down.insert(spec.clone(), since);
                     let counts = [("failures", failures.to_string()), ("known", addrs.len().to_string())];
                     let more = [&[provider, ("reason", error.clone())], &counts[..]].concat();
-                    notices.push(Notice::new(&notice::PROVIDER_FAILED, (now, since), vec![], None, &more));
+                    notices.push(Event::new(&notice::PROVIDER_FAILED, (now, since), vec![], None, &more));
                 }
                 (Some(since), None) => {
                     self.providers_down.remove(spec);
                     let more = [provider, ("lasted", format_elapsed(since, now))];
-                    notices.push(Notice::new(&notice::PROVIDER_RECOVERED, (now, now), vec![], None, &more));
+                    notices.push(Event::new(&notice::PROVIDER_RECOVERED, (now, now), vec![], None, &more));
                 }
                 (None, _) | (Some(_), Some(_)) => {}
             }
@@ -307,7 +307,7 @@ fn quorum_differs(one: &Quorum, other: &Quorum) -> bool {
 
 /// Returns the operator notices for a change in the decision on how the local server should start: one if the kind of
 /// decision or its cluster changed, and one for each new conflict.
-fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<Notice> {
+fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<Event> {
     if before == after {
         return Vec::new();
     }
@@ -316,7 +316,7 @@ fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<No
     if summarize_decision(before) != (name, cluster) {
         let cluster = cluster.map(|id| format!(", cluster {id}")).unwrap_or_default();
         let more = [("decision", name.to_owned()), ("cluster", cluster)];
-        notices.push(Notice::new(&notice::DECISION, (now, now), vec![], None, &more));
+        notices.push(Event::new(&notice::DECISION, (now, now), vec![], None, &more));
     }
     if let Decision::Conflict(conflict) = after {
         let known = match before {
@@ -325,8 +325,12 @@ fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<No
         };
         let is_new = |reason: &&Reason| !known.contains(reason);
         notices.extend(conflict.reasons.iter().filter(is_new).map(|reason| {
-            let more = [("reason", reason.sentence()), ("remedy", reason.remedy())];
-            Notice::new(&notice::CONFLICT, (now, now), vec![], None, &more)
+            let more = [
+                ("reason", reason.sentence()),
+                ("remedy", reason.remedy()),
+                ("code", reason.code().to_owned()),
+            ];
+            Event::new(&notice::CONFLICT, (now, now), vec![], None, &more)
         }));
     }
     notices

@@ -16,7 +16,7 @@ use crate::{
 const LOG_DELAY: Duration = Duration::from_secs(3);
 
 /// The explanations of the current bootstrap decision, such as why the local server cannot start yet, and whether each
-/// has been logged. They are keyed by reason code, so a change in a detail, such as a count, is not logged again.
+/// has been logged. They are keyed by cause, so a change in a detail, such as a count, is not logged again.
 #[derive(Debug, Default)]
 pub(super) struct ReasonLog(BTreeMap<&'static str, TrackedReason>);
 
@@ -35,19 +35,20 @@ impl ReasonLog {
             // A conflict is reported immediately, as a notice.
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
         };
-        let all = || waits.iter().chain(&bootstrap.remarks).map(|reason| (reason.code(), reason));
-        self.0.retain(|key, _| all().any(|(code, _)| code == *key));
-        for (code, reason) in all() {
-            let tracked = self.0.entry(code).or_insert(TrackedReason { since: now, is_logged: false });
+        let all = || waits.iter().chain(&bootstrap.remarks).map(|reason| (reason.cause(), reason));
+        self.0.retain(|key, _| all().any(|(cause, _)| cause == *key));
+        for (cause, reason) in all() {
+            let tracked = self.0.entry(cause).or_insert(TrackedReason { since: now, is_logged: false });
             if tracked.is_logged || now < tracked.since + LOG_DELAY {
                 continue;
             }
             tracked.is_logged = true;
             let since = humantime::format_rfc3339_seconds(about.started.wall_at(tracked.since));
+            let (code, cause) = (reason.code(), (cause != reason.code()).then_some(cause));
             if waits.contains(reason) {
-                tracing::info!(decision = "wait", code, %since, "{reason}");
+                tracing::info!(decision = "wait", code, cause, %since, "{reason}");
             } else {
-                tracing::warn!(code, %since, "{reason}");
+                tracing::warn!(code, cause, %since, "{reason}");
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Computes the response to `GET /v1/status`: the overall health, its one-line summary and the list of problems.
 
+mod findings;
 pub(crate) mod problems;
 pub(crate) mod voter_states;
 
@@ -7,7 +8,10 @@ use self::{
     problems::{Phase, plural},
     voter_states::{Observations, available, own_name},
 };
-use super::status::{ClusterStatus, Health, ProviderStatus, VoterStatus};
+use super::{
+    failure_domains::{self, FailureDomain},
+    status::{ClusterStatus, Health, Progress, ProviderStatus, VoterStatus},
+};
 use crate::{
     bootstrap::{Decision, Reason},
     membership::MemberStatus,
@@ -24,28 +28,23 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
     let problems = problems::find(observations, phase, &voters);
     let health = match phase {
         Phase::Forming => Health::Forming,
-        Phase::NoQuorum | Phase::Conflict => Health::Unavailable,
+        Phase::NoQuorum | Phase::NotWritable | Phase::Conflict => Health::Unavailable,
         _ if problems.iter().any(|problem| problem.degrades) => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate => Health::Healthy,
     };
-    let (alive, required) = (available(&voters), snapshot.quorum.required);
-    let tolerated = alive.saturating_sub(required);
-    let count = format!("{alive} of {} voters {} alive", voters.len(), if alive == 1 { "is" } else { "are" });
-    let summary = match phase {
-        Phase::DiscoveryOnly => {
-            "No server cluster is configured; the agent provides discovery only.".to_owned()
+    let verdict = observations.verdict();
+    let tolerated = failures_tolerated(observations, &voters);
+    let partial_reason = partial_reason(observations, phase);
+    let writable = match phase {
+        Phase::Quorate | Phase::NotWritable => verdict.map(|verdict| verdict.is_writable),
+        Phase::NoQuorum => {
+            let is_lost =
+                !snapshot.quorum.stale && available(&voters) < snapshot.quorum.required && !voters.is_empty();
+            (is_lost || verdict.is_some_and(|verdict| !verdict.is_writable)).then_some(false)
         }
-        Phase::Forming if voters.is_empty() => "No cluster has been bootstrapped yet.".to_owned(),
-        Phase::Forming => {
-            "The cluster's initial members are agreed; waiting for their servers to start.".to_owned()
-        }
-        Phase::Quorate if tolerated == 0 => format!("{count}. One more failure stops the cluster."),
-        Phase::Quorate => format!("{count}. The cluster can tolerate {}.", plural(tolerated, "failure")),
-        Phase::NoQuorum if snapshot.quorum.stale => format!("No quorum is visible from this host: {count}."),
-        Phase::NoQuorum if voters.is_empty() || alive >= required => "Quorum cannot be confirmed.".to_owned(),
-        Phase::NoQuorum => format!("Quorum is lost: {count}, and the cluster needs {required}."),
-        Phase::Conflict => "Split brain or a duplicate node id must be resolved.".to_owned(),
+        Phase::DiscoveryOnly | Phase::Forming | Phase::Conflict => None,
     };
+    let author = verdict.and_then(|verdict| snapshot.membership.members.get(&verdict.author));
     let members = || snapshot.membership.members.values();
     let providers = snapshot.discovery.providers.iter().map(|report| ProviderStatus {
         provider: report.provider.to_owned(),
@@ -58,10 +57,17 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
         cluster_id: snapshot.founding.cluster.as_ref().map(|cluster| cluster.id),
         node: own_name(snapshot),
         health,
-        summary,
+        summary: summary(snapshot, phase, &voters, tolerated),
         failures_tolerated: (phase == Phase::Quorate).then_some(tolerated),
+        writable,
+        partial: partial_reason.is_some(),
+        partial_reason: partial_reason.map(str::to_owned),
+        checked_by: author.map(|author| author.name.to_string()),
+        local_progress: verdict
+            .and_then(|it| it.member(snapshot.about.id))
+            .map(|it| observations.progress(it)),
+        failure_domains: failure_domains(observations, phase, &voters),
         voters,
-        failure_domains: super::failure_domains::of(snapshot),
         agents: members().filter(|member| member.status != MemberStatus::Left).count(),
         agents_alive: members().filter(|member| member.status.is_active()).count(),
         discovery: providers.collect(),
@@ -69,17 +75,81 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
     }
 }
 
+fn summary(snapshot: &Snapshot, phase: Phase, voters: &[VoterStatus], tolerated: usize) -> String {
+    let (alive, required) = (available(voters), snapshot.quorum.required);
+    let count = format!("{alive} of {} voters {} alive", voters.len(), if alive == 1 { "is" } else { "are" });
+    match phase {
+        Phase::DiscoveryOnly => {
+            "No server cluster is configured; the agent provides discovery only.".to_owned()
+        }
+        Phase::Forming if voters.is_empty() => "No cluster has been bootstrapped yet.".to_owned(),
+        Phase::Forming => {
+            "The cluster's initial members are agreed; waiting for their servers to start.".to_owned()
+        }
+        Phase::NotWritable => format!("{count}, but the cluster does not accept writes."),
+        Phase::Quorate if tolerated == 0 && alive > required => {
+            format!("{count}. One failure may stop the cluster.")
+        }
+        Phase::Quorate if tolerated == 0 => format!("{count}. One more failure stops the cluster."),
+        Phase::Quorate => format!("{count}. The cluster can tolerate {}.", plural(tolerated, "failure")),
+        Phase::NoQuorum if snapshot.quorum.stale => format!("No quorum is visible from this host: {count}."),
+        Phase::NoQuorum if voters.is_empty() || alive >= required => "Quorum cannot be confirmed.".to_owned(),
+        Phase::NoQuorum => format!("Quorum is lost: {count}, and the cluster needs {required}."),
+        Phase::Conflict => "Split brain or a duplicate node id must be resolved.".to_owned(),
+    }
+}
+
+/// Returns the verdict's tolerance, or less if this agent knows of further failures.
+fn failures_tolerated(observations: Observations<'_>, voters: &[VoterStatus]) -> usize {
+    let Snapshot { quorum, membership, .. } = observations.snapshot;
+    let surplus = available(voters).saturating_sub(quorum.required);
+    match observations.verdict() {
+        Some(verdict) => verdict.assess(membership).failures_tolerated.min(surplus),
+        None if observations.lacks_verdict() => 0,
+        None => surplus,
+    }
+}
+
+/// Returns the datacenters and zones. With a verdict, only current voters count as alive.
+fn failure_domains(
+    observations: Observations<'_>,
+    phase: Phase,
+    voters: &[VoterStatus],
+) -> Vec<FailureDomain> {
+    let snapshot = observations.snapshot;
+    if observations.verdict().is_none() {
+        return failure_domains::of(snapshot);
+    }
+    let current = || voters.iter().filter(|it| it.available && it.progress == Some(Progress::Current));
+    let surplus = current().count().checked_sub(snapshot.quorum.required).filter(|_| phase == Phase::Quorate);
+    failure_domains::with_liveness(snapshot, |id| current().any(|it| it.id == Some(id)), surplus)
+}
+
+fn partial_reason(observations: Observations<'_>, phase: Phase) -> Option<&'static str> {
+    let Snapshot { quorum, membership, .. } = observations.snapshot;
+    match observations.verdict() {
+        _ if matches!(phase, Phase::DiscoveryOnly | Phase::Forming) => None,
+        _ if quorum.stale => Some("this agent has no recent contact with the others"),
+        Some(verdict) => verdict.assess(membership).is_partial.then_some("not every voter could be checked"),
+        None => Some("no agent has reported whether writes commit and the voters keep up"),
+    }
+}
+
 fn phase(observations: Observations<'_>, voters: &[VoterStatus]) -> Phase {
     let Snapshot { quorum, founding: bootstrap, server, .. } = observations.snapshot;
+    let is_writable = observations.verdict().map(|verdict| verdict.is_writable);
     // The servers can keep their quorum while most agents are down.
-    let has_leader = observations.server_view().is_some_and(|seen| seen.leader.is_some());
+    let has_leader =
+        is_writable == Some(true) || observations.server_view().is_some_and(|seen| seen.leader.is_some());
     match quorum.status {
         QuorumStatus::Conflict => Phase::Conflict,
         _ if bootstrap.cluster.is_none() && is_discovery_only(observations.snapshot) => Phase::DiscoveryOnly,
         QuorumStatus::Forming => Phase::Forming,
         // Without a driver, the cluster may never be reported as established.
         _ if server.is_some() && !observations.is_established() => Phase::Forming,
-        _ if available(voters) >= quorum.required && (quorum.has_quorum() || has_leader) => Phase::Quorate,
+        _ if available(voters) >= quorum.required && (quorum.has_quorum() || has_leader) => {
+            if is_writable == Some(false) { Phase::NotWritable } else { Phase::Quorate }
+        }
         QuorumStatus::Quorate | QuorumStatus::Lost => Phase::NoQuorum,
     }
 }

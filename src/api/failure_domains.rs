@@ -45,13 +45,23 @@ impl FailureDomain {
 
 /// Returns each datacenter that has voters, followed by its zones.
 pub(crate) fn of(snapshot: &Snapshot) -> Vec<FailureDomain> {
-    let Snapshot { membership, quorum, founding: bootstrap, .. } = snapshot;
+    let quorum = &snapshot.quorum;
     let is_alive = |id: NodeId| quorum.missing.iter().all(|missing| missing.id != Some(id));
+    with_liveness(snapshot, is_alive, quorum.voters_alive.checked_sub(quorum.required))
+}
+
+/// Like [`of`], for a caller that knows better than gossip which voters are alive, and how many of them can fail.
+pub(super) fn with_liveness(
+    snapshot: &Snapshot,
+    is_alive: impl Fn(NodeId) -> bool,
+    tolerated: Option<usize>,
+) -> Vec<FailureDomain> {
+    let Snapshot { membership, founding: bootstrap, .. } = snapshot;
     let voters = Quorum::known_voters(membership, bootstrap).into_iter().filter_map(|id| {
         let tags = &membership.members.get(&id)?.tags;
         Some((datacenter::of(tags).map(str::to_owned), zone_of(tags), is_alive(id)))
     });
-    count(voters, quorum.voters_alive.checked_sub(quorum.required))
+    count(voters, tolerated)
 }
 
 /// Counts voters, each given with its datacenter, its zone and whether it is alive. `tolerated` is the number of further

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, time::Instant};
 
+use chronik_core::planner::ChangeAction;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -66,9 +67,67 @@ pub struct Subject {
     pub status: Option<MemberStatus>,
 }
 
+/// The response to `GET /v1/notices`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Notices")]
+pub(crate) struct Events {
+    /// The sequence number of the latest event.
+    pub(crate) index: u64,
+    /// The latest events, in the order in which the agent learned of them.
+    pub(crate) notices: Vec<Event>,
+}
+
+/// An event reported to operators, such as a member failure or the loss of quorum.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Notice")]
+pub(crate) struct Event {
+    #[serde(flatten)]
+    pub(crate) notice: Notice,
+    /// A machine-readable cause, such as `data_lost`, if the event type has several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
+    /// For `voters-changed`: `add_learner`, `add_voter`, `promote`, `remove` or `update_address`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    action: Option<String>,
+    /// The name of the agent at which the change was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    requester: Option<String>,
+    /// The name of the server that is expected to take a removed member's place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replacement: Option<String>,
+    /// True if the event happened before the agent started; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) past: bool,
+}
+
+impl Event {
+    pub(crate) fn of(event: &notice::Event, about: &AgentStartupInfo) -> Self {
+        let change = event.change.as_ref();
+        let action = change.map(|change| match change.action {
+            ChangeAction::AddLearner => "add_learner",
+            ChangeAction::AddVoter => "add_voter",
+            ChangeAction::Promote => "promote",
+            ChangeAction::Remove => "remove",
+            ChangeAction::UpdateAddress => "update_address",
+        });
+        Self {
+            notice: Notice::of_event(event, about),
+            cause: event.cause.clone(),
+            action: action.map(str::to_owned),
+            requester: change.and_then(|change| change.requester.clone()),
+            replacement: change.and_then(|change| change.replacement.clone()),
+            past: event.is_past,
+        }
+    }
+}
+
 impl Notice {
     /// Converts an internal event to its API form, using the agent's start time in `about` to compute timestamps.
     pub fn of(notice: &notice::Notice, about: &AgentStartupInfo) -> Self {
+        Self::of_event(&notice.to_event(), about)
+    }
+
+    fn of_event(notice: &notice::Event, about: &AgentStartupInfo) -> Self {
         let time = |at: Instant| Time::at(about, at);
         let members = notice.subjects.iter().map(|subject| Subject {
             id: subject.id,
@@ -78,7 +137,7 @@ impl Notice {
         });
         Self {
             number: notice.number,
-            event: notice.event.word().to_owned(),
+            event: notice.kind.word().to_owned(),
             level: notice.level.as_str().to_lowercase(),
             at: time(notice.at),
             since: time(notice.since),

@@ -26,8 +26,19 @@ pub(crate) struct ClusterStatus {
     pub(crate) health: Health,
     /// A human-readable summary of the health.
     pub(crate) summary: String,
-    /// The number of further voters that can fail without the loss of quorum; null if there is no quorum.
+    /// The number of further hosts that can fail without the loss of quorum; null if the cluster is not available.
     pub(crate) failures_tolerated: Option<usize>,
+    /// Whether the cluster accepts writes; null if that is not known.
+    pub(crate) writable: Option<bool>,
+    /// True if evidence is missing, so that other agents may report a different result.
+    #[serde(default)]
+    pub(crate) partial: bool,
+    /// The evidence that is missing; null unless `partial` is true.
+    pub(crate) partial_reason: Option<String>,
+    /// The name of the agent that checked the servers; null if there is no current check.
+    pub(crate) checked_by: Option<String>,
+    /// The progress of the local server, whether voter or learner; null if there is no current check of it.
+    pub(crate) local_progress: Option<Progress>,
     /// The voters, sorted by name; empty before bootstrap.
     pub(crate) voters: Vec<VoterStatus>,
     /// The datacenters and zones that have voters.
@@ -53,7 +64,7 @@ pub(crate) enum Health {
     Degraded,
     /// The cluster has not formed yet.
     Forming,
-    /// There is no quorum, or an operator must resolve a conflict.
+    /// There is no quorum, writes fail, or an operator must resolve a conflict.
     Unavailable,
 }
 
@@ -68,7 +79,9 @@ pub(crate) struct VoterStatus {
     pub(crate) agent: Option<MemberStatus>,
     /// The state of the voter's server.
     pub(crate) server: ServerStatus,
-    /// True if the local server reports this voter as the leader.
+    /// Whether the server keeps up with the leader; null if there is no current check.
+    pub(crate) progress: Option<Progress>,
+    /// True if this voter is the leader.
     pub(crate) leader: bool,
     /// True if the voter counts towards the quorum.
     pub(crate) available: bool,
@@ -93,6 +106,25 @@ pub(crate) enum ServerStatus {
     Unknown,
 }
 
+/// Whether a server keeps up with the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Progress {
+    /// The server keeps up with the leader's commits.
+    Current,
+    /// Nothing confirms the server's progress.
+    Unverified,
+    /// The server replicates, but lags behind the leader.
+    Behind,
+    /// The server responds, but does not replicate.
+    Stalled,
+    /// The server neither responds nor replicates.
+    Down,
+    /// The server could not be checked.
+    #[serde(other)]
+    Unknown,
+}
+
 /// The latest result of one seed provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ProviderStatus {
@@ -109,6 +141,9 @@ pub(crate) struct ProviderStatus {
 pub(crate) struct StatusProblem {
     /// A stable, machine-readable identifier, such as `data_lost` or a reason code of `GET /v1/bootstrap`.
     pub(crate) code: String,
+    /// A more specific identifier, present only if `code` has several meanings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<String>,
     /// False if the problem is only informational, and does not make the cluster `degraded`.
     pub(crate) degrades: bool,
     /// The name of the affected node; null if the problem concerns the whole cluster.
@@ -121,6 +156,16 @@ pub(crate) struct StatusProblem {
     pub(crate) next_action: Option<NextAction>,
 }
 
+impl StatusProblem {
+    /// The code of the problem that nothing confirms the cluster's health.
+    pub(crate) const UNCONFIRMED: &str = "health_unconfirmed";
+
+    pub(super) fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
+        let (code, node) = (code.to_owned(), node.map(str::to_owned));
+        Self { code, cause: None, degrades: true, node, message, fix, next_action: None }
+    }
+}
+
 /// An automatic repair that is planned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct NextAction {
@@ -128,4 +173,8 @@ pub(crate) struct NextAction {
     pub(crate) action: String,
     /// The earliest time at which the leader's agent starts the repair.
     pub(crate) due: Time,
+    /// The cause of the repair, such as `host_failed`.
+    pub(crate) cause: Option<String>,
+    /// Why the repair waits for the long timeout; null if it does not.
+    pub(crate) delay: Option<String>,
 }

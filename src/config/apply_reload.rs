@@ -1,7 +1,7 @@
 //! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
-    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ConfigBuilder, replace_failed,
+    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ParsedFlags, replace_failed,
     retry_join, runtime_config_change::Change, validate,
 };
 use crate::servers::ServerFlag;
@@ -61,10 +61,10 @@ impl Config {
 
 /// Returns true if `flag` is one that can contain secrets (`retry-join` or `on`) and its value differs between the two
 /// configurations. Comparing the displayed values would miss a changed secret, because secrets are masked there.
-fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
+fn differs_including_secrets(flag: &str, one: &ParsedFlags, other: &ParsedFlags) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,
-        "on" => one.reactions != other.reactions,
+        "on" => one.hooks() != other.hooks(),
         _ => false,
     }
 }

@@ -8,6 +8,7 @@ use chronik_providers::Spec;
 use super::{
     enums::{LogFormat, Profile},
     error::ConfigError,
+    event_hook::AnyEventHook,
     flag_definition::{
         FlagArity,
         FlagValueSeparator::{Comma, InVariable},
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     bootstrap::{InvalidFounderCount, SeedGate},
     node::{NodeId, Role},
-    notice::EventName,
+    notice::EventKind,
     servers::Kind,
     string_enum::StringEnum,
 };
@@ -344,8 +345,11 @@ pub const FLAGS: &[Flag] = &[
                receives the event as one line of JSON on standard input. Repeatable; separate values in the \
                environment variable with `;`",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.reactions, str::parse),
-        show: |draft| to_strings(&draft.reactions),
+        set: |draft, given| {
+            let mut hooks = draft.hooks();
+            given.store_many(&mut hooks, AnyEventHook::parse).map(|()| draft.set_hooks(hooks))
+        },
+        show: |draft| to_strings(draft.hooks()),
     },
 ];
 
@@ -361,7 +365,7 @@ pub fn words(name: &str) -> Vec<&'static str> {
         "log-level" => vec!["error", "warn", "info", "debug", "trace", "off"],
         "seed-gate" => vec!["patient", "strict"],
         "server" => all::<Kind>(),
-        "on" => all::<EventName>(),
+        "on" => all::<EventKind>(),
         "join-only" | "require-encryption" => vec!["true", "false"],
         _ => vec![],
     }

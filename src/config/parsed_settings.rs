@@ -13,7 +13,7 @@ use tracing_subscriber::filter::Targets;
 use super::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     enums::{LogFormat, Profile},
-    event_hook::EventHook,
+    event_hook::{AnyEventHook, EventHook},
     parse_value,
     replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
 };
@@ -147,6 +147,20 @@ pub(crate) struct ParsedFlags {
     pub(crate) datacenter: Option<String>,
     /// `--metrics`: the address of a listener that serves only the metrics and the liveness probe.
     pub(crate) metrics: Option<SocketAddr>,
+    /// The values of `--on` that [`ConfigBuilder::reactions`] cannot hold.
+    other_hooks: Vec<AnyEventHook>,
+}
+
+impl ParsedFlags {
+    /// Returns all values of `--on`.
+    pub(crate) fn hooks(&self) -> Vec<AnyEventHook> {
+        self.reactions.iter().map(AnyEventHook::of).chain(self.other_hooks.iter().cloned()).collect()
+    }
+
+    pub(super) fn set_hooks(&mut self, hooks: Vec<AnyEventHook>) {
+        self.reactions = hooks.iter().filter_map(AnyEventHook::to_public).collect();
+        self.other_hooks = hooks.into_iter().filter(|hook| hook.to_public().is_none()).collect();
+    }
 }
 
 impl From<ConfigBuilder> for ParsedFlags {

@@ -64,7 +64,7 @@ pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
 pub use decision::reason::list_format::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
-pub use decision::reason::{Reason, ReasonEntry};
+pub use decision::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
 pub use decision::recovery::RecoveryRequest;
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,

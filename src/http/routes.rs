@@ -73,7 +73,7 @@ fn cluster_routes() -> Vec<Route> {
             .response_body::<api::failure_domains::QuorumResponse>()
             .long_poll(),
         get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
-            .response_body::<api::bootstrap::Bootstrap>()
+            .response_body::<api::bootstrap::BootstrapResponse>()
             .query_params(&["look", "server_id"])
             .long_poll(),
         put(
@@ -83,13 +83,13 @@ fn cluster_routes() -> Vec<Route> {
             bootstrap::established,
         )
         .request_body::<api::bootstrap::EstablishedRequest>()
-        .response_body::<api::bootstrap::Bootstrap>(),
+        .response_body::<api::bootstrap::BootstrapResponse>(),
         delete(
             "/v1/bootstrap/established",
             "withdraw the cluster id and voter list that this agent published",
             bootstrap::retract,
         )
-        .response_body::<api::bootstrap::Bootstrap>(),
+        .response_body::<api::bootstrap::BootstrapResponse>(),
         post(
             "/v1/bootstrap/override",
             "force a bootstrap with the given initial cluster members, overriding the agent's decision",
@@ -110,10 +110,10 @@ fn cluster_routes() -> Vec<Route> {
             bootstrap::resolve,
         )
         .request_body::<api::bootstrap::ResolveRequest>()
-        .response_body::<api::bootstrap::Bootstrap>(),
+        .response_body::<api::bootstrap::BootstrapResponse>(),
         post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", bootstrap::vouch)
             .request_body::<api::bootstrap::VouchRequest>()
-            .response_body::<api::bootstrap::Bootstrap>(),
+            .response_body::<api::bootstrap::BootstrapResponse>(),
     ]
 }
 
@@ -211,7 +211,7 @@ fn local_server_routes() -> Vec<Route> {
         )
         .query_params(&["launcher", "configured_cluster"])
         .request_body::<api::bootstrap::ServerRequest>()
-        .response_body::<api::bootstrap::Bootstrap>(),
+        .response_body::<api::bootstrap::BootstrapResponse>(),
         get(
             "/v1/server/old-data",
             "whether the data of a removed or rolled-back server may be moved aside now, and why",
@@ -247,7 +247,7 @@ fn routes() -> Vec<Route> {
             "recent events as they are logged and passed to --on hooks, with suggested actions",
             notices::get,
         )
-        .response_body::<api::notices::Notices>()
+        .response_body::<api::notices::Events>()
         .long_poll(),
         get("/v1/events", "changes as Server-Sent Events", events::get).text_response("text/event-stream"),
         get("/v1/info", "version, configuration, limits, encryption and counters", info::info)

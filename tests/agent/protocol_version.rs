@@ -36,8 +36,10 @@ fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
     let agents: Vec<_> = places[..3].iter().map(|place| place.start_server(&seeds(&places))).collect();
     let expected = format!("incompatible agent at {newer} (newer protocol version)");
     for agent in &agents {
-        let answer =
-            wait_until(agent, PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "not_admitted");
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["reasons"][0]["code"] == "not_admitted"
+                && answer["reasons"][0]["cause"] == "incompatible_peer"
+        });
         let reason = answer["reasons"][0].to_string();
         assert!(reason.contains(&expected) && reason.contains("upgrade this agent"), "{reason}");
     }

@@ -27,7 +27,8 @@ fn status_follows_a_cluster_from_healthy_to_unavailable() {
     let places = agent_slots(3);
     let (mut agents, _) = establish_cluster(&places);
     let healthy = status(&agents[0], "healthy", &[]);
-    let first = "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\n";
+    let first =
+        "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\nThis view is partial: ";
     assert!(healthy.code == 0 && healthy.stdout.starts_with(first), "{healthy:?}");
 
     agents[2].kill();
@@ -117,7 +118,9 @@ fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
         status["problems"][0]["fix"].as_str().unwrap().to_owned()
     });
     for fix in fixes {
-        assert!(fix.starts_with("run `chronik-agent voters replace node-3` on node-1"), "{fix}");
+        let (safest, last_resort) = fix.split_once("; otherwise ").unwrap();
+        assert_eq!(safest, "if the data of node-3 still exists, mount it and restart the server");
+        assert!(last_resort.starts_with("run `chronik-agent voters replace node-3` on node-1"), "{fix}");
     }
     report(true);
     status(&agents[0], "healthy", &[]);

@@ -36,6 +36,7 @@ def test_hung_disks_show_in_an_idle_cluster(new_cluster, version):
     with third.hung_disk():
         eventually(lambda: assert_status(hosts, "degraded", 0, "voter_stalled"))
         assert not third.votes()
+        assert leader.votes() and not leader.run("chronik-agent health --for replicated").ok
         with second.hung_disk():
             eventually(lambda: assert_status(hosts, "unavailable", 0))
     eventually(lambda: assert_status(hosts, "healthy", 1))
@@ -54,6 +55,30 @@ def test_voter_that_connects_in_one_direction_does_not_count(new_cluster, hook, 
     eventually(lambda: consistently(lambda: assert_status(others, "degraded", 0), 20), timeout=20)
 
 
+def test_every_agent_reports_each_membership_change_once(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--on 'voters-changed=cat >>/var/lib/chronik-agent/changes'"
+    cluster.bootstrap()
+    hosts = cluster.leader_first()
+    follower, new = hosts[1], cluster.add_host().start()
+    cluster.wait_for_voters()
+    follower.check(f"chronik-agent voters remove {new.name} --yes")
+    expected = [("add_learner", "joined", None), ("promote", "joined", None), ("remove", "requested", follower.name)]
+
+    def check(host, past=False):
+        listed = [event for event in host.api("/v1/notices")["notices"] if event["event"] == "voters-changed"]
+        hooked = map(json.loads, host.check("cat /var/lib/chronik-agent/changes").splitlines())
+        for events in (listed, hooked):
+            assert [(event["action"], event["cause"], event.get("requester")) for event in events] == expected, host
+        assert all(event.get("past", False) == past for event in listed)
+
+    eventually(lambda: [check(host) for host in hosts])
+    follower.stop("agent")
+    follower.start()
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+    check(follower, past=True)
+
+
 def test_full_etcd_is_unavailable_until_the_fix_is_applied(new_cluster):
     cluster = new_cluster("etcd")
     for _ in range(3):
@@ -61,6 +86,8 @@ def test_full_etcd_is_unavailable_until_the_fix_is_applied(new_cluster):
     host, *_ = hosts = cluster.bootstrap()
     eventually(lambda: "space exceeded" in host.run("head -c 300000 /dev/zero | etcdctl put large").text)
     eventually(lambda: assert_status(hosts, "unavailable", 0, "NOSPACE"))
+    assert host.votes() and not host.run("chronik-agent health --for replicated").ok
+    eventually(lambda: all('code="writes_failing"' in host.log("agent") for host in hosts))
     for command in re.findall("`(etcdctl .*?)`", host.problems()["writes_failing"]["fix"]):
         host.check(command.replace("REVISION", str(revision(host))))
     cluster.kind.write(host, 1)

@@ -8,7 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_agent::{bootstrap::Reason, notice::NOTICES, string_enum::StringEnum as _};
+use chronik_agent::{
+    bootstrap::{Reason, WaitCause},
+    notice::TEMPLATES,
+    string_enum::StringEnum as _,
+};
 
 use crate::support::process::AgentProcess;
 
@@ -31,6 +35,12 @@ fn reasons_page_matches_reason_table() {
         .to_owned();
     for entry in Reason::TABLE {
         writeln!(page, "| `{}` | {} | {} |", entry.code, entry.sentence, entry.remedy).unwrap();
+    }
+    page += "\n## Causes\n\nIf `not_admitted` does not concern admission, the reason also has a `cause`.\n\n\
+        | cause | message | `status` lists it as |\n|---|---|---|\n";
+    for cause in WaitCause::ALL {
+        let severity = if cause.degrades { "a problem" } else { "a note" };
+        writeln!(page, "| `{}` | {} | {severity} |", cause.code, cause.sentence.replace("{}", "…")).unwrap();
     }
     check("docs/reasons.md", &page);
 }
@@ -85,12 +95,14 @@ fn log_page_lists_every_actionable_message() {
         time at which the condition began. This page is generated from the table in `src/notice.rs` and the logging calls in the source.\n\n\
         ## Events\n\n\
         Changes that happen together are logged together, after one second without further changes, so a partition produces one\n\
-        line. The `event` field holds the name of the event.\n\n\
-        | event | level | message | what to do |\n|---|---|---|---|\n"
+        line. The `event` field holds the name of the event, and `cause` distinguishes its meanings.\n\n\
+        | event | cause | level | message | what to do |\n|---|---|---|---|---|\n"
         .to_owned();
-    for row in NOTICES {
+    for row in TEMPLATES {
         let remedy = if row.remedy.is_empty() { "nothing" } else { row.remedy };
-        writeln!(page, "| `{}` | {} | {} | {remedy} |", row.event.word(), row.level, row.sentence).unwrap();
+        let cause = row.cause.map(|cause| format!("`{cause}`")).unwrap_or_default();
+        writeln!(page, "| `{}` | {cause} | {} | {} | {remedy} |", row.kind.word(), row.level, row.sentence)
+            .unwrap();
     }
     page += "\nA `conflict` event uses the messages of the `two_clusters` and `duplicate_id` [reasons](reasons.md).\n\n\
         ## Other warnings and errors\n\n\

@@ -301,7 +301,9 @@ fn every_agent_shows_a_lost_disk_and_the_same_fix() {
     assert_eq!(down["problems"][0]["code"], "server_down", "a crash is not data loss");
     fs::remove_dir_all(pairs[2].data()).unwrap();
     pairs[2].exec_with(&[]);
-    let (cause, fix) = ("the server of c has lost its data", "run `chronik-agent voters replace c` on a");
+    let cause = "the server of c has lost its data";
+    let fix = "if the data of c still exists, mount it and restart the server; otherwise run \
+               `chronik-agent voters replace c` on a";
     let line = format!("{cause}: {fix}");
     for EtcdHost { agent, .. } in &pairs {
         let status = wait_until(agent, "/v1/status", |status| status["voters"][2]["server"] == "data_lost");

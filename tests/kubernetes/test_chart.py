@@ -83,6 +83,7 @@ def test_monitoring_matches_the_pods():
     assert found["PodMonitor"]["spec"]["podMetricsEndpoints"][0]["port"] == agent["ports"][0]["name"]
     rules = json.dumps(found["PrometheusRule"]["spec"]["groups"])
     assert "ChronikAgentQuorumLost" in rules and "systemctl" not in rules
+    assert "ChronikAgentWritesFailing" in rules
 
 
 @pytest.mark.parametrize("preset", ["etcd", "chronik"])

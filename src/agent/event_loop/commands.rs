@@ -16,7 +16,7 @@ use crate::{
     node::MAX_TAGS,
     node::{NodeId, PersonName},
     servers::{LocalServerState, ServerHealth},
-    snapshot::{Clock, LostVoters, MemberVersions},
+    snapshot::{Clock, LostVoters, MemberVersions, ShownVerdict},
     termination::Terminations,
 };
 
@@ -40,6 +40,10 @@ impl EventLoop {
     /// Returns the channel that publishes which voters are confirmed to have lost their server's data.
     pub(crate) fn data_loss(&self) -> watch::Sender<LostVoters> {
         self.publisher.data_loss.clone()
+    }
+
+    pub(crate) fn verdict(&self) -> watch::Sender<ShownVerdict> {
+        self.publisher.verdict.clone()
     }
 
     pub(crate) fn shared(&self) -> watch::Sender<SharedState> {

@@ -1,13 +1,14 @@
 //! Lists the cluster's current problems, each with a fix that names real nodes.
 
-use super::voter_states::{Observations, available, own_name};
+use chronik_core::planner::Health;
+
+use super::{
+    findings,
+    voter_states::{Observations, available, own_name},
+};
 use crate::{
-    admission::{Repair, RepairCause},
-    api::{
-        Time,
-        status::{NextAction, ServerStatus, StatusProblem, VoterStatus},
-    },
-    bootstrap::Reason,
+    api::status::{Progress, ServerStatus, StatusProblem, VoterStatus},
+    bootstrap::{Reason, WaitCause},
     membership::{MemberStatus, datacenter},
     os::kubernetes,
     servers::ServerFlag,
@@ -38,21 +39,10 @@ pub(super) enum Phase {
     DiscoveryOnly,
     Forming,
     Quorate,
+    /// A majority of the voters is available, but writes fail.
+    NotWritable,
     NoQuorum,
     Conflict,
-}
-
-impl StatusProblem {
-    fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
-        Self {
-            code: code.to_owned(),
-            degrades: true,
-            node: node.map(str::to_owned),
-            message,
-            fix,
-            next_action: None,
-        }
-    }
 }
 
 /// Returns all problems: those of the whole cluster, then of the voters, of the local node and of discovery.
@@ -71,14 +61,24 @@ pub(super) fn find(
             let lost = voters.iter().filter(|voter| voter.server == ServerStatus::DataLost);
             problems.extend(lost.filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
-        Phase::NoQuorum | Phase::Quorate | Phase::Forming => {
+        Phase::NoQuorum | Phase::NotWritable | Phase::Quorate | Phase::Forming => {
             problems.extend((phase == Phase::NoQuorum).then(|| quorum_problem(snapshot, voters)));
             problems.extend(stalled_bootstrap(snapshot, voters).filter(|_| phase == Phase::Forming));
             problems.extend(voters.iter().filter_map(|voter| voter_problem(snapshot, voter, voters)));
         }
     }
+    if matches!(phase, Phase::Quorate | Phase::NotWritable | Phase::NoQuorum) {
+        findings::merge(observations, &mut problems);
+    }
     merge_datacenter_outages(snapshot, &mut problems);
-    problems.extend(local_problems(observations, phase));
+    if phase == Phase::Quorate && !problems.iter().any(|problem| problem.degrades) {
+        problems.extend(unconfirmed(observations));
+    }
+    let mut local = local_problems(observations, phase);
+    local.retain(|local| {
+        !problems.iter().any(|listed| listed.code == local.code && listed.node == local.node)
+    });
+    problems.extend(local);
     problems.extend(snapshot.discovery.providers.iter().filter_map(provider_problem));
     problems.sort_by_key(|problem| !problem.degrades);
     problems
@@ -110,21 +110,23 @@ pub(crate) fn data_loss_fix(observations: Observations<'_>, name: &str) -> Strin
 
 fn replacement(snapshot: &Snapshot, name: &str, voters: &[VoterStatus]) -> String {
     let intact: Vec<_> = voters.iter().filter(|voter| voter.server != ServerStatus::DataLost).collect();
+    let remount = format!("if the data of {name} still exists, mount it and restart the server");
     if intact.len() < snapshot.quorum.required {
         return format!(
-            "{name} cannot be replaced, because fewer than a majority of the voters still have their data; {}",
+            "{remount}; it cannot be replaced, because fewer than a majority of the voters still have their data; as a \
+             last resort, {}",
             recovery(snapshot, voters)
         );
     }
     // The request needs an agent whose server knows the leader, which excludes the voter's own.
     let hosts = intact.iter().filter(|voter| voter.available && has_agent(voter));
     let host = hosts.chain(&intact).next().map_or("another voter", |voter| &voter.name);
-    let mut fix = format!("run `chronik-agent voters replace {name}` on {host}");
+    let mut fix = format!("{remount}; otherwise run `chronik-agent voters replace {name}` on {host}");
     if available(voters) < snapshot.quorum.required {
         fix += " once quorum is restored";
     }
     if snapshot.server.is_none() {
-        fix += " if its agent has --server; otherwise use the server's own tool to replace the member";
+        fix += " if its agent has --server, or else use the server's own tool to replace the member";
     }
     fix
 }
@@ -143,25 +145,16 @@ fn recovery(snapshot: &Snapshot, voters: &[VoterStatus]) -> String {
     }
 }
 
-fn next_action(snapshot: &Snapshot, repair: &Repair) -> NextAction {
-    let voter = &repair.voter.name;
-    let action = match &repair.replacement {
-        Some(replacement) if replacement == voter => format!("add {voter} again as a new member"),
-        Some(replacement) => format!("replace {voter} with {replacement}"),
-        None => format!("remove {voter}"),
-    };
-    NextAction { action, due: Time::at(&snapshot.about, repair.due) }
-}
-
-/// Describes why a healthy member is about to be removed. Returns `None` for the repair of a voter that is down.
-fn layout_problem(repair: &Repair) -> Option<StatusProblem> {
-    let message = if repair.cause == RepairCause::ScaleDown {
-        "the cluster has more voters than --voters"
-    } else {
-        "the voters are not spread evenly across datacenters or zones"
-    };
-    let problem = StatusProblem::new(repair.cause.code(), Some(&repair.voter.name), message.to_owned(), None);
-    repair.cause.is_layout_change().then_some(StatusProblem { degrades: false, ..problem })
+/// Returns the problem of a cluster that has no known fault, but is not confirmed to be healthy.
+fn unconfirmed(observations: Observations<'_>) -> Option<StatusProblem> {
+    let assessment = observations.verdict().map(|verdict| verdict.assess(&observations.snapshot.membership));
+    let is_in_doubt =
+        observations.lacks_verdict() || assessment.is_some_and(|it| it.health != Health::Healthy);
+    let message = "nothing confirms yet that writes commit and that every voter keeps up";
+    let fix = "wait a few seconds; if this persists, check that the voters' agents have --server and can reach this agent";
+    is_in_doubt.then(|| {
+        StatusProblem::new(StatusProblem::UNCONFIRMED, None, message.to_owned(), Some(fix.to_owned()))
+    })
 }
 
 fn has_agent(voter: &VoterStatus) -> bool {
@@ -177,7 +170,7 @@ fn quorum_problem(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem 
     let down: Vec<_> = down.map(|voter| voter.name.as_str()).collect();
     let recovery = recovery(snapshot, voters);
     let fix = if down.len() < needed {
-        recovery
+        format!("bring back a majority of the voters with their data; only if that is impossible, {recovery}")
     } else {
         let some = if down.len() > needed { format!("at least {needed} of ") } else { String::new() };
         format!("bring back {some}{}; only if that is impossible, {recovery}", list(&down))
@@ -232,13 +225,15 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
     let pod_fix = kubernetes::advice_for_stopped_pods(name);
     let start_agent =
         pod_fix.clone().unwrap_or_else(|| format!("run `systemctl start chronik-agent` on {name}"));
+    // The verdict has a finding for a stalled voter.
+    let is_stalled = voter.progress == Some(Progress::Stalled);
     let (code, message, fix) = match (voter.server, has_agent(voter)) {
         (ServerStatus::DataLost, _) => (
             "data_lost",
             format!("the server of {name} has lost its data"),
             replacement(snapshot, name, voters),
         ),
-        (ServerStatus::Up | ServerStatus::Unknown, true) if voter.available => return None,
+        (ServerStatus::Up | ServerStatus::Unknown, true) if voter.available || is_stalled => return None,
         (ServerStatus::Up, _) => {
             ("agent_down", format!("the agent of {name} {agent}, but its server is up"), start_agent)
         }
@@ -307,8 +302,10 @@ fn reason_problem(reason: &Reason, me: &str) -> StatusProblem {
     } else {
         reason.remedy()
     };
+    let cause = WaitCause::of(reason);
     StatusProblem {
-        degrades: !INFORMATIONAL.contains(&reason.code()),
+        cause: cause.map(|cause| cause.code.to_owned()),
+        degrades: cause.map_or(!INFORMATIONAL.contains(&reason.code()), |cause| cause.degrades),
         ..StatusProblem::new(reason.code(), Some(me), reason.sentence(), Some(fix))
     }
 }

@@ -7,10 +7,14 @@ use clap::{ArgGroup, Args, ValueEnum};
 
 use super::voters;
 use crate::{
-    api::{self, statefulset::StatefulSetStatus},
+    api::{
+        self,
+        statefulset::StatefulSetStatus,
+        status::{ClusterStatus, Progress, StatusProblem},
+    },
     cli::{
         api_flags::ApiFlags,
-        client::Client,
+        client::{Client, ClientError},
         error::CliError,
         output::{Outcome, Output},
     },
@@ -109,9 +113,9 @@ pub struct HealthArgs {
 /// The additional server check that `health --for` performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ServerHealthCheck {
-    /// The local server is a voter in the expected cluster and has a leader.
+    /// The local server is a voter in the expected cluster, has a leader and has not stalled.
     Vote,
-    /// In addition, all replicas have caught up, so the next host may be stopped.
+    /// In addition, all replicas have caught up and writes commit, so the next host may be stopped.
     Replicated,
     /// The local server is a voter or a learner and has caught up, the cluster has a leader, and all voters are up, so
     /// an instance refresh may terminate an old host.
@@ -148,6 +152,11 @@ async fn check_voter_health(
     }
     if info.config.server.is_some() {
         problems.extend(server_problem(client.get_json("/v1/voters").await?, what, false));
+        match client.get_json("/v1/status").await {
+            // Older agents do not have this route.
+            Err(ClientError::Refused { status: 404, .. }) => {}
+            status => problems.extend(progress_problems(&status?, what)),
+        }
     }
     report_health(&problems, "the local server is a voter", output)
 }
@@ -169,10 +178,41 @@ async fn check_caught_up(client: &Client, output: &mut Output<'_>) -> Result<Out
         problems
             .push("the local server is neither a voter nor a learner: see `chronik-agent status`".to_owned());
     }
-    let status: api::status::ClusterStatus = client.get_json("/v1/status").await?;
-    let down = status.voters.iter().filter(|voter| !voter.available);
+    let status: ClusterStatus = client.get_json("/v1/status").await?;
+    problems.extend(progress_problems(&status, ServerHealthCheck::CaughtUp));
+    let down =
+        status.voters.iter().filter(|voter| !voter.available && voter.progress != Some(Progress::Stalled));
     problems.extend(down.map(|voter| format!("voter {} is not up", shown(&voter.name))));
     report_health(&problems, "the local server has caught up, and all voters are up", output)
+}
+
+/// Returns the reasons why the check fails although the servers respond.
+///
+/// A readiness probe ignores faults of the whole cluster, such as a full database. Failing on every host would cut off
+/// the readers, and the operator who must free the space.
+fn progress_problems(status: &ClusterStatus, what: ServerHealthCheck) -> Vec<String> {
+    let is_readiness = what == ServerHealthCheck::Vote;
+    let others = status.voters.iter().filter(|voter| !is_readiness && voter.name != status.node);
+    let servers =
+        others.map(|voter| (&voter.name, voter.progress)).chain([(&status.node, status.local_progress)]);
+    let lagging = servers.filter_map(|(name, progress)| match progress {
+        Some(Progress::Stalled) => {
+            Some(format!("the server of {} responds, but does not replicate", shown(name)))
+        }
+        Some(Progress::Behind) if !is_readiness => {
+            Some(format!("the server of {} lags behind the leader", shown(name)))
+        }
+        Some(_) | None => None,
+    });
+    let mut problems: Vec<_> = lagging.collect();
+    if !is_readiness {
+        problems.extend(
+            (status.writable == Some(false)).then(|| "the cluster does not accept writes".to_owned()),
+        );
+        let unconfirmed = status.problems.iter().filter(|problem| problem.code == StatusProblem::UNCONFIRMED);
+        problems.extend(unconfirmed.map(|problem| shown(&problem.message).into_owned()));
+    }
+    problems
 }
 
 /// Prints the problems and fails, or prints `healthy` if there are none.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::{
-    api::notices::{Notice, Notices},
+    api::notices::{Event, Events},
     cli::{
         api_flags::ApiFlags,
         error::CliError,
@@ -35,21 +35,23 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
     let mut response = client.get(PATH, Duration::ZERO).await?;
     let mut last = match args.since {
         Some(_) => 0,
-        None => client.parse::<Notices>(PATH, &response)?.index,
+        None => client.parse::<Events>(PATH, &response)?.index,
     };
     let mut since = args.since;
     loop {
-        let Notices { index, notices } = client.parse(PATH, &response)?;
+        let Events { index, notices } = client.parse(PATH, &response)?;
         // A restarted agent numbers its events from 1 again.
         last = if index < last { 0 } else { last };
-        let is_old = |notice: &Notice| since.is_some_and(|since| relative_time::since(notice.at) > since);
-        for notice in notices.iter().filter(|notice| notice.number > last && !is_old(notice)) {
+        let is_old =
+            |event: &Event| since.map_or(event.past, |since| relative_time::since(event.notice.at) > since);
+        for event in notices.iter().filter(|event| event.notice.number > last && !is_old(event)) {
+            let notice = &event.notice;
             if output.terminal {
                 let remedy = notice.remedy.as_ref().map(|remedy| format!(": {remedy}")).unwrap_or_default();
                 let text = notice.text.clone() + &remedy;
                 writeln!(output.out, "{:<10} {:<5} {}", ago(notice.at), notice.level, shown(&text))?;
             } else {
-                let line = serde_json::to_string(notice).expect("a notice contains only strings and numbers");
+                let line = serde_json::to_string(event).expect("a notice contains only strings and numbers");
                 writeln!(output.out, "{line}")?;
             }
         }

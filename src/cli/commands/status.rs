@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     api::{
         failure_domains::FailureDomain,
-        status::{ClusterStatus, Health, ProviderStatus, ServerStatus, VoterStatus},
+        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, VoterStatus},
     },
     cli::{
         client::{Client, RawApiResponse},
@@ -63,7 +63,11 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         Health::Forming => "FORMING",
         Health::Unavailable => "UNAVAILABLE",
     };
-    writeln!(output.out, "{health}: {}\n", shown(&status.summary))?;
+    writeln!(output.out, "{health}: {}", shown(&status.summary))?;
+    if let Some(reason) = &status.partial_reason {
+        writeln!(output.out, "This view is partial: {}.", shown(reason))?;
+    }
+    writeln!(output.out)?;
     let providers: Vec<_> = status.discovery.iter().map(provider).collect();
     let facts = [
         ("Cluster", format!("{}, as seen by {}", status.cluster, status.node)),
@@ -89,7 +93,12 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         let label = if problem.degrades { "Problem:" } else { "Note:" };
         writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
         if let Some(next) = &problem.next_action {
-            writeln!(output.out, "Next:    the agents will {} {}", shown(&next.action), until(next.due))?;
+            let cause = next.cause.as_ref().map(|cause| format!(" ({})", cause.replace('_', " ")));
+            let plan = format!("{} {}{}", next.action, until(next.due), cause.unwrap_or_default());
+            writeln!(output.out, "Next:    the agents will {}", shown(&plan))?;
+            if let Some(delay) = &next.delay {
+                writeln!(output.out, "Delay:   {}", shown(delay))?;
+            }
         }
         if let Some(fix) = &problem.fix {
             writeln!(output.out, "Fix:     {}", shown(fix))?;
@@ -100,7 +109,10 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
 
 fn voter(voter: &VoterStatus) -> Vec<String> {
     let server = match voter.server {
+        ServerStatus::Up if voter.progress == Some(Progress::Stalled) => "stalled",
+        ServerStatus::Up if voter.progress == Some(Progress::Behind) => "behind",
         ServerStatus::Up if voter.leader => "up (leader)",
+        ServerStatus::Up if voter.progress == Some(Progress::Unverified) => "up (unverified)",
         ServerStatus::Up => "up",
         ServerStatus::Starting => "not started",
         ServerStatus::Down => "down",

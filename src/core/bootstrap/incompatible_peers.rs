@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    decision::reason::{Reason, list_format::DisplayList},
+    decision::reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
     paxos::electorate::Electorate,
 };
 
@@ -65,16 +65,11 @@ impl ProtocolCheckResults {
             peers.iter().find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer).or(peers.first())?;
         let names =
             DisplayList(peers.iter().map(|(addr, mismatch)| format!("{addr} ({mismatch})")).collect());
-        // `Reason` is exhaustive and public, so this uses its variant for free text.
-        Some(Reason::NotAdmitted {
-            why: format!(
-                "incompatible agent at {names}; it may belong to a running cluster, so no cluster is bootstrapped"
-            ),
-            remedy: format!(
+        Some(WaitCause::INCOMPATIBLE_PEER.reason(&names.to_string(), &format!(
                 "{}; if that peer is gone or unrelated, remove it from the seeds or run `chronik-agent bootstrap vouch --gone \
                  ADDR` (on every waiting agent if there is no gossip key)",
                 mismatch.remedy()
             ),
-        })
+        ))
     }
 }

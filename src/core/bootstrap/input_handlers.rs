@@ -16,7 +16,7 @@ use super::{
         cluster_selection, data_identity,
         inputs::EmptyDataCheckStatus,
         instruction::Decision,
-        reason::Reason,
+        reason::{Reason, wait_cause::WaitCause},
         recovery::{self, PendingRecovery, RecoveryRequest},
         snapshot_restore,
     },
@@ -364,12 +364,10 @@ impl Bootstrap {
     fn hold_recovery(&mut self) {
         let is_held = self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some());
         if is_held && self.outcome.decision.group().is_some() {
-            let reason = Reason::NotAdmitted {
-                why: "a recovery from quorum loss, requested before this agent restarted, is on hold because a \
-                     majority of the voters may be running again"
-                    .into(),
-                remedy: "nothing to do, the other agents are being asked whether the cluster has a leader".into(),
-            };
+            let reason = WaitCause::RECOVERY_ON_HOLD.reason(
+                "",
+                "nothing to do, the other agents are being asked whether the cluster has a leader",
+            );
             self.outcome.decision = Decision::Wait { reasons: vec![reason] };
             self.outcome.warnings.clear();
         }

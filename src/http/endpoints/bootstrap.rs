@@ -12,7 +12,7 @@ use crate::{
     api::{self, bootstrap as schema, directives::OperatorDirectives},
     bootstrap::{
         Cluster, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, Reason, ResetRefused, Status,
-        VoterRef, VoterReport,
+        VoterRef, VoterReport, WaitCause,
     },
     handle::{ClusterResolution, HandleError},
     http::{
@@ -219,9 +219,9 @@ fn current_decision_response(api: &Api) -> Response {
     ok_response(cached_body(&api.shared.response_cache, &api.handle.snapshot()))
 }
 
-pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::Bootstrap {
+pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::BootstrapResponse {
     let overview = summary(bootstrap);
-    let mut response = schema::Bootstrap {
+    let mut response = schema::BootstrapResponse {
         index: bootstrap.index,
         decision: overview.decision,
         cluster_id: overview.cluster_id,
@@ -313,8 +313,11 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
 /// Returns the `reasons` field of `GET /v1/bootstrap`. For a `wait` or `conflict` decision, these explain the decision;
 /// for the others, they are warnings. An error in the agent's persistent state is always included, because it needs
 /// action even if the server may start.
-fn reasons(bootstrap: &Status) -> Vec<schema::Reason> {
-    let reason = |why: &Reason| schema::Reason { code: why.code().to_owned(), message: why.to_string() };
+fn reasons(bootstrap: &Status) -> Vec<schema::ReasonWithCause> {
+    let reason = |why: &Reason| schema::ReasonWithCause {
+        reason: schema::Reason { code: why.code().to_owned(), message: why.to_string() },
+        cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
+    };
     let mut reasons: Vec<_> = match &bootstrap.decision {
         Decision::Wait { reasons } => reasons.iter().map(reason).collect(),
         Decision::Conflict(conflict) => conflict.reasons.iter().map(reason).collect(),
@@ -323,7 +326,7 @@ fn reasons(bootstrap: &Status) -> Vec<schema::Reason> {
         }
     };
     if let Some(fault) = &bootstrap.fault
-        && reasons.iter().all(|reason| reason.code != fault.code())
+        && reasons.iter().all(|listed| listed.reason.code != fault.code())
     {
         reasons.push(reason(fault));
     }

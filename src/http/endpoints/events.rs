@@ -1,6 +1,6 @@
 //! Handles `GET /v1/events`, which streams changes as Server-Sent Events.
 //!
-//! No history is kept: events are the difference between the current state and the state last sent to the client. A
+//! Apart from notices, events are the difference between the current state and the state last sent to the client. A
 //! slow client receives fewer, coalesced events, but never out of order.
 
 use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
@@ -17,9 +17,9 @@ use bytes::Bytes;
 use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{bootstrap, members, quorum};
+use super::{bootstrap, members, quorum, status};
 use crate::{
-    api::RemovedMember,
+    api::{RemovedMember, notices},
     http::{
         request::query::Query,
         response::{json::json, problem::Problem},
@@ -41,6 +41,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     }
     let permit = api.acquire_long_poll_permit()?;
     let cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
+    let cursor = SseCursor { verdict: api.handle.verdict.borrow().index, ..cursor };
     let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
     let subscriber = SseSubscriber { api, cursor, pending: first, _permit: permit };
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
@@ -69,7 +70,7 @@ impl SseSubscriber {
             }
             let cursor = &self.cursor;
             let snapshot = tokio::select! {
-                changed = self.api.handle.wait_for(|next| cursor.is_behind(next)) => changed.ok()?,
+                changed = self.api.handle.wait_for(|next| cursor.is_behind(&self.api, next)) => changed.ok()?,
                 () = self.api.shared.shutdown.wait() => return None,
             };
             self.pending = self.cursor.catch_up(&self.api, &snapshot);
@@ -84,6 +85,9 @@ struct SseCursor {
     members: Option<Arc<Membership>>,
     quorum: Option<u64>,
     bootstrap: Option<u64>,
+    /// The number of the last notice.
+    notice: u64,
+    verdict: u64,
 }
 
 impl SseCursor {
@@ -94,12 +98,13 @@ impl SseCursor {
         let mut parts = id.split('-').map(str::parse::<u64>);
         let mut next = || parts.next()?.ok();
         if next() != Some(now.about.epoch.0) {
-            return Self::default();
+            return Self { notice: now.notices.last(), ..Self::default() };
         }
         // Older member lists are not kept, so a client that is behind receives the full list.
         let is_present = next() == Some(now.membership.index);
         let members = is_present.then(|| now.membership.clone());
-        Self { members, quorum: next(), bootstrap: next() }
+        let (quorum, bootstrap) = (next(), next());
+        Self { members, quorum, bootstrap, notice: next().unwrap_or(0).min(now.notices.last()), verdict: 0 }
     }
 
     fn membership_index(&self) -> Option<u64> {
@@ -109,13 +114,16 @@ impl SseCursor {
     fn event_id(&self, now: &Snapshot) -> String {
         let [membership, quorum, bootstrap] =
             [self.membership_index(), self.quorum, self.bootstrap].map(Option::unwrap_or_default);
-        format!("{}-{membership}-{quorum}-{bootstrap}", now.about.epoch)
+        let notice = if self.notice == 0 { String::new() } else { format!("-{}", self.notice) };
+        format!("{}-{membership}-{quorum}-{bootstrap}{notice}", now.about.epoch)
     }
 
-    fn is_behind(&self, now: &Snapshot) -> bool {
+    fn is_behind(&self, api: &Api, now: &Snapshot) -> bool {
         self.membership_index() != Some(now.membership.index)
             || self.quorum != Some(now.quorum.index)
             || self.bootstrap != Some(now.founding.index)
+            || self.notice != now.notices.last()
+            || self.verdict != api.handle.verdict.borrow().index
     }
 
     /// Returns the server-sent events for everything that has changed between the state last sent to this client and
@@ -138,6 +146,16 @@ impl SseCursor {
         }
         if self.bootstrap.replace(now.founding.index) != Some(now.founding.index) {
             events.push_back(event("bootstrap", &bootstrap::cached_body(cache, now)).id(self.event_id(now)));
+        }
+        for notice in now.notices.new_events(self.notice) {
+            self.notice = notice.number;
+            let body = json(&notices::Event::of(notice, &now.about));
+            events.push_back(event("notice", &body).id(self.event_id(now)));
+        }
+        self.notice = now.notices.last();
+        let verdict = api.handle.verdict.borrow().index;
+        if std::mem::replace(&mut self.verdict, verdict) != verdict {
+            events.push_back(event("verdict", &json(&status::status(api, now))));
         }
         events
     }
@@ -175,7 +193,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::{http::fixture, membership::MemberStatus};
+    use crate::{http::fixture, membership::MemberStatus, notice};
 
     async fn subscribe(api: &Api, last: Option<&str>) -> Body {
         let id = last.map(|last| (HeaderName::from_static("last-event-id"), last.parse().unwrap()));
@@ -249,6 +267,24 @@ mod tests {
             let mut body = subscribe(&api, Some(foreign)).await;
             assert_eq!(read_events(&mut body, 3).await.len(), 3, "{foreign}: expected the full state");
         }
+    }
+
+    #[tokio::test]
+    async fn sends_each_new_notice_once_and_each_new_verdict() {
+        let (api, snapshots, _stop) = fixture::api();
+        let mut body = subscribe(&api, Some("5-7-0-1")).await;
+        let mut next = fixture::snapshot(7);
+        let lost = notice::Event::new(&notice::VOTER_DATA_LOST, (next.taken, next.taken), vec![], None, &[]);
+        for is_past in [true, false, false] {
+            Arc::make_mut(&mut next.notices).add(notice::Event { is_past, ..lost.clone() });
+        }
+        api.handle.verdict.send_modify(|verdict| verdict.index += 1);
+        snapshots.send_replace(next.into());
+        let events = read_events(&mut body, 3).await;
+        assert_eq!(names(&events), [["notice", "5-7-0-1-2"], ["notice", "5-7-0-1-3"], ["verdict", ""]]);
+        assert!(events[0][2].contains(r#""cause":"data_lost""#), "{events:?}");
+        let mut body = subscribe(&api, Some("5-7-0-1-2")).await;
+        assert_eq!(names(&read_events(&mut body, 1).await), [["notice", "5-7-0-1-3"]]);
     }
 
     #[tokio::test]

@@ -19,15 +19,16 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::bootstrap;
+use super::{bootstrap, status::status};
 use crate::{
     admission::RepairCause,
     api::Time,
     api::bootstrap::DecisionName,
+    api::status::{ClusterStatus, Health},
     counters::{Counter, Counters},
     http::state::Api,
     membership::MemberStatus,
-    notice::EventName,
+    notice::EventKind,
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
     quorum::QuorumStatus,
     servers::PolledServerStatus,
@@ -47,6 +48,7 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
     let snapshot = api.handle.snapshot();
     let view = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
+        status: status(&api, &snapshot),
         snapshot,
         unread_quota: api.shared.unread_quota.usage(),
         config_loads: api.shared.configuration.now().readings,
@@ -141,6 +143,7 @@ impl Collector for ProcessMetricsCollector {
 #[derive(Debug)]
 struct AgentMetricsCollector {
     snapshot: Arc<Snapshot>,
+    status: ClusterStatus,
     /// True if the local server has sent a heartbeat recently, even if only one.
     has_heartbeat: bool,
     /// The usage of the API's quota on unread responses.
@@ -156,6 +159,7 @@ impl Collector for AgentMetricsCollector {
         let (page, snapshot) = (&mut MetricsPageWriter(encoder), &*self.snapshot);
         write_agent_metrics(page, snapshot)?;
         write_member_metrics(page, snapshot)?;
+        write_health_metrics(page, &self.status)?;
         write_quorum_metrics(page, snapshot)?;
         write_bootstrap_metrics(page, snapshot)?;
         write_server_metrics(page, snapshot, self.has_heartbeat)?;
@@ -219,6 +223,21 @@ fn write_member_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -
     let help = "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
     let own = snapshot.myself().and_then(|member| member.coordinate);
     page.gauge("coordinate_error", help, own.map(|own| (NO_LABELS, (own.error() * 1000.0).round() / 1000.0)))
+}
+
+fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus) -> fmt::Result {
+    use Health::{Degraded, Forming, Healthy, Unavailable};
+    let all =
+        [(Healthy, "healthy"), (Degraded, "degraded"), (Forming, "forming"), (Unavailable, "unavailable")];
+    let all = all.map(|(health, name)| ([("health", name)], u32::from(status.health == health)));
+    page.gauge("health", "1 for the health that the status command shows, 0 for the others.", all)?;
+    let help = "Whether the health rests on incomplete evidence, so that other agents may disagree.";
+    page.gauge("health_partial", help, [(NO_LABELS, u32::from(status.partial))])?;
+    let help = "Further hosts that can fail without the loss of quorum; absent without a cluster.";
+    let tolerated = status.failures_tolerated.or((status.health == Unavailable).then_some(0));
+    page.gauge("failures_tolerated", help, tolerated.map(|count| (NO_LABELS, count)))?;
+    let help = "Whether the cluster accepts writes; absent if unknown.";
+    page.gauge("writable", help, status.writable.map(|writable| (NO_LABELS, u32::from(writable))))
 }
 
 fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
@@ -355,7 +374,7 @@ fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(
 /// Writes the counters for operator events, log lines and state file writes.
 fn write_event_and_io_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let notices =
-        EventName::ALL.iter().map(|event| ([("event", event.word())], snapshot.notices.count(*event)));
+        EventKind::ALL.iter().map(|event| ([("event", event.word())], snapshot.notices.count_kind(*event)));
     page.counter(
         "notices",
         "Events reported to operators, such as members joining, failing or leaving.",
@@ -391,6 +410,7 @@ mod tests {
     fn output_matches_golden_file() {
         let view = AgentMetricsCollector {
             snapshot: Arc::new(fixture::snapshot(7)),
+            status: status(&fixture::api().0, &fixture::snapshot(7)),
             has_heartbeat: false,
             unread_quota: QuotaUsage { name: "api_bytes", used: 0, limit: 9, refused: 2 },
             config_loads: 1,

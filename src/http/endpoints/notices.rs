@@ -7,7 +7,7 @@ use axum::{
 };
 
 use crate::{
-    api::notices::{Notice, Notices},
+    api::notices::{Event, Events},
     http::{
         request::query::Query,
         response::{IndexedResponse, json::json, problem::Problem},
@@ -20,7 +20,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.notices.last();
     let snapshot = api.snapshot(&query, index).await?;
-    let notices = snapshot.notices.after(0).map(|notice| Notice::of(notice, &snapshot.about));
-    let body = json(&Notices { index: index(&snapshot), notices: notices.collect() });
+    let notices = snapshot.notices.events().map(|event| Event::of(event, &snapshot.about));
+    let body = json(&Events { index: index(&snapshot), notices: notices.collect() });
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }

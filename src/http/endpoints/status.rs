@@ -17,12 +17,12 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::Snapshot,
+    snapshot::{ShownVerdict, Snapshot},
 };
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
-    let snapshot = api.snapshot(&query, index).await?;
+    let snapshot = api.snapshot(&query, |snapshot| index(snapshot, &api.handle.verdict.borrow())).await?;
     let status = status(&api, &snapshot);
     Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
 }
@@ -30,9 +30,12 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     let server_health = &api.handle.server_health.borrow().clone();
     let data_lost = &api.handle.data_loss.borrow().voters(snapshot);
-    let mut status = summarize(Observations { snapshot, server_health, data_lost }, index(snapshot));
+    let verdict = &api.handle.verdict.borrow().clone();
+    let mut status =
+        summarize(Observations { snapshot, server_health, data_lost, verdict }, index(snapshot, verdict));
     status.problems.extend(maintenance::status(api, snapshot).until.map(|until| StatusProblem {
         next_action: None,
+        cause: None,
         code: "maintenance".to_owned(),
         degrades: false,
         node: None,
@@ -48,8 +51,17 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
 /// Returns the change index for long polling `GET /v1/status`. It is the sum of the change indexes of all the state
 /// that the response shows. Data loss has no index of its own, but it produces a notice, and the number of the latest
 /// notice is part of the sum.
-fn index(snapshot: &Snapshot) -> u64 {
+fn index(snapshot: &Snapshot, verdict: &ShownVerdict) -> u64 {
     let Snapshot { membership, quorum, founding: bootstrap, discovery, server, notices, .. } = snapshot;
     let server = server.as_ref().map_or(0, |server| server.index);
-    membership.index + quorum.index + bootstrap.index + discovery.index + server + notices.last()
+    membership.index
+        + quorum.index
+        + bootstrap.index
+        + discovery.index
+        + server
+        + notices.last()
+        + verdict.index
 }
+
+#[cfg(test)]
+mod tests;

@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports that too few voters are alive for a quorum"
           description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent quorum` lists the missing voters. Start them; if they are permanently lost, run `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent voters recover`."
+      - alert: ChronikAgentWritesFailing
+        expr: chronik_agent_writable == 0 unless on(instance) chronik_agent_quorum_status{status="lost"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster does not accept writes"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent status` shows the cause, such as a missing leader or a full database, and the fix."
       - alert: ChronikAgentConflict
         expr: chronik_agent_conflict == 1
         for: 1m
@@ -29,7 +36,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports a missing voter: only {{ $value }} are alive"
-          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent quorum` lists the missing voters. If a voter's disk is lost, run `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent voters replace NODE`."
+          description: "Start the missing voters. `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent status` lists them, with any planned repair."
+      - alert: ChronikAgentDegraded
+        expr: chronik_agent_health{health="degraded"} == 1 unless on(instance) chronik_agent_voters_alive < chronik_agent_voters
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a degraded cluster, although no voter is missing"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent status` shows the cause, such as a stalled voter or too few voters, and the fix."
       - alert: ChronikAgentServerSilent
         expr: chronik_agent_server_up == 0
         for: 1m

@@ -2,6 +2,7 @@
 
 pub(crate) mod list_format;
 mod table_macro;
+pub(crate) mod wait_cause;
 
 use std::{fmt, net::SocketAddr};
 
@@ -359,7 +360,7 @@ reasons! {
 
     /// The local server must wait for other agents, for a reason given as free text. For example, the leader's agent
     /// has not added it yet, peers have not yet confirmed that its data was not rolled back, or a peer speaks an
-    /// incompatible protocol.
+    /// incompatible protocol. [`Reason::cause`] distinguishes these.
     NotAdmitted {
         /// The reason why the server may not start yet.
         why: String,

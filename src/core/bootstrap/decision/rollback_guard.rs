@@ -11,7 +11,7 @@ use super::{
     DecisionOutcome,
     inputs::DecisionInputs,
     instruction::Decision,
-    reason::{Reason, list_format::DisplayList},
+    reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
 };
 use crate::{
     bootstrap::{
@@ -157,15 +157,10 @@ impl RollbackGuard {
 
     fn reason(&self, cluster: &Cluster, saved: &BootstrapRecord, inputs: &DecisionInputs) -> Option<Reason> {
         if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
-            return Some(Reason::NotAdmitted {
-                why:
-                    "this agent's saved state was rolled back to an older copy, and the local server has not yet \
-                     reported whether it has \
-                     data"
-                        .into(),
-                remedy: "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server"
-                    .into(),
-            });
+            return Some(WaitCause::AGENT_ROLLED_BACK.reason(
+                "",
+                "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server",
+            ));
         }
         if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
             return None;
@@ -177,16 +172,11 @@ impl RollbackGuard {
         if need == 0 {
             return Some(Reason::Saving);
         }
-        Some(Reason::NotAdmitted {
-            why: format!(
-                "waiting for {need} more of these voters' agents ({}) to confirm that this host was not \
-                 reverted to a snapshot",
-                DisplayList(voters)
-            ),
-            remedy: "start those agents, or check the network and --retry-join; if they are permanently lost, see \
-                     \"Rollback guard\" in docs/bootstrapping.md"
-                .into(),
-        })
+        Some(WaitCause::ROLLBACK_CHECK.reason(
+            &format!("{need} more of these voters' agents ({})", DisplayList(voters)),
+            "start those agents, or check the network and --retry-join; if they are permanently lost, see \
+                     \"Rollback guard\" in docs/bootstrapping.md",
+        ))
     }
 
     /// Returns the voters whose agents must still answer before a rollback of the local data can be ruled out.

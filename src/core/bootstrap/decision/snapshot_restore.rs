@@ -3,7 +3,11 @@
 //! A restore starts a new log, and usually gives the cluster a new identity. It discards the writes since the snapshot,
 //! so the servers wait until an operator confirms it with `bootstrap adopt`.
 
-use super::{data_identity, inputs::DecisionInputs, reason::Reason};
+use super::{
+    data_identity,
+    inputs::DecisionInputs,
+    reason::{Reason, wait_cause::WaitCause},
+};
 use crate::bootstrap::{
     cluster::Cluster,
     replicated::signed_server_report::{GroupReport, ListIndex, VoterListGeneration},
@@ -23,11 +27,12 @@ fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
 /// Returns the reason to wait for a server whose log is shorter than before because it was restored under its previous
 /// identity. Such data may be the only good copy, so it is not reported as outdated.
 pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> Option<Reason> {
-    is_freshly_restored(cluster, inputs).then(|| Reason::NotAdmitted {
-        why: "the server's data was restored from a snapshot, and lacks the writes acknowledged since".into(),
-        remedy: "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster \
-             still runs, move this data aside so that the server can rejoin as a new member"
-            .into(),
+    is_freshly_restored(cluster, inputs).then(|| {
+        WaitCause::SNAPSHOT_RESTORED.reason(
+        "",
+        "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster \
+             still runs, move this data aside so that the server can rejoin as a new member",
+    )
     })
 }
 

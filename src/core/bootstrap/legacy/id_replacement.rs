@@ -8,7 +8,7 @@ use crate::{
         cluster::founder_expectation::FounderExpectation,
         decision::{
             inputs::DecisionInputs,
-            reason::{Reason, list_format::DisplayList},
+            reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
         },
         paxos::{instance::PaxosInstance, preconditions::BallotPreconditions},
         replicated::signed_server_report::{GroupReport, Report},
@@ -46,13 +46,10 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
         preconditions
             .reasons
             .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
-        preconditions.reasons.push(Reason::NotAdmitted {
-            why: format!(
-                "--founders lists pre-upgrade node ids that match no upgraded agent, or more than one ({})",
-                DisplayList(missing)
-            ),
-            remedy: "upgrade and start those agents, each with its own state directory".into(),
-        });
+        preconditions.reasons.push(WaitCause::FOUNDERS_NOT_UPGRADED.reason(
+            &DisplayList(missing).to_string(),
+            "upgrade and start those agents, each with its own state directory",
+        ));
     }
     preconditions
 }

@@ -49,7 +49,7 @@ pub(crate) fn settings(config: &Config) -> Settings {
         reap_left: config.reap_left.to_string(),
         log_format: config.log_format.word().to_owned(),
         log_level: config.log_level.to_string(),
-        on: config.reactions.iter().map(ToString::to_string).collect(),
+        on: config.draft.hooks().iter().map(ToString::to_string).collect(),
     }
 }
 

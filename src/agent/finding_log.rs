@@ -1,0 +1,40 @@
+//! Logs the problems in the verdict that persist, and their end.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use chronik_core::planner::{Finding, Verdict};
+
+use crate::escape::shown;
+
+/// Time for which a problem must persist to be logged. An election or a restart ends sooner.
+const LOG_DELAY: Duration = Duration::from_secs(5);
+
+/// The current problems by code and node, each with the time at which to log it, unless it has been logged.
+#[derive(Debug, Default)]
+pub(super) struct FindingLog(BTreeMap<(String, Option<String>), Option<Instant>>);
+
+impl FindingLog {
+    pub(super) fn update(&mut self, verdict: &Verdict, now: Instant) {
+        let mut before = std::mem::take(&mut self.0);
+        for Finding { code, node, message, fix, .. } in verdict.findings.iter().filter(|it| it.degrades) {
+            let key = (shown(code).into_owned(), node.as_deref().map(|node| shown(node).into_owned()));
+            let mut due = before.remove(&key).unwrap_or(Some(now + LOG_DELAY));
+            if due.take_if(|due| *due <= now).is_some() {
+                let (message, fix) = (shown(message), fix.as_deref().map(shown));
+                tracing::warn!(
+                    code = key.0,
+                    who = key.1,
+                    fix = fix.as_deref(),
+                    "the cluster is not healthy: {message}"
+                );
+            }
+            self.0.entry(key).or_insert(due);
+        }
+        for ((code, who), _) in before.into_iter().filter(|(_, due)| due.is_none()) {
+            tracing::info!(code, who, "the problem is no longer reported");
+        }
+    }
+}

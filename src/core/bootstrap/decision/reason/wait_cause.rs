@@ -1,0 +1,96 @@
+//! Lists the reasons to wait that have no variant of their own in the exhaustive [`Reason`].
+
+use super::Reason;
+
+/// A reason to wait that is reported as [`Reason::NotAdmitted`], although it does not concern admission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitCause {
+    /// The value of `cause` in API responses.
+    pub code: &'static str,
+    /// True if the wait may need an operator, so that the cluster is not healthy while it lasts.
+    pub degrades: bool,
+    /// The description, in which `{}` stands for the details. The text before them identifies the cause, because
+    /// [`Reason::NotAdmitted`] cannot gain a field.
+    pub sentence: &'static str,
+}
+
+impl WaitCause {
+    pub(crate) const INCOMPATIBLE_PEER: Self = Self {
+        code: "incompatible_peer",
+        degrades: true,
+        sentence: "incompatible agent at {}; it may belong to a running cluster, so no cluster is bootstrapped",
+    };
+    pub(crate) const FOUNDERS_NOT_UPGRADED: Self = Self {
+        code: "founders_not_upgraded",
+        degrades: true,
+        sentence: "--founders lists pre-upgrade node ids that match no upgraded agent, or more than one ({})",
+    };
+    pub(crate) const AGENT_ROLLED_BACK: Self = Self {
+        code: "agent_rolled_back",
+        degrades: true,
+        sentence: "this agent's saved state was rolled back to an older copy, and the local server has not yet \
+                   reported whether it has data",
+    };
+    pub(crate) const ROLLBACK_CHECK: Self = Self {
+        code: "rollback_check",
+        degrades: true,
+        sentence: "waiting for {} to confirm that this host was not reverted to a snapshot",
+    };
+    pub(crate) const SNAPSHOT_RESTORED: Self = Self {
+        code: "snapshot_restored",
+        degrades: true,
+        sentence: "the server's data was restored from a snapshot, and lacks the writes acknowledged since",
+    };
+    pub(crate) const RECOVERY_ON_HOLD: Self = Self {
+        code: "recovery_on_hold",
+        degrades: false,
+        sentence: "a recovery from quorum loss, requested before this agent restarted, is on hold because a majority \
+                   of the voters may be running again",
+    };
+
+    /// Every cause.
+    pub const ALL: &'static [Self] = &[
+        Self::INCOMPATIBLE_PEER,
+        Self::FOUNDERS_NOT_UPGRADED,
+        Self::AGENT_ROLLED_BACK,
+        Self::ROLLBACK_CHECK,
+        Self::SNAPSHOT_RESTORED,
+        Self::RECOVERY_ON_HOLD,
+    ];
+
+    /// Returns the cause from which `reason` was made, if any.
+    pub fn of(reason: &Reason) -> Option<Self> {
+        let Reason::NotAdmitted { why, .. } = reason else { return None };
+        let opening = |cause: &Self| cause.sentence.split("{}").next().unwrap_or(cause.sentence);
+        Self::ALL.iter().copied().find(|cause| why.starts_with(opening(cause)))
+    }
+
+    pub(crate) fn reason(self, details: &str, remedy: &str) -> Reason {
+        Reason::NotAdmitted { why: self.sentence.replace("{}", details), remedy: remedy.to_owned() }
+    }
+}
+
+impl Reason {
+    /// Returns the code of the [`WaitCause`], or else the reason's own code.
+    pub fn cause(&self) -> &'static str {
+        WaitCause::of(self).map_or(self.code(), |cause| cause.code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::AdmissionDelay;
+
+    #[test]
+    fn each_cause_is_recognised_and_the_leader_cannot_imitate_it() {
+        let cluster_id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
+        for cause in WaitCause::ALL {
+            let reason = cause.reason("details", "fix");
+            assert_eq!((reason.code(), reason.cause()), ("not_admitted", cause.code));
+            let quoted = AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
+            assert_eq!(quoted.cause(), "not_admitted");
+        }
+    }
+}
