@@ -154,7 +154,8 @@ def test_voter_that_replicates_is_kept_although_it_cannot_be_probed(start):
     [("etcd", "killed"), ("etcd", "frozen"), ("etcd", "isolated"), ("nats", "killed"), ("zookeeper", "killed")],
 )
 def test_repair_continues_without_the_leaders_agent(start, record_property, kind, fault):
-    cluster = start(kind, "--voters 3")
+    # NATS has no learners, so its repair waits for the long timeout.
+    cluster = start(kind, "--voters 3 --replace-failed 15s" if kind == "nats" else "--voters 3")
     spare = cluster.add_spare()
     leader, survivor, failed, _ = cluster.leader_first()
     if fault == "killed":
