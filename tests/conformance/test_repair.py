@@ -154,10 +154,12 @@ def test_voter_that_replicates_is_kept_although_it_cannot_be_probed(start):
     [("etcd", "killed"), ("etcd", "frozen"), ("etcd", "isolated"), ("nats", "killed"), ("zookeeper", "killed")],
 )
 def test_repair_continues_without_the_leaders_agent(start, record_property, kind, fault):
+    # ZooKeeper's server ids are recorded by the agents of a majority of the voters, so that many must remain.
+    size = 5 if kind == "zookeeper" else 3
     # NATS has no learners, so its repair waits for the long timeout.
-    cluster = start(kind, "--voters 3 --replace-failed 15s" if kind == "nats" else "--voters 3")
-    spare = cluster.add_spare()
-    leader, survivor, failed, _ = cluster.leader_first()
+    cluster = start(kind, f"--voters {size}" + (" --replace-failed 15s" if kind == "nats" else ""), size)
+    cluster.add_spare()
+    leader, survivor, failed, *_ = cluster.leader_first()
     if fault == "killed":
         leader.kill("agent")
     elif fault == "frozen":
@@ -170,7 +172,7 @@ def test_repair_continues_without_the_leaders_agent(start, record_property, kind
 
     def check():
         voters = {it["name"] for it in survivor.api("/v1/voters")["members"] if it["votes"]}
-        assert voters == {leader.name, survivor.name, spare.name}
+        assert voters == {host.name for host in cluster.hosts}
 
     eventually(check)
     record_property("replaced", f"{time.monotonic() - begin:.0f} s")
