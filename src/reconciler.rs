@@ -17,10 +17,7 @@ mod replication;
 mod verify_server;
 mod voter_agents;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use chronik_core::planner::{NOT_LEADER, Request};
 use tokio::sync::mpsc;
@@ -29,6 +26,7 @@ pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
 use self::{
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
+    observe::now,
     planner_link::PlannerLink,
     port_watch::PortWatch,
     progress_counter::ProgressCounter,
@@ -469,9 +467,4 @@ impl Reconciler {
         self.mismatches = if differs { self.mismatches.saturating_add(1) } else { 0 };
         report.filter(|_| self.mismatches >= MISMATCH_THRESHOLD)
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
-fn now() -> Instant {
-    Instant::now()
 }

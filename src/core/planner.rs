@@ -79,8 +79,8 @@ pub struct Planner {
     agents: BTreeMap<ServerId, NodeId>,
     /// The local server as of the last round.
     own: LocalServer,
-    /// True if a member failed its probe or had no index in the last round.
-    has_doubts: bool,
+    /// The members that failed their probe or had no index in the last round.
+    in_doubt: Vec<ServerId>,
     requested_at: Option<Instant>,
     disabled: Option<Safeguard>,
 }
@@ -170,7 +170,8 @@ impl Planner {
             survey: surveys.then(|| self.coordination.survey(inputs, &about)),
             writes: surveys && inputs.is_voter() && inputs.has_leader(),
             acknowledgements: inputs.is_leader()
-                && (self.has_doubts || about.iter().any(|it| !inputs.is_active(*it))),
+                && (self.in_doubt.iter().any(|id| server.members.contains_key(id))
+                    || about.iter().any(|it| !inputs.is_active(*it))),
             about,
         };
         (self.own.applied, self.own.is_leader) = (server.index, inputs.is_leader());
@@ -227,11 +228,6 @@ impl Planner {
             || inputs.request.is_some()
             || observation.learners().any(|(_, it)| !it.is_up())
             || intent::unfinished(inputs).next().is_some();
-        let is_settling = |id| self.progress.state(id) == MemberState::Current && self.progress.has_index(id);
-        let is_busy = self.coordination.has_news(inputs)
-            || is_acting && schedule.first().is_some_and(|it| it.due <= inputs.now + 2 * POLL_INTERVAL)
-            || is_acting
-                && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
         let unknown = server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
         Plan {
             unknown: unknown.map(|id| (id.clone(), observer.probe_error(id))).collect(),
@@ -242,7 +238,7 @@ impl Planner {
                 .map(|it| waiting::statuses(inputs, evidence, &observation, it))
                 .unwrap_or_default(),
             shrink_target: intent::shrink_target(inputs),
-            interval: if is_busy { FAST_POLL_INTERVAL } else { POLL_INTERVAL },
+            interval: self.interval(inputs, &observation, &schedule, is_acting),
             observation,
             update,
             is_acting,
@@ -268,6 +264,22 @@ impl Planner {
         }
     }
 
+    /// Polls fast only while a change or news of one is imminent. An idle spare is no reason to.
+    fn interval(
+        &self,
+        inputs: &Inputs<'_>,
+        observation: &ClusterObservation,
+        schedule: &[Scheduled],
+        is_acting: bool,
+    ) -> Duration {
+        let is_settling = |id| self.progress.state(id) == MemberState::Current && self.progress.has_index(id);
+        let is_busy = self.coordination.has_news(inputs)
+            || is_acting && schedule.first().is_some_and(|it| it.due <= inputs.now + 2 * POLL_INTERVAL)
+            || is_acting
+                && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
+        if is_busy { FAST_POLL_INTERVAL } else { POLL_INTERVAL }
+    }
+
     /// Returns the server's view with the agents that were identified in earlier rounds.
     fn complete(&mut self, server: &ServerView) -> ServerView {
         let mut server = server.clone();
@@ -286,8 +298,11 @@ impl Planner {
     fn weigh(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let server = inputs.server;
         self.progress.observe(inputs, evidence);
-        let mut others = server.members.keys().filter(|id| **id != server.me);
-        self.has_doubts = others.any(|id| !evidence.answering.contains(id) || !self.progress.has_index(id));
+        let others = server.members.keys().filter(|id| **id != server.me);
+        self.in_doubt = others
+            .filter(|id| !evidence.answering.contains(id) || !self.progress.has_index(id))
+            .cloned()
+            .collect();
         let reported = others_verdict(inputs).and_then(|verdict| verdict.member(inputs.me));
         let state = reported.map_or(self.progress.state(&server.me), |me| me.state);
         self.own.is_lagging_learner = !inputs.is_voter() && state != MemberState::Current;

@@ -12,8 +12,7 @@ use chronik_core::planner::{
 };
 
 use super::{
-    now,
-    observe::{self, Poll},
+    observe::{self, Poll, now},
     pending_joins::PendingJoins,
     planner_link::PlannerLink,
     refused_changes::RefusalTracker,

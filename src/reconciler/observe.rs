@@ -1,12 +1,12 @@
 //! Collects the planner's inputs from the driver and the other agents.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
 use chronik_core::planner::{
     Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover, Writes,
 };
 
-use super::{now, voter_agents};
+use super::voter_agents;
 use crate::{
     bootstrap::ServerId,
     config::Config,
@@ -146,4 +146,9 @@ impl Poll<'_> {
     fn by_server_id<T>(self, values: BTreeMap<String, T>) -> BTreeMap<ServerId, T> {
         values.into_iter().filter_map(|(member, value)| Some((self.server_id(&member)?, value))).collect()
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
+pub(super) fn now() -> Instant {
+    Instant::now()
 }

@@ -11,7 +11,7 @@ use std::{
 
 use chronik_core::planner::POLL_INTERVAL;
 
-use super::now;
+use super::observe::now;
 use crate::{
     admission::RepairCause,
     bootstrap::Reason,

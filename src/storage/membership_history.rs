@@ -36,3 +36,17 @@ pub(crate) fn save(state_dir: &Path, history: History) -> io::Result<()> {
     let bytes = serde_json::to_vec_pretty(&Stored { version: VERSION, history })?;
     atomic_file::replace(&state_dir.join(FILE), &bytes, MODE).map_err(io::Error::other)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_opens_whole() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/membership-1");
+        let history = load(&dir);
+        assert_eq!(history.size.map(|size| (size.voters, size.limit)), Some((4, Some(3))));
+        let written = serde_json::to_string_pretty(&Stored { version: VERSION, history }).unwrap();
+        assert_eq!(written, fs::read_to_string(dir.join(FILE)).unwrap());
+    }
+}
