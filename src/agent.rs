@@ -217,16 +217,8 @@ impl Agent {
         let me = *gossip.me();
         let bootstrap_rng = StdRng::from_rng(&mut rng);
         let mut machine = Machine::new(gossip, bootstrap, node, bootstrap_rng, started.instant);
-        machine.note_unheard_providers(!config.retry_join.is_empty());
-        if config.seed_gate == SeedGate::Strict && addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
-            machine.await_both_families();
-        }
-        if let Some(error) = fault {
-            log_unusable_state(&error);
-            machine.handle_fault(error.reason(), started.instant);
-        }
+        prepare_machine(&mut machine, &config, addr, fault, started);
         restore_recovery(&mut machine, &state, driver.as_ref().map(|(driver, _)| &**driver), started);
-        history_store::restore(&mut machine, &config.state_dir, started.instant);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
@@ -360,6 +352,25 @@ async fn monitor_servers(reconciler: Option<Reconciler>, handle: Handle) -> Fini
         None => data_loss::watch(handle).await.unwrap_or_default(),
     }
     FinishedTask::Other("server")
+}
+
+/// Tells a new state machine what it must know before its first input. `addr` is the bound gossip address.
+fn prepare_machine(
+    machine: &mut Machine,
+    config: &Config,
+    addr: SocketAddr,
+    fault: Option<StateError>,
+    started: Clock,
+) {
+    machine.note_unheard_providers(!config.retry_join.is_empty());
+    if config.seed_gate == SeedGate::Strict && addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+        machine.await_both_families();
+    }
+    if let Some(error) = fault {
+        log_unusable_state(&error);
+        machine.handle_fault(error.reason(), started.instant);
+    }
+    history_store::restore(machine, &config.state_dir, started.instant);
 }
 
 /// Continues a `voters recover` request from before the restart, if it takes effect at the server's next start.

@@ -92,7 +92,6 @@ impl Observer<'_> {
         let datacenters = by_agent(&|it| datacenter::of(&it.tags).map(str::to_owned));
         let shrink_target =
             |it: &Member| it.tags.iter().find(|(key, _)| key.as_str() == SHRINK_TAG)?.1.parse().ok();
-        let empty = agents.members.values().filter(|agent| agent.founding.attestation == Attestation::Blank);
         let unknown =
             voters(&[MemberState::Unknown]).into_iter().map(|id| (id.clone(), self.probe_error(&id)));
         let failed_joins = intent::failed_joins(self.inputs);
@@ -106,16 +105,7 @@ impl Observer<'_> {
             Some((*node, self.lack_of_space(*node).or(backs_off.then_some(Hold::BackingOff))?))
         });
         Facts {
-            repair: RepairInputs {
-                is_timeout_explicit: self.inputs.desired.is_timeout_explicit,
-                empty_servers: empty.map(|agent| agent.id).collect(),
-                terminated: self.inputs.terminated.clone(),
-                in_unreachable_datacenter: datacenter::unreachable(agents)
-                    .values()
-                    .flatten()
-                    .map(|it| it.id)
-                    .collect(),
-            },
+            repair: self.repair_inputs(),
             layout: LayoutInputs {
                 zones: if datacenter::spans_several(agents) { &datacenters } else { &zones }.clone(),
                 leader: server.leader.as_ref().and_then(|id| server.members.get(id)?.node),
@@ -148,6 +138,21 @@ impl Observer<'_> {
             ],
             handover: intent::handover(self.inputs),
             is_learner_address_fixed: !server.abilities.can_move_learner,
+        }
+    }
+
+    fn repair_inputs(&self) -> RepairInputs {
+        let agents = self.inputs.agents;
+        let empty = agents.members.values().filter(|agent| agent.founding.attestation == Attestation::Blank);
+        RepairInputs {
+            is_timeout_explicit: self.inputs.desired.is_timeout_explicit,
+            empty_servers: empty.map(|agent| agent.id).collect(),
+            terminated: self.inputs.terminated.clone(),
+            in_unreachable_datacenter: datacenter::unreachable(agents)
+                .values()
+                .flatten()
+                .map(|it| it.id)
+                .collect(),
         }
     }
 
