@@ -42,15 +42,17 @@ impl Findings<'_> {
     pub(super) fn verdict(&self) -> Verdict {
         let Observer { inputs, evidence, progress } = self.observer;
         let members = &self.observation.list.members;
+        let outage = self.outage();
+        // Gossip on an isolated host declares no failures, so an outage is certain only if the other agents respond.
+        let is_witness = |node| outage.is_none() || evidence.reports.contains_key(&node);
         let member = |(id, it): (&ServerId, &ClusterMemberEntry)| MemberVerdict {
             name: it.name.clone(),
             node: it.node,
             is_voter: it.is_voter,
             is_leader: inputs.server.leader.as_ref() == Some(id),
             state: progress.state(id),
-            has_agent: it.node.is_some_and(|node| inputs.is_active(node)),
+            has_agent: it.node.is_some_and(|node| inputs.is_active(node) && is_witness(node)),
         };
-        let outage = self.outage();
         let mut verdict = Verdict {
             author: inputs.me,
             members: members.iter().map(member).collect(),

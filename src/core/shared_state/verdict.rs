@@ -49,7 +49,7 @@ pub struct MemberVerdict {
     /// Whether the member keeps up with the leader.
     #[n(4)]
     pub state: MemberState,
-    /// True if the member's agent was alive.
+    /// True if the member's agent was alive and, if writes fail, responded to the survey.
     #[n(5)]
     pub has_agent: bool,
 }
