@@ -30,6 +30,8 @@ pub(super) struct Progress {
     indexes: VecDeque<(u64, Instant)>,
     members: BTreeMap<ServerId, MemberProgress>,
     observed_at: Option<Instant>,
+    /// The last time at which the log stood still for lack of a quorum.
+    halted_at: Option<Instant>,
 }
 
 /// The evidence about one member. Each time is the start of an unbroken period.
@@ -52,6 +54,9 @@ impl Progress {
             *self = Self { observed_at: Some(now), ..Self::default() };
         }
         self.record_index(inputs, evidence);
+        if !inputs.has_leader() || evidence.writes == Writes::TimedOut {
+            self.halted_at = Some(now);
+        }
         let keep = |since: Option<Instant>, holds: bool| holds.then(|| since.unwrap_or(now));
         let members = inputs.server.members.iter().map(|(id, member)| {
             let mut it = self.members.get(id).copied().unwrap_or_default();
@@ -111,6 +116,12 @@ impl Progress {
         }
     }
 
+    /// Returns the lowest index that shows progress. A member that failed during an outage has every index up to its end.
+    fn baseline(&self) -> Option<u64> {
+        let resumed = self.indexes.iter().find(|(_, at)| Some(*at) > self.halted_at);
+        resumed.or(self.indexes.front()).map(|(index, _)| *index)
+    }
+
     fn judge(
         &self,
         (id, member): (&ServerId, &ListedMember),
@@ -150,7 +161,7 @@ impl Progress {
             MemberState::Stalled
         } else if lag > MAX_LAG {
             MemberState::Behind
-        } else if is_heard && self.indexes.front().is_some_and(|(oldest, _)| *oldest <= applied) {
+        } else if is_heard && self.baseline().is_some_and(|index| index <= applied) {
             MemberState::Current
         } else {
             MemberState::Unverified
