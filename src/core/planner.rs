@@ -10,8 +10,9 @@
 //! 3. Call [`Planner::plan`] with the same poll, and with the gossip state, shared state and time as they are now.
 //! 4. Pass [`Plan::update`] to the replica, and publish [`Plan::shrink_target`] in the tag [`SHRINK_TAG`].
 //! 5. If there is a [`Plan::step`], survey the agents in [`PlannedChange::announce_to`], which gives them the record of
-//!    intent. Then ask the server to make the change. If it does, pass the result of [`Planner::applied`] to the replica
-//!    and start again at once. A refused change is not retried; the next round decides afresh.
+//!    intent. Then ask the server to make the change, unless it has expired. If it does, pass the result of
+//!    [`Planner::applied`] to the replica and start again at once. A refused change is not retried; the next round
+//!    decides afresh.
 //! 6. Otherwise, send [`Plan::statuses`], and move the leadership if [`Plan::moves_leadership`] is set.
 //! 7. Start the next round [`Plan::interval`] after the start of this one.
 //!
@@ -67,6 +68,9 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time without a request after which the planner finishes a requested replacement by itself.
 const RESUME_DELAY: Duration = Duration::from_secs(10);
+/// Time from the start of the checks for which their results may be used. The checks and the announcement take a few
+/// seconds at most, so a longer round means that the agent was paused.
+const EVIDENCE_LIFETIME: Duration = Duration::from_secs(8);
 
 /// One agent's planner. It remembers only timers and evidence, so a restart delays a change and loses nothing.
 #[derive(Debug, Default)]
@@ -81,6 +85,8 @@ pub struct Planner {
     own: LocalServer,
     /// The members that failed their probe or had no index in the last round.
     in_doubt: Vec<ServerId>,
+    /// The time at which the evidence of this round expires.
+    expires_at: Option<Instant>,
     requested_at: Option<Instant>,
     disabled: Option<Safeguard>,
 }
@@ -144,6 +150,8 @@ pub struct PlannedChange {
     pub announce_to: BTreeSet<NodeId>,
     /// How long the cause has held.
     pub waited: Duration,
+    /// The time from which the change must not be made, because its evidence is too old.
+    pub expires_at: Instant,
 }
 
 impl Planner {
@@ -175,6 +183,7 @@ impl Planner {
             about,
         };
         (self.own.applied, self.own.is_leader) = (server.index, inputs.is_leader());
+        self.expires_at = Some(inputs.now + EVIDENCE_LIFETIME);
         (checks, self.update(inputs, History::default()))
     }
 
@@ -182,7 +191,12 @@ impl Planner {
     pub fn plan(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) -> Plan {
         let server = &self.complete(inputs.server);
         let inputs = &Inputs { server, ..*inputs };
-        self.weigh(inputs, evidence);
+        let is_fresh = self.expires_at.is_some_and(|at| inputs.now < at);
+        if is_fresh {
+            self.weigh(inputs, evidence);
+        } else {
+            self.coordination.is_reporter = false;
+        }
         let observation = Observer { inputs, evidence, progress: &self.progress }.observation();
         let mut shared = inputs.shared.clone();
         let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
@@ -197,7 +211,7 @@ impl Planner {
         );
         let leads =
             inputs.is_leader() || self.coordination.takeover(inputs) == Some(Takeover::ThroughFollower);
-        let is_acting = leads && server.abilities.changes.is_some();
+        let is_acting = is_fresh && leads && server.abilities.changes.is_some();
         let (intended, response) = self.choose(inputs, &observation, due, is_acting);
         let mut update = self.update(inputs, shared.history.clone());
         let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
@@ -369,6 +383,7 @@ impl Planner {
             announce_to: others.collect(),
             records,
             waited,
+            expires_at: self.expires_at.unwrap_or(inputs.now),
         }
     }
 

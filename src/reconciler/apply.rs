@@ -127,6 +127,11 @@ impl ChangeApplier {
         self.link.survey(plan.update.clone(), announce_to, BTreeSet::new()).await?;
         if let Some(planned) = &plan.step {
             let change = &planned.step.change;
+            if now() >= planned.expires_at {
+                let why = format!("{change}: the agent was paused, and must check the cluster again");
+                status.response = Some(ChangeResult::of(ChangeResultKind::Waits)(why));
+                return Ok(status);
+            }
             let Err(error) = self.apply_and_record(planned, &plan.observation, poll).await else {
                 repair_log::record(&planned.records, Some(planned.waited), &self.handle);
                 self.link.share(self.planner.applied(&plan, now())).await?;
