@@ -3,6 +3,7 @@
 //! produces the same run, byte for byte.
 
 mod blocked_member;
+pub(crate) mod deployment;
 mod event_queue;
 pub(crate) mod history;
 mod hosts;

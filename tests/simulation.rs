@@ -15,6 +15,7 @@ pub(crate) mod malicious_packets;
 mod observers;
 mod partition_recovery;
 mod reaping;
+mod repair;
 mod scale;
 mod scenarios;
 mod traffic_hash;

@@ -78,7 +78,7 @@ impl SimNetwork {
     }
 
     /// Returns true if either direction is cut, which breaks a TCP connection.
-    fn is_cut_either_way(&self, one: HostIndex, other: HostIndex) -> bool {
+    pub(super) fn is_cut_either_way(&self, one: HostIndex, other: HostIndex) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
     }
 

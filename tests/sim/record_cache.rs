@@ -14,6 +14,11 @@ thread_local! {
     static RECORDS: RefCell<SharedRecordCache> = RefCell::default();
 }
 
+/// Frees the records of earlier runs on this thread.
+pub(super) fn clear() {
+    RECORDS.take();
+}
+
 /// Decodes a node's record, or returns the copy that another node on this thread has already decoded.
 pub(super) fn decode_cached(
     cluster: &ClusterName,

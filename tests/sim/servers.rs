@@ -1,7 +1,11 @@
 //! Simulates hosts that run the full state machine, with a disk that may fail between any two writes, and a local
 //! server that sends heartbeats, crashes with the agent and may lose its data.
 
-use std::{net::SocketAddr, num::NonZeroU16, time::Duration};
+use std::{
+    net::SocketAddr,
+    num::NonZeroU16,
+    time::{Duration, Instant},
+};
 
 use chronik_agent::{
     bootstrap::{
@@ -27,6 +31,7 @@ pub(crate) struct SimBootstrapSettings {
     pub(crate) expect: Option<NonZeroU16>,
     pub(crate) seed_gate: SeedGate,
     pub(crate) admission: BootstrapPolicy,
+    pub(crate) join_method: ServerJoinMethod,
     /// Ballot timeouts, as set by `--profile`.
     pub(crate) timing: BallotTiming,
     /// `--tag zone=…`.
@@ -41,6 +46,7 @@ impl SimBootstrapSettings {
             expect: NonZeroU16::new(expect),
             seed_gate: SeedGate::Patient,
             admission: BootstrapPolicy::Found,
+            join_method: ServerJoinMethod::Free,
             timing: BallotTiming::LAN,
             zone: Some("a"),
         }
@@ -195,7 +201,19 @@ impl Simulation {
         self.hosts[node].process.as_ref().and_then(SimProcess::machine).unwrap()
     }
 
-    fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
+    /// Calls `input` with the state machine of a running node, and saves and sends what follows from it.
+    pub(super) fn drive_machine<R>(
+        &mut self,
+        node: HostIndex,
+        input: impl FnOnce(&mut Machine, Instant) -> R,
+    ) -> R {
+        let now = self.now;
+        let result = input(self.machine_mut(node).unwrap(), now);
+        self.drain(node);
+        result
+    }
+
+    pub(super) fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
         self.hosts[node].process.as_mut().and_then(SimProcess::machine_mut)
     }
 
@@ -281,7 +299,7 @@ impl Simulation {
             zone: plan.zone.map(str::to_owned),
             terms: plan.expect.map(FounderExpectation::Count),
             admission: plan.admission,
-            entry: ServerJoinMethod::Free,
+            entry: plan.join_method,
             seed_gate: plan.seed_gate,
             words: DirectiveScope::Here,
             timing: plan.timing,

@@ -1,0 +1,158 @@
+//! Stands in for a driver: polls the local model server, reports it to the agent, and probes the members.
+
+use std::time::Duration;
+
+use chronik_agent::{
+    bootstrap::{EstablishedReport, ServerReport, VoterRef, VoterReport},
+    membership::Member,
+    node::NodeId,
+};
+use chronik_core::planner::{Evidence, ListedMember, ServerView};
+
+use super::{
+    Deployment, ServerKind,
+    faults::FaultKind,
+    launcher::DATA_BYTES,
+    raft::{MemberId, Seat},
+    server_id,
+};
+use crate::sim::{HostIndex, Simulation};
+
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The time for which the etcd driver watches the leader's incoming messages.
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+
+impl Deployment {
+    /// Returns the server's view, if it responds.
+    pub(super) fn poll_server(&mut self, host: HostIndex) -> Option<ServerView> {
+        let cluster_id = self.world.machine(host).founding().cluster.as_ref()?.id;
+        let view = self.raft.answers(host).then(|| self.server_view(host));
+        self.world.drive_machine(host, |machine, now| {
+            machine.council().note_applied(view.as_ref().and_then(|view| view.index));
+            match &view {
+                // No fault restores a backup, so the progress counter, which is costly to gossip, is left out.
+                Some(view) => machine
+                    .server_attests(ServerReport::running(view.me.clone(), Some(cluster_id), None), now),
+                None => machine.server_is_silent(now),
+            }
+        });
+        view.inspect(|view| self.report_voters(host, view))
+    }
+
+    fn server_view(&self, host: HostIndex) -> ServerView {
+        let (version, members) = self.raft.applied_configuration(host).unwrap();
+        let listed = |(id, seat): (&MemberId, &Seat)| {
+            let has_run = (self.setup.kind == ServerKind::Etcd).then(|| self.raft.has_run.contains(id));
+            let member = ListedMember {
+                name: format!("n{}", seat.host),
+                node: self.agent_of(host, (*id, seat), has_run),
+                is_voter: seat.is_voter,
+                has_run,
+                is_up: None,
+                addresses: vec![Simulation::addr_of(seat.host).to_string()],
+                number: seat.number,
+            };
+            (server_id(*id), member)
+        };
+        ServerView {
+            abilities: self.setup.kind.abilities(),
+            me: server_id(self.raft.data(host).member),
+            leader: self.raft.process(host).leader.map(server_id),
+            index: Some(self.raft.data(host).applied as u64),
+            version: (self.setup.kind == ServerKind::ZooKeeper).then_some(version as u64),
+            data_bytes: Some(DATA_BYTES),
+            members: members.iter().map(listed).collect(),
+            peer_endpoints: vec!["raft".parse().unwrap()],
+        }
+    }
+
+    /// Finds a member's agent from what `host`'s agent knows, in the same order as `reconciler/voter_agents`.
+    fn agent_of(
+        &self,
+        host: HostIndex,
+        (id, seat): (MemberId, &Seat),
+        has_run: Option<bool>,
+    ) -> Option<NodeId> {
+        let machine = self.world.machine(host);
+        let (holders, agents) = (&machine.founding().holders, &machine.membership().members);
+        let (cluster, addr) = (machine.founding().cluster.as_ref()?, Simulation::addr_of(seat.host));
+        let may_hold = |agent: &&Member| {
+            agent.addr == addr
+                && (has_run != Some(true)
+                    || holders.values().any(|it| *it == agent.id)
+                    || cluster.has_say(agent.id))
+        };
+        let by_data = holders.get(&server_id(id)).copied().filter(|node| agents.get(node).is_some());
+        by_data
+            .or_else(|| {
+                cluster.voters.iter().find(|voter| seat.number.is_some() && voter.ordinal == seat.number)?.id
+            })
+            .or_else(|| {
+                Some(agents.values().filter(may_hold).min_by_key(|agent| !agent.status.is_active())?.id)
+            })
+            .or_else(|| {
+                cluster
+                    .voters
+                    .iter()
+                    .find(|voter| voter.endpoints.values().any(|it| *it == addr.to_string()))?
+                    .id
+            })
+    }
+
+    /// Reports a new voter list, or the same again if a different one has replaced it.
+    fn report_voters(&mut self, host: HostIndex, view: &ServerView) {
+        let cluster = self.world.machine(host).founding().cluster.as_ref().unwrap();
+        let (version, _) = self.raft.applied_configuration(host).unwrap();
+        let voters = || view.members.values().filter(|member| member.is_voter);
+        let is_known = voters().count() == cluster.voters.len()
+            && voters().all(|it| it.node.is_none_or(|node| cluster.has_voter(node)));
+        let (last, current) = (self.hosts[host].reconciler.reported, (version, cluster.config_index));
+        if view.leader.is_none() || last.is_some_and(|last| last == current || last.0 == version && is_known)
+        {
+            return;
+        }
+        let voter = |member: &ListedMember| {
+            let by_address =
+                || VoterRef::Endpoint(view.peer_endpoints[0].clone(), member.addresses[0].clone());
+            VoterReport { voter: member.node.map_or_else(by_address, VoterRef::Id), number: member.number }
+        };
+        let report = EstablishedReport {
+            cluster_id: cluster.id,
+            config_index: view.index,
+            voters: voters().map(voter).collect(),
+            highest_number: view.members.values().filter_map(|member| member.number).max(),
+            adopt: false,
+        };
+        if self
+            .world
+            .drive_machine(host, |machine, now| machine.bootstrap().established(&report, now))
+            .is_ok()
+        {
+            self.hosts[host].reconciler.reported = Some(current);
+        }
+    }
+
+    /// Returns the results of the probes, and how long they take.
+    pub(super) fn probe_members(&self, host: HostIndex, asks_leader: bool) -> (Evidence, Duration) {
+        let mut evidence = Evidence::default();
+        let mut took = if asks_leader { ANSWER_TIME } else { Duration::ZERO };
+        for (id, seat) in self.raft.applied_configuration(host).unwrap().1 {
+            if !self.can_probe(host, seat.host) {
+                took = PROBE_TIMEOUT;
+            } else if self.raft.runs(*id, seat.host) {
+                evidence.answering.insert(server_id(*id));
+            }
+            if asks_leader && self.raft.leader == Some(host) {
+                evidence.acknowledging.insert(server_id(*id), self.raft.reaches(host, *id, seat.host));
+            }
+        }
+        (evidence, took)
+    }
+
+    pub(super) fn can_probe(&self, host: HostIndex, peer: HostIndex) -> bool {
+        host == peer
+            || !(self.is_cut(host, peer)
+                || self.is_cut(peer, host)
+                || self.suffers(peer, &[FaultKind::ProbesBlocked]))
+    }
+}
