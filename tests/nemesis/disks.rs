@@ -66,6 +66,29 @@ impl HostDisks {
         Self { root: root.to_owned() }
     }
 
+    /// Leaves an empty mount point in place of the server's disk.
+    pub(crate) fn detach_server_volume(&self) {
+        self.move_mount("server", "detached");
+    }
+
+    /// Mounts the server's disk again, and asserts that nothing was written in its place.
+    pub(crate) fn attach_server_volume(&self) {
+        assert!(!self.data().exists(), "{} was created while its volume was missing", self.data().display());
+        self.move_mount("detached", "server");
+    }
+
+    /// True if the agent has recorded the server's volume. After losing its state, it has not until the next start.
+    pub(crate) fn is_volume_recorded(&self) -> bool {
+        self.state().join("volumes.json").exists()
+    }
+
+    fn move_mount(&self, from: &str, to: &str) {
+        fs::create_dir_all(self.root.join(to)).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["--no-mtab", "--move"]).args([from, to].map(|name| self.root.join(name)));
+        assert!(mount.status().unwrap().success(), "{mount:?}");
+    }
+
     pub(crate) fn state(&self) -> PathBuf {
         self.root.join("agent/state")
     }

@@ -100,6 +100,10 @@ pub(crate) enum NemesisFault {
     Copy { from: usize, to: usize },
     /// The disk under a directory is full.
     DiskFull { host: usize, part: FaultTarget },
+    /// Every sync of the running server blocks, while its ports keep answering.
+    HungDisk { host: usize },
+    /// The host reboots without the server's volume, which is mounted later.
+    LateMount { host: usize },
     /// The wall clock of an agent is off by so many seconds.
     Clock { host: usize, seconds: i64 },
     /// An agent restarts with other flags, and then with its own again.

@@ -54,6 +54,8 @@ pub(crate) struct NemesisHost {
     pub(crate) other_flags: Option<AlternateFlags>,
     shifts_clock: bool,
     has_driver: bool,
+    /// The `strace` that blocks the server's syncs. It is dropped first, so that the server can be reaped.
+    tracer: SupervisedProcess,
     agent: SupervisedProcess,
     server: SupervisedProcess,
     starts_read: usize,
@@ -98,6 +100,7 @@ impl NemesisHost {
             other_flags: None,
             shifts_clock: program.shifts_clock(host),
             has_driver: program.has_drivers(),
+            tracer: SupervisedProcess::new(0),
             agent: SupervisedProcess::new(program.starts[host]),
             server: SupervisedProcess::new(program.starts[host]),
             starts_read: 0,
@@ -238,6 +241,16 @@ impl NemesisHost {
     pub(crate) fn pause(&mut self, part: FaultTarget, pauses: bool) {
         let signal = if pauses { Signal::STOP } else { Signal::CONT };
         self.processes(part).for_each(|process| process.signal(signal));
+    }
+
+    /// Blocks or releases the syncs of the running server.
+    pub(crate) fn hang_disk(&mut self, hangs: bool) {
+        self.tracer.kill();
+        let Some(server) = self.server.child.as_ref().filter(|_| hangs) else { return };
+        let mut command = Command::new(&self.command_prefix[0]);
+        command.args(&self.command_prefix[1..]).args(["strace", "-f", "-qq", "-o", "/dev/null"]);
+        command.args(["-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1500s"]);
+        self.tracer.child = Some(command.args(["-p", &server.id().to_string()]).spawn().unwrap());
     }
 
     /// The end of both logs, for a program that failed.

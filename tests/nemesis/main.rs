@@ -204,11 +204,11 @@ fn namespaced_command(timeout: Duration) -> Command {
 
 /// Asserts that the required programs are installed.
 fn require_programs() {
-    let needed = ["etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "timeout"];
+    let needed = ["etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "strace", "timeout"];
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = |command: &&str| std::env::split_paths(&path).any(|place| place.join(command).exists());
     let missing: Vec<_> = needed.iter().filter(|command| !is_there(command)).collect();
-    let packages = "etcd-server, iproute2, nftables and util-linux on Debian";
+    let packages = "etcd-server, iproute2, nftables, strace and util-linux on Debian";
     assert!(missing.is_empty(), "not installed: {missing:?} ({packages}); tests/run as root installs them");
 }
 

@@ -11,6 +11,9 @@ use crate::{
 pub(crate) fn line(phase: &UnattendedPhase, has_spare: bool, ms: u64) -> String {
     let fault = match phase.faults[..] {
         _ if phase.victim == VictimRole::Spare => "fault on the spare",
+        _ if phase.kills_leader_agent => "fault while the leader's agent is dead",
+        [HostFault::Return(Interruption::HungDisk)] => "disk hung until removed",
+        [HostFault::Outage { how: Interruption::LateMount, .. }] => "late mount",
         [HostFault::Outage { .. }] => "outage that ends by itself",
         [HostFault::Lose { part: FaultTarget::Agent, .. }] => "agent state lost",
         [HostFault::Lose { .. }] => "disk lost",

@@ -262,6 +262,11 @@ impl<'a> NemesisRun<'a> {
                 self.apply_disk_fault(*to, FaultTarget::Agent, DiskFaultKind::Copied { from: *from });
             }
             NemesisFault::DiskFull { host, part } => self.set_disk_full(*host, *part, true),
+            NemesisFault::HungDisk { host } => self.nodes[*host].hang_disk(true),
+            NemesisFault::LateMount { host } => {
+                self.nodes[*host].kill(FaultTarget::Both);
+                self.nodes[*host].disks.detach_server_volume();
+            }
             NemesisFault::Clock { host, seconds } => {
                 message = if libfaketime().is_some() {
                     String::new()
@@ -308,6 +313,8 @@ impl<'a> NemesisRun<'a> {
             }
             NemesisFault::Copy { to, .. } => self.remove_copy(*to),
             NemesisFault::DiskFull { host, part } => self.set_disk_full(*host, *part, false),
+            NemesisFault::HungDisk { host } => self.nodes[*host].hang_disk(false),
+            NemesisFault::LateMount { host } => self.nodes[*host].disks.attach_server_volume(),
             NemesisFault::Clock { host, .. } => self.nodes[*host].set_clock(0),
             NemesisFault::ChangeFlags { host, .. } => {
                 self.nodes[*host].other_flags = None;
@@ -406,6 +413,8 @@ fn host_of(fault: &NemesisFault) -> usize {
         | NemesisFault::Wipe { host, .. }
         | NemesisFault::Rollback { host, .. }
         | NemesisFault::DiskFull { host, .. }
+        | NemesisFault::HungDisk { host }
+        | NemesisFault::LateMount { host }
         | NemesisFault::Clock { host, .. }
         | NemesisFault::ChangeFlags { host, .. }
         | NemesisFault::WrongReport { host, .. }

@@ -63,8 +63,8 @@ struct PendingFault {
     host: usize,
     step: ScheduledFault,
     has_begun: bool,
-    /// True if the fault lasts until its host is no longer a member, instead of for the step's duration.
-    awaits_removal: bool,
+    /// The host until whose removal the fault lasts, instead of for the step's duration.
+    awaits_removal: Option<usize>,
 }
 
 /// The hosts of etcd's members.
@@ -113,26 +113,48 @@ impl UnattendedCluster<'_> {
             VictimRole::Follower => None,
             VictimRole::Spare => members.learners.first().copied(),
         };
+        let peer = |host| *leader.iter().chain(&members.voters).find(|other| **other != host).unwrap();
         for fault in &phase.faults {
             let is_follower = |host: &usize| members.voters.contains(host) && Some(*host) != leader;
             let followers: Vec<usize> = unaffected.iter().copied().filter(is_follower).collect();
             let host = preferred.take().unwrap_or(*followers.choose(&mut self.rng).unwrap());
             unaffected.retain(|other| *other != host);
+            if let Some(leader) = leader.filter(|_| phase.kills_leader_agent) {
+                unaffected.retain(|other| *other != leader);
+                let fault = NemesisFault::Down { host: leader, part: FaultTarget::Agent, term: false };
+                let step = ScheduledFault { at_ms: at, for_ms: 0, fault };
+                self.faults.push(PendingFault {
+                    host: leader,
+                    step,
+                    has_begun: false,
+                    awaits_removal: Some(host),
+                });
+            }
             match *fault {
+                HostFault::Outage { how: Interruption::LateMount, for_ms }
+                    if !self.run.nodes[host].disks.is_volume_recorded() =>
+                {
+                    self.schedule(
+                        host,
+                        NemesisFault::Down { host, part: FaultTarget::Both, term: false },
+                        at,
+                        Some(for_ms),
+                    );
+                }
                 HostFault::Outage { how, for_ms } => {
-                    self.schedule(host, how.on(host, hosts), at, Some(for_ms))
+                    self.schedule(host, how.on(host, peer(host), hosts), at, Some(for_ms))
                 }
                 HostFault::Lose { part, for_ms } => {
                     self.schedule(host, NemesisFault::Wipe { host, part }, at, Some(for_ms));
                 }
                 HostFault::Replace => {
-                    let fault = Interruption::Crash(FaultTarget::Both).on(host, hosts);
+                    let fault = Interruption::Crash(FaultTarget::Both).on(host, peer(host), hosts);
                     self.run.begin_step(host, &ScheduledFault { at_ms: at, for_ms: 0, fault });
                     self.live_hosts.remove(&host);
                     self.start_new_host();
                 }
                 HostFault::Return(how) => {
-                    self.schedule(host, how.on(host, hosts), at, None);
+                    self.schedule(host, how.on(host, peer(host), hosts), at, None);
                     if members.learners.is_empty() {
                         self.start_new_host();
                     }
@@ -141,7 +163,7 @@ impl UnattendedCluster<'_> {
         }
         for disturbance in &phase.disturbances {
             let host = *unaffected.choose(&mut self.rng).unwrap();
-            let fault = disturbance.how.on(host, hosts);
+            let fault = disturbance.how.on(host, peer(host), hosts);
             self.schedule(host, fault, at + disturbance.at_ms, Some(disturbance.for_ms));
         }
     }
@@ -149,7 +171,12 @@ impl UnattendedCluster<'_> {
     /// Schedules a fault. Without a duration, it lasts until the host has been removed.
     fn schedule(&mut self, host: usize, fault: NemesisFault, at_ms: u64, for_ms: Option<u64>) {
         let step = ScheduledFault { at_ms, for_ms: for_ms.unwrap_or(0), fault };
-        self.faults.push(PendingFault { host, step, has_begun: false, awaits_removal: for_ms.is_none() });
+        self.faults.push(PendingFault {
+            host,
+            step,
+            has_begun: false,
+            awaits_removal: for_ms.is_none().then_some(host),
+        });
     }
 
     /// Keeps the processes running and applies the scheduled faults for one check interval.
@@ -163,7 +190,7 @@ impl UnattendedCluster<'_> {
                     run.begin_step(fault.host, &fault.step);
                     return true;
                 }
-                let is_over = !fault.awaits_removal && at >= fault.step.at_ms + fault.step.for_ms;
+                let is_over = fault.awaits_removal.is_none() && at >= fault.step.at_ms + fault.step.for_ms;
                 if is_over {
                     run.end_step(fault.host, &fault.step);
                 }
@@ -183,7 +210,9 @@ impl UnattendedCluster<'_> {
             self.advance();
             let checked = self.members().and_then(|members| {
                 let is_member = |host| members.voters.contains(&host) || members.learners.contains(&host);
-                self.faults.iter_mut().for_each(|fault| fault.awaits_removal &= is_member(fault.host));
+                for fault in &mut self.faults {
+                    fault.awaits_removal.take_if(|host| !is_member(*host));
+                }
                 self.check_voters(&members)?;
                 let repaired_at = *repaired_at.get_or_insert(self.run.at());
                 self.check_settled(&members)?;

@@ -17,6 +17,8 @@ const SLOW_SEED_INTERVAL: u64 = 25;
 const MAX_OUTAGE_MS: u64 = 30_000;
 /// Disturbances begin within this time of a phase's start, so that they can hit any step of a repair by a spare.
 const DISTURBED_MS: u64 = 25_000;
+/// Longest partial fault that ends by itself. It exceeds the time to replace a lost disk or a crashed server.
+const MAX_PARTIAL_FAULT_MS: u64 = 80_000;
 const MAX_DISTURBANCE_MS: u64 = 4_000;
 const PARTS: [FaultTarget; 3] = [FaultTarget::Agent, FaultTarget::Server, FaultTarget::Both];
 
@@ -37,6 +39,8 @@ pub(crate) struct UnattendedPhase {
     /// The role of the first fault's host.
     pub(crate) victim: VictimRole,
     pub(crate) disturbances: Vec<Disturbance>,
+    /// True if the leader's agent is dead until the first fault's host has been removed.
+    pub(crate) kills_leader_agent: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +69,15 @@ pub(crate) enum Interruption {
     Crash(FaultTarget),
     Restart(FaultTarget),
     Pause(FaultTarget),
-    Partition { both_ways: bool },
+    Partition {
+        both_ways: bool,
+    },
+    /// The host cannot reach one other voter: the leader, unless it leads itself.
+    PartialPartition {
+        both_ways: bool,
+    },
+    HungDisk,
+    LateMount,
 }
 
 /// A brief interruption of a host that has no other fault.
@@ -94,6 +106,11 @@ impl UnattendedScenario {
         }
         let hosts = voters + 1 + PHASES;
         let starts = (0..hosts).map(|_| rng.random_range(0..1_000)).collect();
+        for phase in phases.iter_mut().skip(usize::from(is_slow)) {
+            if rng.random() {
+                phase.make_partial(&mut rng);
+            }
+        }
         let mode = AgentMode::Unattended;
         let schedule =
             FaultSchedule { seed, hosts, expect: voters, keyed: true, mode, starts, steps: vec![] };
@@ -119,7 +136,24 @@ impl UnattendedPhase {
                 how: Interruption::random(rng),
             })
             .collect();
-        Self { faults, victim, disturbances }
+        Self { faults, victim, disturbances, kills_leader_agent: false }
+    }
+
+    /// Changes the first fault into one in which a part of a host keeps working.
+    fn make_partial(&mut self, rng: &mut StdRng) {
+        if matches!(self.faults[0], HostFault::Replace | HostFault::Return(_)) {
+            if rng.random() {
+                self.faults[0] = HostFault::Return(Interruption::HungDisk);
+            } else {
+                (self.victim, self.kills_leader_agent) = (VictimRole::Follower, true);
+            }
+            return;
+        }
+        let partition = Interruption::PartialPartition { both_ways: rng.random() };
+        let dead_agent = Interruption::Crash(FaultTarget::Agent);
+        let how =
+            *[Interruption::HungDisk, Interruption::LateMount, partition, dead_agent].choose(rng).unwrap();
+        self.faults[0] = HostFault::Outage { how, for_ms: rng.random_range(5_000..MAX_PARTIAL_FAULT_MS) };
     }
 }
 
@@ -156,12 +190,18 @@ impl Interruption {
         *[Self::Crash(part), Self::Restart(part), Self::Pause(part), partition].choose(rng).unwrap()
     }
 
-    /// Returns the fault that interrupts `host`, which is one of `hosts`.
-    pub(crate) fn on(self, host: usize, hosts: usize) -> NemesisFault {
+    /// Returns the fault that interrupts `host`, which is one of `hosts`. A partial partition separates it from `peer`.
+    pub(crate) fn on(self, host: usize, peer: usize, hosts: usize) -> NemesisFault {
         match self {
             Self::Crash(part) => NemesisFault::Down { host, part, term: false },
             Self::Restart(part) => NemesisFault::Down { host, part, term: true },
             Self::Pause(part) => NemesisFault::Pause { host, part },
+            Self::HungDisk => NemesisFault::HungDisk { host },
+            Self::LateMount => NemesisFault::LateMount { host },
+            Self::PartialPartition { both_ways } => NemesisFault::Cut {
+                cut: OneWayPartition { from: [host].into(), to: [peer].into() },
+                both_ways,
+            },
             Self::Partition { both_ways } => {
                 let to = (0..hosts).filter(|other| *other != host).collect();
                 NemesisFault::Cut { cut: OneWayPartition { from: BTreeSet::from([host]), to }, both_ways }
@@ -178,8 +218,9 @@ impl fmt::Display for UnattendedScenario {
             "unattended scenario {}: {} voters and {spare}",
             self.schedule.seed, self.schedule.expect
         )?;
-        for UnattendedPhase { faults, victim, disturbances } in &self.phases {
-            writeln!(f, "  {victim:?}: {faults:?}")?;
+        for UnattendedPhase { faults, victim, disturbances, kills_leader_agent } in &self.phases {
+            let agent = if *kills_leader_agent { ", while the leader's agent is dead" } else { "" };
+            writeln!(f, "  {victim:?}: {faults:?}{agent}")?;
             for Disturbance { at_ms, for_ms, how } in disturbances {
                 writeln!(f, "    {at_ms:>6} ms, for {for_ms:>4} ms: {how:?}")?;
             }
