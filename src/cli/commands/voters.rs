@@ -9,7 +9,9 @@ use clap::{Args, Subcommand};
 use crate::{
     api::{
         self,
-        voters::{RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters},
+        voters::{
+            Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
+        },
     },
     cli::{
         api_flags::ApiFlags,
@@ -120,7 +122,8 @@ async fn execute_change(
         Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
     };
-    let mut request = VoterChangeSession { client: &client, operation: verb, node, replacement: None };
+    let mut request =
+        VoterChangeSession { client: &client, operation: verb, node, replacement: None, member: None };
     let mut message = String::new();
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
@@ -128,6 +131,8 @@ async fn execute_change(
         let result = request.send(None).await;
         let response = match result {
             Ok(response) => response,
+            // A name can become unknown as soon as its member is removed.
+            Err(ClientError::Refused { status: 409, .. }) if request.is_removed().await => break,
             Err(error) if now() < until && should_retry_plan(&error, has_begun, elected_by) => {
                 request.switch_to_add_if_removed().await;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -144,10 +149,7 @@ async fn execute_change(
             Err(error) => return report_refusal(error, output),
         };
         match (response.verdict, response.ticket) {
-            (VoterChangeStatus::Done, _) => {
-                writeln!(output.out, "done")?;
-                return Ok(Outcome::Done);
-            }
+            (VoterChangeStatus::Done, _) => break,
             (VoterChangeStatus::Plan, Some(ticket)) => {
                 if !has_begun {
                     writeln!(output.err, "{}", response.text)?;
@@ -156,7 +158,7 @@ async fn execute_change(
                     }
                     has_begun = true;
                 }
-                request.replacement = response.newcomer;
+                request.accept_plan(response.newcomer).await;
                 match request.send(Some(ticket)).await {
                     Ok(made) => {
                         print_progress(made.text.clone(), &mut message, output)?;
@@ -175,14 +177,14 @@ async fn execute_change(
         }
         if now() >= until {
             let timeout = humantime::format_duration(args.timeout);
-            writeln!(
-                output.err,
-                "timed out after {timeout}; any change already started continues: see `chronik-agent voters`"
-            )?;
+            let advice = "any change already started continues: see `chronik-agent voters`";
+            writeln!(output.err, "timed out after {timeout}; {advice}")?;
             return Ok(Outcome::TimedOut);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    writeln!(output.out, "done")?;
+    Ok(Outcome::Done)
 }
 
 /// Prints a progress line unless it repeats the previous one.
@@ -259,6 +261,8 @@ struct VoterChangeSession<'a> {
     node: String,
     /// The replacement server named by the latest plan.
     replacement: Option<String>,
+    /// The server's own id of the member that `voters remove` is removing.
+    member: Option<String>,
 }
 
 impl VoterChangeSession<'_> {
@@ -267,15 +271,36 @@ impl VoterChangeSession<'_> {
         self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
     }
 
+    /// Returns the member list, if the local server has a leader.
+    async fn members(&self) -> Option<Vec<Member>> {
+        let voters: Voters = self.client.get_json("/v1/voters").await.ok()?;
+        voters.leader.map(|_| voters.members)
+    }
+
+    fn names(&self, member: &Member) -> bool {
+        [&member.name, &member.member].contains(&&self.node)
+            || member.id.is_some_and(|id| id.to_string() == self.node)
+    }
+
+    /// Remembers the servers that a plan concerns, before its first step is made.
+    async fn accept_plan(&mut self, replacement: Option<String>) {
+        self.replacement = replacement;
+        if self.operation == "remove" && self.member.is_none() {
+            let named = self.members().await.into_iter().flatten().find(|it| self.names(it));
+            self.member = named.map(|it| it.member);
+        }
+    }
+
+    /// Returns true if this is a removal whose member has left the list.
+    async fn is_removed(&self) -> bool {
+        let Some(member) = &self.member else { return false };
+        self.members().await.is_some_and(|members| members.iter().all(|it| it.member != *member))
+    }
+
     /// Continues a `voters replace` command after its request to remove the old voter timed out. If the member list
     /// shows that the voter was removed anyway, the next request adds the replacement server.
     async fn switch_to_add_if_removed(&mut self) {
-        let Ok(voters) = self.client.get_json::<Voters>("/v1/voters").await else { return };
-        let is_listed = voters.members.iter().any(|it| {
-            [&it.name, &it.member].contains(&&self.node)
-                || it.id.is_some_and(|id| id.to_string() == self.node)
-        });
-        if voters.leader.is_some() && !is_listed {
+        if self.members().await.is_some_and(|members| !members.iter().any(|it| self.names(it))) {
             self.switch_to_add(self.replacement.clone());
         }
     }
@@ -340,8 +365,13 @@ pub(crate) async fn remove_local_server(
     output: &mut Output<'_>,
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
-    let request =
-        VoterChangeSession { client, operation: "remove", node: myself.to_string(), replacement: None };
+    let request = VoterChangeSession {
+        client,
+        operation: "remove",
+        node: myself.to_string(),
+        replacement: None,
+        member: None,
+    };
     let mut message = String::new();
     loop {
         let why = match request.send(None).await {
