@@ -36,6 +36,8 @@ pub(crate) struct Properties {
     /// True if a poll of this kind of server need not say who the leader is or which members are up. The agents then
     /// use what they know about each other's servers.
     pub(crate) is_status_optional: bool,
+    /// How to make a cluster from a learner's data, if `voters recover` cannot.
+    pub(crate) learner_restore: Option<&'static str>,
     /// The templates that `exec` renders if the user gives no `--template`.
     pub(crate) templates: &'static [BuiltInTemplate],
     /// How `demo --server` runs this server; `None` if it cannot.
@@ -55,6 +57,7 @@ impl Properties {
             facts,
             check_secret: |path| admin_credential::read(path).map(drop),
             is_status_optional: false,
+            learner_restore: None,
             templates: &[],
             demo: None,
         }

@@ -14,7 +14,7 @@ use crate::{
         Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
         VotersResponse, WaitingServerEntry,
     },
-    bootstrap::{Cluster, ClusterId, Voter},
+    bootstrap::{Cluster, ClusterId, Decision, Voter},
     handle::change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT},
     http::{
         request::{body::read_json, query::Query},
@@ -109,6 +109,8 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
     let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established);
     let cluster =
         cluster.ok_or("this agent knows no cluster that has formed: see `chronik-agent bootstrap`")?;
+    // This comes first, because a learner keeps naming a leader that has failed.
+    check_not_learner(api, snapshot, seen)?;
     if let Some(problem) = describe_unknown_state(api, seen) {
         return Err(format!("cannot tell whether the quorum is lost: {problem}"));
     }
@@ -137,6 +139,20 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
     Err(format!(
         "writes not replicated to the server of {} will be lost: confirm with \"i_will_lose_data\":true",
         me.name
+    ))
+}
+
+/// Fails with the manual steps if the local server is a learner of a kind that cannot become the only voter.
+fn check_not_learner(api: &Api, snapshot: &Snapshot, seen: &PolledServerStatus) -> Result<(), String> {
+    let me = snapshot.about.id;
+    let joins = matches!(&snapshot.founding.decision, Decision::Join(group) if !group.me.voter);
+    let is_learner = seen.members.iter().find(|it| it.id == Some(me)).map_or(joins, |it| !it.votes);
+    let restore = api.shared.driver.as_deref().and_then(|driver| driver.kind().properties().learner_restore);
+    let Some(restore) = restore.filter(|_| is_learner) else { return Ok(()) };
+    Err(format!(
+        "this server is a learner, which cannot become the only voter: keep a voter instead. If every voter is lost \
+         for good, stop all servers. For this one, {restore}. Start it through `exec`, run `chronik-agent bootstrap \
+         adopt --voter {me}`, and start the others with their data moved aside"
     ))
 }
 

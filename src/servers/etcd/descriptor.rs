@@ -15,6 +15,12 @@ use crate::servers::{
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         check_secret,
+        // With `--force-new-cluster`, a learner panics with "removed all voters".
+        learner_restore: Some(
+            "move the contents of its data directory DIR, and of any --wal-dir, to OLD, run `etcdutl snapshot restore \
+             OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \
+             --initial-advertise-peer-urls PEER_URL` as etcd's user and with the same --wal-dir",
+        ),
         templates: &[TEMPLATE],
         demo: Some(DEMO),
         ..Properties::new("etcd", "etcd 3.4 or later", FACTS)
