@@ -14,6 +14,7 @@ pub mod notices;
 pub(crate) mod old_data;
 pub mod reachability;
 pub mod rtt;
+pub(crate) mod server_disk;
 pub(crate) mod statefulset;
 pub(crate) mod status;
 mod time;

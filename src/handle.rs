@@ -246,6 +246,11 @@ impl Handle {
         self.snapshots.borrow().clone()
     }
 
+    /// Returns the state of this host at `now`.
+    pub(crate) fn host_facts(&self, now: Instant) -> host_facts::HostFacts {
+        self.host.borrow().facts(now)
+    }
+
     /// Waits for the agent's published state to satisfy `ready`, which it may do already.
     ///
     /// # Errors

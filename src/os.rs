@@ -6,6 +6,7 @@ pub(crate) mod fd_limit;
 pub(crate) mod kubernetes;
 pub(crate) mod listening_socket;
 pub mod log;
+pub(crate) mod mounts;
 pub(crate) mod private_file;
 pub(crate) mod process_stats;
 pub mod quota;

@@ -5,3 +5,4 @@ pub mod key_file;
 pub(crate) mod membership_history;
 pub(crate) mod removal_record;
 pub mod state_dir;
+pub(crate) mod volume_record;

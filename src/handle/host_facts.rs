@@ -2,8 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::Handle;
-
 /// How long the report of a waiting `exec` holds. It is repeated every second, except during a check of old data, which
 /// takes up to ten.
 const REPORT_TTL: Duration = Duration::from_secs(15);
@@ -60,13 +58,6 @@ struct Restarts {
     can_move_data: bool,
 }
 
-impl Handle {
-    /// Returns the state of this host at `now`.
-    pub(crate) fn host_facts(&self, now: Instant) -> HostFacts {
-        self.host.borrow().facts(now)
-    }
-}
-
 impl HostHistory {
     /// Records a report from `exec`.
     pub(crate) fn handle_report(&mut self, state: LauncherState, free_bytes: Option<u64>, now: Instant) {
@@ -111,7 +102,7 @@ impl HostHistory {
         self.restarts.filter(|restarts| !has_stayed_up && now - restarts.last < MAX_RESTART_INTERVAL)
     }
 
-    fn facts(&self, now: Instant) -> HostFacts {
+    pub(super) fn facts(&self, now: Instant) -> HostFacts {
         let launcher = self.launcher(now);
         // An overdue start means that somebody has stopped the server.
         let crash_loop = self

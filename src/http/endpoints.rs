@@ -16,6 +16,7 @@ pub(crate) mod old_data;
 pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;
+pub(crate) mod server_disk;
 pub(crate) mod statefulset;
 pub(crate) mod status;
 pub(crate) mod ui;

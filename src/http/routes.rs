@@ -16,7 +16,7 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, config, discovery, events, info, join_leave, keys, local_server, maintenance, members,
-        metrics, notices, old_data, quorum, reachability, rtt, statefulset, status, ui, voters,
+        metrics, notices, old_data, quorum, reachability, rtt, server_disk, statefulset, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -212,6 +212,13 @@ fn local_server_routes() -> Vec<Route> {
         .query_params(&["launcher", "configured_cluster"])
         .request_body::<api::bootstrap::ServerRequest>()
         .response_body::<api::bootstrap::BootstrapResponse>(),
+        put(
+            "/v1/server/disk",
+            "tell the agent about the server's disk, and learn whether a volume is missing; sent by `exec`",
+            server_disk::put,
+        )
+        .request_body::<api::server_disk::DiskReport>()
+        .response_body::<api::server_disk::DiskVerdict>(),
         get(
             "/v1/server/old-data",
             "whether the data of a removed or rolled-back server may be moved aside now, and why",

@@ -1,12 +1,15 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
 //! process with that command.
 
+mod disk_report;
 mod old_data;
 pub(crate) mod server_config;
 
 use std::{
     collections::BTreeMap,
     ffi::OsString,
+    fs::File,
+    io::ErrorKind,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Command,
@@ -18,7 +21,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::{
-    api::{self, bootstrap::ServerRequest},
+    api::{self, bootstrap::ServerRequest, server_disk::LaunchStage},
     cli::{
         api_flags::ApiFlags,
         client::{BOOTSTRAP_PEEK_PATH, Client},
@@ -36,7 +39,7 @@ use crate::{
         },
     },
 };
-use old_data::{OldDataMover, ServerArgs};
+use old_data::OldDataMover;
 use server_config::ServerConfigArgs;
 
 pub use crate::servers::launch::error::ExecError;
@@ -162,20 +165,83 @@ async fn start_without_data_dir(
     Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
 }
 
-/// Waits until the bootstrap decision allows the server to start, and returns the command to run. While waiting, it
-/// regularly tells the agent whether the data directory `dir` has data.
-///
-/// Just before returning, it tells the agent that the server is starting. If the decision in the agent's reply no
-/// longer allows a start, the wait continues.
+/// The server's directories, whose volumes were mounted when they were opened, and the agent's settings at that time.
+struct OpenedData {
+    dirs: ServerDataDirs,
+    data: DataDir,
+    info: api::Info,
+}
+
+/// Waits for the volume of the data directory `dir`, then for readable data or none, and then for the decision.
 async fn start_with_data_dir(
     client: &Client,
     dir: &Path,
     args: &mut ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<CommandOrOutcome, CliError> {
-    let mut server_data = configure_from_agent(client, dir, args, waiting).await?;
+    loop {
+        let Some(opened) = open_data_dir(client, dir, args, waiting).await? else {
+            if waiting.is_expired() {
+                return Ok(Err(waiting.report_timeout()?));
+            }
+            waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
+            continue;
+        };
+        if let Some(found) = inspect_or_rebuild(client, &opened, args, waiting).await?
+            && let Some(started) = wait_for_decision(client, &opened, found, args, waiting).await?
+        {
+            return Ok(started);
+        }
+    }
+}
+
+/// Inspects the data. If it is unreadable and the agent can rebuild the server, waits for the server's removal and
+/// moves the data aside. Returns `None` if the directory must be opened again.
+async fn inspect_or_rebuild(
+    client: &Client,
+    OpenedData { dirs, data, info }: &OpenedData,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Option<DataDirInspection>, CliError> {
+    // Data that only this user cannot read is probably intact.
+    let is_denied = |path: &Path| File::open(path).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
     let mut mover = OldDataMover::default();
-    let mut found = server_data.inspect()?;
+    loop {
+        let error = match data.inspect() {
+            Err(ExecError::Data(error)) if !is_denied(&error.path) && !waiting.is_expired() => error,
+            found => return Ok(Some(found?)),
+        };
+        let movable = old_data::check_movable(&dirs.dir, data, info, args);
+        let disk = disk_report::send(client, dirs, LaunchStage::Unreadable, movable.is_ok(), waiting).await?;
+        if !disk.allows_rebuild {
+            return Err(ExecError::Data(error).into());
+        }
+        waiting.set_reason(match movable {
+            Ok(()) => error.to_string(),
+            Err(why) => format!("{error}; it cannot be rebuilt, because {why}"),
+        });
+        if disk.missing_volume.is_some()
+            || mover.try_move(client, (&dirs.dir, data, None), args, waiting).await?
+        {
+            return Ok(None);
+        }
+        waiting.report_during(tokio::time::sleep(REPORT_INTERVAL)).await;
+    }
+}
+
+/// Waits until the bootstrap decision allows the server to start, and returns the command to run. While waiting, it
+/// regularly tells the agent whether the data directory has data. Returns `None` if it must be opened again.
+///
+/// Just before returning, it tells the agent that the server is starting. If the decision in the agent's reply no
+/// longer allows a start, the wait continues.
+async fn wait_for_decision(
+    client: &Client,
+    OpenedData { dirs, data: server_data, info }: &OpenedData,
+    mut found: DataDirInspection,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Option<CommandOrOutcome>, CliError> {
+    let (dir, mut mover) = (&*dirs.dir, OldDataMover::default());
     report_server_state(client, &found, false, waiting).await?;
     loop {
         // Wake up regularly to repeat the report, so that other agents can see that the server has no data and is
@@ -186,20 +252,21 @@ async fn start_with_data_dir(
             .wait(client, &DecisionRequester::Launcher(Some(found.server_id)), Some(limit), waiting)
             .await?;
         if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
-            return Ok(Err(unmet));
+            return Ok(Some(Err(unmet)));
         }
-        if old_data::finish_move(dir, waiting)? {
-            server_data = configure_from_agent(client, dir, args, waiting).await?;
+        let disk = disk_report::send(client, dirs, LaunchStage::Waiting, false, waiting).await?;
+        if disk.missing_volume.is_some() || old_data::finish_move(dir, waiting)? {
+            return Ok(None);
         }
         found = server_data.inspect()?;
         let decision = report_server_state(client, &found, false, waiting).await?;
-        let server_args = ServerArgs { command: &args.command, configuration: &args.configuration };
-        if mover.try_move(client, (dir, &server_data, &found), &decision, server_args, waiting).await? {
-            server_data = configure_from_agent(client, dir, args, waiting).await?;
-            continue;
+        if !found.has_state || !old_data::is_old(&decision) {
+            mover = OldDataMover::default();
+        } else if mover.try_move(client, (dir, server_data, Some(&found)), args, waiting).await? {
+            return Ok(None);
         }
         if decision["decision"] == "resume"
-            && must_wait_for_sync(client, &server_data, &decision, args, waiting).await?
+            && must_wait_for_sync(client, server_data, &decision, args, waiting).await?
         {
             waiting
                 .set_reason("the agent has just started and must first learn from the other members whether this server is \
@@ -218,16 +285,24 @@ async fn start_with_data_dir(
                 waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
                 continue;
             }
-            let data = |found: &DataDirInspection| found.has_state.then_some(&server_data);
+            let data = |found: &DataDirInspection| found.has_state.then_some(server_data);
             let command = prepare_command(client, &decision, data(&found), args, waiting).await?;
+            let stage =
+                if found.has_state { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty };
+            let can_move = disk.has_start_failed
+                && disk.allows_rebuild
+                && old_data::check_movable(dir, server_data, info, args).is_ok();
+            if disk_report::send(client, dirs, stage, can_move, waiting).await?.missing_volume.is_some() {
+                return Ok(None);
+            }
             let starting = server_data.record_start()?;
             let last = report_server_state(client, &starting, true, waiting).await?;
             if is_same_decision(&decision, &last) {
-                return Ok(Ok(command));
+                return Ok(Some(Ok(command)));
             }
             // The decision changed, but the agent has already recorded the start, so start with the latest decision.
             if allows_start(&last) {
-                return Ok(Ok(prepare_command(client, &last, data(&starting), args, waiting).await?));
+                return Ok(Some(Ok(prepare_command(client, &last, data(&starting), args, waiting).await?)));
             }
         }
     }
@@ -336,21 +411,22 @@ async fn prepare_command(
 /// Reads the agent's `--server` setting, and uses it to select the default templates and the driver that inspects the
 /// data directory `dir`. Returns that directory, ready to be inspected. Templates given on the command line take
 /// precedence over the defaults.
-async fn configure_from_agent(
+///
+/// If a volume is missing, writes nothing, sets the reason for waiting and returns `None`.
+async fn open_data_dir(
     client: &Client,
     dir: &Path,
     args: &mut ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
-) -> Result<DataDir, CliError> {
+) -> Result<Option<OpenedData>, CliError> {
     let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
-    old_data::finish_move(dir, waiting)?;
     // Treat a server kind that only a newer agent knows as having no driver.
-    let server = info.config.server.and_then(|server| server.parse::<ServerFlag>().ok());
+    let server = info.config.server.as_ref().and_then(|server| server.parse::<ServerFlag>().ok());
     let tls = TlsFiles {
-        ca: info.config.server_ca_file.map(PathBuf::from),
-        cert: info.config.server_cert_file.map(PathBuf::from),
-        key: info.config.server_key_file.map(PathBuf::from),
-        secret: info.config.server_secret_file.map(PathBuf::from),
+        ca: info.config.server_ca_file.as_ref().map(PathBuf::from),
+        cert: info.config.server_cert_file.as_ref().map(PathBuf::from),
+        key: info.config.server_key_file.as_ref().map(PathBuf::from),
+        secret: info.config.server_secret_file.as_ref().map(PathBuf::from),
     };
     let driver = server.map(|server| server.driver(&Endpoints::new(), &tls, None));
     if matches!(args.what, Condition::Bootstrap | Condition::Established) {
@@ -361,17 +437,24 @@ async fn configure_from_agent(
     }
     let log_settings = driver.as_ref().and_then(|driver| driver.kind().facts().data);
     args.configuration.set_reported_data_dir(&args.command, dir, log_settings.is_some())?;
-    match (driver, log_settings) {
-        (Some(driver), Some(log_settings)) => {
-            let log_dir = args.configuration.log_dir(&args.command, log_settings)?;
-            Ok(DataDir::driver_inspected(driver, ServerDataDirs { dir: dir.to_owned(), log_dir }, info.id))
-        }
-        // No driver can read this server's identity from its data, so `exec` stores it in its own file.
-        (driver, _) => {
-            let name = info.config.node_name.to_string();
-            Ok(DataDir::generic(driver, dir, &args.configuration.generated_files(dir), &name)?)
-        }
+    let log_dir = log_settings.map_or(Ok(None), |names| args.configuration.log_dir(&args.command, names))?;
+    let dirs = ServerDataDirs { dir: dir.to_owned(), log_dir };
+    if let Some(why) =
+        disk_report::send(client, &dirs, LaunchStage::Waiting, false, waiting).await?.missing_volume
+    {
+        waiting.set_reason(why);
+        return Ok(None);
     }
+    old_data::finish_move(dir, waiting)?;
+    let data = match driver {
+        Some(driver) if log_settings.is_some() => DataDir::driver_inspected(driver, dirs.clone(), info.id),
+        // No driver can read this server's identity from its data, so `exec` stores it in its own file.
+        driver => {
+            let name = info.config.node_name.to_string();
+            DataDir::generic(driver, dir, &args.configuration.generated_files(dir), &name)?
+        }
+    };
+    Ok(Some(OpenedData { dirs, data, info }))
 }
 
 /// Checks whether `exec` must stop waiting, because the bootstrap decision is `conflict` or `--timeout` has expired. If

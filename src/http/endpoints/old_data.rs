@@ -1,7 +1,10 @@
 //! Handles `GET /v1/server/old-data`, which asks the voters' agents whether the cluster can do without the data of a
 //! removed or rolled-back local server. It changes nothing; `exec` moves the data.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use axum::{extract::State, http::Uri, response::Response};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -51,6 +54,15 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     })))
 }
 
+/// Returns true if the local server last held data of this cluster, and the settings allow moving that data aside.
+pub(super) fn allows_rebuild(api: &Api, snapshot: &Snapshot) -> bool {
+    let config = &api.shared.configuration.now().config;
+    api.shared.driver.is_some()
+        && config.encrypt_key_file.is_some()
+        && config.replace_failed.0.is_some()
+        && snapshot.founding.holders.values().any(|holder| *holder == snapshot.about.id)
+}
+
 /// Checks the conditions that need no other agent. Data of a foreign or given-up cluster has other reason codes.
 fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, &'a Cluster), String> {
     let active = api.shared.configuration.now();
@@ -58,7 +70,11 @@ fn check_local_state<'a>(api: &Api, snapshot: &'a Snapshot) -> Result<(OldData, 
     let status = &snapshot.founding;
     let Some(driver) = &api.shared.driver else { return Err("the agent has no --server".to_owned()) };
     let cluster = status.cluster.as_ref().filter(|cluster| cluster.established);
+    #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
+    let is_unreadable = api.handle.host.borrow().is_data_unreadable(Instant::now());
     let (data, cluster) = match (status.decision.reasons(), cluster) {
+        // The decision does not cover data that `exec` cannot identify. The leader must still confirm the removal.
+        (_, Some(cluster)) if is_unreadable && allows_rebuild(api, snapshot) => (OldData::Removed, cluster),
         ([Reason::RemovedVoter { .. }], Some(cluster)) => (OldData::Removed, cluster),
         ([Reason::ServerBehind { known, .. }], Some(cluster)) => {
             (OldData::RolledBack { reached: driver.kind().facts().data.map(|_| *known) }, cluster)

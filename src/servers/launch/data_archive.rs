@@ -16,11 +16,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir};
-use crate::os::atomic_file::{self, sync_dir};
+use crate::os::{
+    atomic_file::{self, sync_dir},
+    mounts,
+};
 
 /// The file in the data directory's archive that lists the renames of an unfinished move.
 const JOURNAL_FILE: &str = "moving.json";
@@ -28,8 +30,8 @@ const JOURNAL_MODE: u32 = 0o600;
 /// The time from the first move until the second is allowed. It doubles with each copy, so a loop that runs for a year
 /// leaves about twenty.
 const FIRST_BACKOFF: Duration = Duration::from_secs(60);
-/// The free space needed, as a multiple of the old data's size: the new data, and a snapshot in transit.
-const SPACE_FACTOR: u64 = 2;
+/// The free space needed, in percent of the old data's size: the new data, and room for it to grow.
+const SPACE_PERCENT: u64 = 125;
 
 /// The files and directories that make up a server's data.
 #[derive(Debug)]
@@ -61,13 +63,21 @@ impl DataEntries {
         Ok(copies)
     }
 
-    /// Checks the preconditions, creates the copies' directories and writes the journal.
-    fn begin(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+    /// Checks the preconditions of [`Self::move_aside`], and changes nothing.
+    ///
+    /// # Errors
+    /// Fails with the reason why the data cannot be moved now.
+    pub(crate) fn check(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<()> {
         if journal_path(&self.dir).exists() || self.moved.is_empty() {
             return Err(io::Error::other("another process is moving it"));
         }
         check_backoff(&self.dir.join(ARCHIVE_DIR), now)?;
-        self.check_movable(needed)?;
+        self.check_movable(needed)
+    }
+
+    /// Checks the preconditions, creates the copies' directories and writes the journal.
+    fn begin(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+        self.check(needed, now)?;
         let name = humantime::format_rfc3339_seconds(now).to_string();
         let copy_in = |root: &Path| root.join(ARCHIVE_DIR).join(&name);
         let target = |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
@@ -97,6 +107,8 @@ impl DataEntries {
         let mut sizes = Vec::new();
         for (root, entry) in &self.moved {
             let device = fs::metadata(root)?.dev();
+            rustix::fs::access(root, rustix::fs::Access::WRITE_OK)
+                .map_err(|error| io::Error::other(format!("{} is not writable ({error})", root.display())))?;
             if entry.is_symlink() && entry.is_dir() || fs::symlink_metadata(entry)?.dev() != device {
                 let entry = entry.display();
                 return Err(io::Error::other(format!("{entry} is a mount point or a link to a directory")));
@@ -110,8 +122,8 @@ impl DataEntries {
         }
         for (root, device, _) in &sizes {
             let size: u64 = sizes.iter().filter(|(_, other, _)| other == device).map(|(.., size)| size).sum();
-            let (space, wanted) = (statvfs(*root)?, size.saturating_mul(SPACE_FACTOR));
-            if space.f_bavail.saturating_mul(space.f_frsize) < wanted {
+            let wanted = size.saturating_mul(SPACE_PERCENT) / 100;
+            if mounts::free_bytes(root)? < wanted {
                 let (root, wanted) = (root.display(), wanted.div_ceil(1 << 20));
                 return Err(io::Error::other(format!(
                     "there is no room for a second copy in {root}: make {wanted} MiB available there"

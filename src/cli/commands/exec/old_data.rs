@@ -1,15 +1,14 @@
 //! Moves the data of a removed or rolled-back server aside while `exec` waits, once the agent allows it.
 
 use std::{
-    ffi::OsString,
     io,
     path::{Path, PathBuf},
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use serde_json::Value;
 
-use super::server_config::ServerConfigArgs;
+use super::ExecArgs;
 use crate::{
     api::{self, old_data::OldDataVerdict},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
@@ -27,37 +26,29 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The reason codes with which a server waits on old data.
 const REASONS: [&str; 2] = ["removed_voter", "server_state_old"];
 
-/// The server's command and the flags that configure it.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ServerArgs<'a> {
-    pub(super) command: &'a [OsString],
-    pub(super) configuration: &'a ServerConfigArgs,
-}
-
 /// The state of the checks during one wait.
 #[derive(Debug, Default)]
 pub(super) struct OldDataMover {
-    /// The time into the wait at which the next check is due; `None` while the data is not old.
+    /// The time into the wait at which the next check is due; `None` before the first.
     due: Option<Duration>,
     /// The last printed reason why the data stays.
     printed: String,
 }
 
+/// Returns true if `decision` keeps the server from starting because its data is old.
+pub(super) fn is_old(decision: &Value) -> bool {
+    REASONS.contains(&decision["reasons"][0]["code"].as_str().unwrap_or_default())
+}
+
 impl OldDataMover {
-    /// Moves the data aside if `decision` calls it old and the agent allows it. Returns true if it was moved.
+    /// Moves the data aside if the agent allows it. `found` is `None` for unreadable data. Returns true if it moved.
     pub(super) async fn try_move(
         &mut self,
         client: &Client,
-        (dir, data, found): (&Path, &DataDir, &DataDirInspection),
-        decision: &Value,
-        args: ServerArgs<'_>,
+        (dir, data, found): (&Path, &DataDir, Option<&DataDirInspection>),
+        args: &ExecArgs,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<bool, CliError> {
-        let code = decision["reasons"][0]["code"].as_str().unwrap_or_default();
-        if !found.has_state || !REASONS.contains(&code) {
-            self.due = None;
-            return Ok(false);
-        }
         if waiting.elapsed() < *self.due.get_or_insert(waiting.elapsed() + CHECK_INTERVAL) {
             return Ok(false);
         }
@@ -66,7 +57,8 @@ impl OldDataMover {
         self.due = Some(waiting.elapsed() + CHECK_INTERVAL);
         let Ok(Some((info, verdict))) = response else { return Ok(false) };
         // Another volume may have been mounted while the agent was checking.
-        if verdict.server_id.as_ref() != Some(&found.server_id) || data.inspect()? != *found {
+        let is_other_server = found.is_some_and(|found| verdict.server_id.as_ref() != Some(&found.server_id));
+        if is_other_server || data.inspect().ok().as_ref() != found {
             return Ok(false);
         }
         let moved = if verdict.may_move {
@@ -108,16 +100,24 @@ async fn ask_agent(client: &Client) -> Option<(api::Info, OldDataVerdict)> {
     Some((info, client.get_json("/v1/server/old-data").await.ok()?))
 }
 
+/// Checks that nothing on this host would prevent a move. It lists every file, so a normal start does without it.
+pub(super) fn check_movable(dir: &Path, data: &DataDir, info: &api::Info, args: &ExecArgs) -> io::Result<()> {
+    data.entries(&args.configuration.generated_files(dir))?.check(&needed_paths(info, args), now())
+}
+
+fn now() -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(data_dir::unix_ms())
+}
+
 /// Moves the data, and returns the list of the directories that now hold it.
-fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: ServerArgs<'_>) -> io::Result<String> {
-    let now = UNIX_EPOCH + Duration::from_millis(data_dir::unix_ms());
+fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: &ExecArgs) -> io::Result<String> {
     let entries = data.entries(&args.configuration.generated_files(dir))?;
-    let copies = entries.move_aside(&needed_paths(info, args), now)?;
+    let copies = entries.move_aside(&needed_paths(info, args), now())?;
     Ok(copies.iter().map(|copy| copy.display().to_string()).collect::<Vec<_>>().join(" and "))
 }
 
 /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
-fn needed_paths(info: &api::Info, args: ServerArgs<'_>) -> Vec<PathBuf> {
+fn needed_paths(info: &api::Info, args: &ExecArgs) -> Vec<PathBuf> {
     let config = &info.config;
     let agent = [
         &config.encrypt_key_file,

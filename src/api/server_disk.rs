@@ -1,0 +1,49 @@
+//! Defines the request and response of `PUT /v1/server/disk`.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::os::mounts::DirLocation;
+
+/// The request of `PUT /v1/server/disk`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DiskReport {
+    /// What the launcher is doing.
+    pub(crate) stage: LaunchStage,
+    /// The server's data and log directories, by absolute path.
+    #[serde(default)]
+    pub(crate) dirs: BTreeMap<String, DirLocation>,
+    /// The free space in the data directory.
+    pub(crate) free_bytes: Option<u64>,
+    /// True if the launcher has checked that it could move the data aside, and has room for a new copy.
+    #[serde(default)]
+    pub(crate) can_move_data: bool,
+}
+
+/// What a launcher is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LaunchStage {
+    /// It cannot read the server's data.
+    Unreadable,
+    /// It is about to start a server that has no data.
+    StartingEmpty,
+    /// It is about to start the server on its data.
+    StartingOnData,
+    /// It is waiting to start the server.
+    #[serde(other)]
+    Waiting,
+}
+
+/// The response to `PUT /v1/server/disk`.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DiskVerdict {
+    /// The reason why the directories must not be used, and its fix; null if no volume is missing.
+    pub(crate) missing_volume: Option<String>,
+    /// True if the server has not stayed up since its last start.
+    pub(crate) has_start_failed: bool,
+    /// True if the agent is set up to rebuild this server from the other members.
+    pub(crate) allows_rebuild: bool,
+}
