@@ -34,6 +34,11 @@ tests:
         values: "1x80"
       - series: 'chronik_agent_provider_failures{instance="a", provider="dns", number="1"}'
         values: "0 1+1x80"
+      # The servers of instance d keep their quorum while most agents are down.
+      - series: 'chronik_agent_quorum_status{instance="d", status="lost"}'
+        values: "1x80"
+      - series: 'chronik_agent_writable{instance="d"}'
+        values: "1x80"
       # Instance a has more specific alerts for the same faults, so these fire only for instance c.
       - series: 'chronik_agent_writable{instance="a"}'
         values: "1 1 0x20 1"

@@ -217,7 +217,7 @@ impl Publisher {
         let has_new_verdict = self.verdict.send_replace(verdict.clone()).index != verdict.index;
         let mut notices =
             self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost, verdict });
-        notices.extend(self.differ.diff(&last, &next));
+        notices.extend(self.differ.diff(&last, &next, verdict));
         let started = self.about.started;
         notices.extend(self.change_events.update(
             &self.shared.borrow().history,

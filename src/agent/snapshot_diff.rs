@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::planner::MemberState;
+
 use super::datacenter_notices::DatacenterOutages;
 use crate::{
     api::diagnosis::{problems::data_loss_fix, voter_states::Observations},
@@ -15,7 +17,7 @@ use crate::{
     node::NodeId,
     notice::{self, Event, Subject, Tally},
     quorum::{Missing, Quorum, QuorumStatus},
-    snapshot::{Discovery, LostVoters, ProviderReport, Snapshot},
+    snapshot::{Discovery, LostVoters, ProviderReport, ShownVerdict, Snapshot},
 };
 
 /// Debounce delay before membership and quorum changes are logged as events. Members on one host or network fail within
@@ -46,6 +48,8 @@ pub(super) struct SnapshotDiffer {
     /// The voters whose data loss has already been logged as an event.
     data_lost: BTreeSet<NodeId>,
     outages: DatacenterOutages,
+    /// The number of working voters, while the verdict shows a quorum that gossip does not.
+    hidden_quorum: Option<usize>,
 }
 
 /// The members whose status changed, grouped by new status.
@@ -70,6 +74,7 @@ impl SnapshotDiffer {
             providers_down: BTreeMap::new(),
             data_lost: BTreeSet::new(),
             outages: DatacenterOutages::default(),
+            hidden_quorum: None,
         }
     }
 
@@ -86,7 +91,7 @@ impl SnapshotDiffer {
     }
 
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
-    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot) -> Vec<Event> {
+    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot, verdict: &ShownVerdict) -> Vec<Event> {
         let now = next.taken;
         let mut notices = Vec::new();
         if last.founding.index != next.founding.index {
@@ -101,7 +106,8 @@ impl SnapshotDiffer {
         }
         let changed = last.membership.index != next.membership.index
             && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id).is_empty();
-        if changed || quorum_differs(&last.quorum, &next.quorum) {
+        let hidden_before = std::mem::replace(&mut self.hidden_quorum, hidden_quorum(next, verdict));
+        if changed || hidden_before != self.hidden_quorum || quorum_differs(&last.quorum, &next.quorum) {
             let first = self.changes.map_or(now, |(first, _)| first);
             self.changes = Some((first, now));
         }
@@ -151,7 +157,9 @@ impl SnapshotDiffer {
     fn quorum_notice(&mut self, next: &Snapshot, since: Instant) -> Option<Event> {
         let (now, quorum) = (next.taken, &next.quorum);
         let before = std::mem::replace(&mut self.missing, missing_voters(quorum));
-        let tally = Tally { voters: quorum.voters, alive: quorum.voters_alive, required: quorum.required };
+        let (status, alive) =
+            self.hidden_quorum.map_or((quorum.status, quorum.voters_alive), |it| (QuorumStatus::Quorate, it));
+        let tally = Tally { voters: quorum.voters, alive, required: quorum.required };
         let build_notice = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
             let subjects =
                 missing.iter().map(|missing| missing_voter_subject(missing, quorum, &next.membership));
@@ -161,7 +169,7 @@ impl SnapshotDiffer {
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
         let has_lost_data = |missing: &&Missing| missing.id.is_some_and(|id| self.data_lost.contains(&id));
         let is_cut_off = |missing: &&Missing| missing.id.is_some_and(|id| self.outages.contains(id));
-        match (quorum.status, self.quorum_lost_since) {
+        match (status, self.quorum_lost_since) {
             (QuorumStatus::Lost, None) => {
                 let all: Vec<&Missing> = self.missing.iter().collect();
                 let since = all.iter().filter_map(|missing| missing.since).max().unwrap_or(since);
@@ -230,6 +238,15 @@ impl SnapshotDiffer {
         }
         notices
     }
+}
+
+/// Returns the number of working voters, if the servers have a quorum although too few of their agents are alive.
+fn hidden_quorum(snapshot: &Snapshot, verdict: &ShownVerdict) -> Option<usize> {
+    let Snapshot { quorum, membership, .. } = snapshot;
+    let (verdict, _) = verdict.current.as_ref().filter(|(verdict, _)| verdict.is_writable)?;
+    let voters = verdict.members.iter().filter(|member| member.is_voter);
+    let working = voters.filter(|voter| voter.state_now(membership) == MemberState::Current).count();
+    (quorum.status == QuorumStatus::Lost && working >= quorum.required).then_some(working)
 }
 
 fn is_established(snapshot: &Snapshot) -> bool {

@@ -3,7 +3,7 @@ groups:
   - name: chronik-agent
     rules:
       - alert: ChronikAgentQuorumLost
-        expr: chronik_agent_quorum_status{status="lost"} == 1
+        expr: chronik_agent_quorum_status{status="lost"} == 1 unless on(instance) chronik_agent_writable == 1
         for: 15s
         labels: {severity: critical}
         annotations:
