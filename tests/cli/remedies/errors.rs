@@ -36,6 +36,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
     let words = || Test("suggested_command_lists_known_clusters_and_agents");
     vec![
         ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
+        ("if this persists, run `chronik-agent status` on {name}", Informational),
         ("to end it sooner, run", Test("maintenance_mode_outlives_the_agent_that_started_it")),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),
