@@ -33,7 +33,6 @@ pub(crate) enum LaunchStage {
     /// It is about to start the server on its data.
     StartingOnData,
     /// It is waiting to start the server.
-    #[serde(other)]
     Waiting,
 }
 
