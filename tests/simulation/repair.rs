@@ -55,7 +55,9 @@ fn random_faults_are_repaired_without_harm() {
     let jobs = environment::number("REPAIR_JOBS", 1);
     let run_share = |job| {
         let share = seeds.clone().filter(|seed| seed % jobs == job);
-        share.map(|seed| run_seed(seed, seeds.end - seeds.start == 1).ok_or(seed)).collect::<Vec<_>>()
+        share
+            .map(|seed| run_case(seed, random_case(seed), seeds.end - seeds.start == 1).ok_or(seed))
+            .collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || run_share(job))).collect();
@@ -71,9 +73,32 @@ fn random_faults_are_repaired_without_harm() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
+#[test]
+fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
+    let cut = |host, at, lasts| Fault {
+        kind: FaultKind::PowerCut,
+        host,
+        at: Duration::from_secs(at),
+        lasts: Duration::from_secs(lasts),
+    };
+    let broken = |host, lasts| Fault { kind: FaultKind::BrokenServer, ..cut(host, 0, lasts) };
+    let without_learners = Setup { kind: ServerKind::WithoutLearners, ..Setup::etcd(3, 1) };
+    for (cause, setup, faults) in [
+        (Outcome::FaultDuringVacancy, Setup::etcd(3, 0), vec![broken(1, 110), cut(2, 105, 30)]),
+        (Outcome::FaultDuringJoin, without_learners, vec![broken(3, 135), cut(1, 0, 110), cut(2, 105, 30)]),
+        (Outcome::FaultsOnNewVoters, Setup::etcd(3, 1), vec![cut(1, 0, 30), cut(2, 25, 30), cut(3, 25, 30)]),
+    ] {
+        let (outcomes, _) = run_case(1, (setup, faults), false).unwrap();
+        assert_eq!(outcomes.last(), Some(&cause));
+    }
+}
+
 /// Returns a seed's outcomes and its longest detection delay, or prints why it fails.
-fn run_seed(seed: u64, is_verbose: bool) -> Option<(Vec<Outcome>, Duration)> {
-    let (setup, faults) = random_case(seed);
+fn run_case(
+    seed: u64,
+    (setup, faults): (Setup, Vec<Fault>),
+    is_verbose: bool,
+) -> Option<(Vec<Outcome>, Duration)> {
     let [mut on, off] = [true, false].map(|repairs| {
         let mut run = Deployment::new(seed, &Setup { repairs, ..setup.clone() });
         run.run_schedule(&faults);
