@@ -10,7 +10,7 @@ use self::{
 };
 use super::{
     failure_domains::{self, FailureDomain},
-    status::{ClusterStatus, Health, Progress, ProviderStatus, VoterStatus},
+    status::{ClusterStatus, Health, Progress, ProviderStatus, StatusView, VoterStatus},
 };
 use crate::{
     bootstrap::{Decision, Reason},
@@ -60,9 +60,11 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
         summary: summary(snapshot, phase, &voters, tolerated),
         failures_tolerated: (phase == Phase::Quorate).then_some(tolerated),
         writable,
-        partial: partial_reason.is_some(),
-        partial_reason: partial_reason.map(str::to_owned),
-        checked_by: author.map(|author| author.name.to_string()),
+        view: StatusView {
+            partial: partial_reason.is_some(),
+            partial_reason: partial_reason.map(str::to_owned),
+            checked_by: author.map(|author| author.name.to_string()),
+        },
         local_progress: verdict
             .and_then(|it| it.member(snapshot.about.id))
             .map(|it| observations.progress(it)),

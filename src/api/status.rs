@@ -30,13 +30,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) failures_tolerated: Option<usize>,
     /// Whether the cluster accepts writes; null if that is not known.
     pub(crate) writable: Option<bool>,
-    /// True if evidence is missing, so that other agents may report a different result.
-    #[serde(default)]
-    pub(crate) partial: bool,
-    /// The evidence that is missing; null unless `partial` is true.
-    pub(crate) partial_reason: Option<String>,
-    /// The name of the agent that checked the servers; null if there is no current check.
-    pub(crate) checked_by: Option<String>,
+    #[serde(flatten)]
+    pub(crate) view: StatusView,
     /// The progress of the local server, whether voter or learner; null if there is no current check of it.
     pub(crate) local_progress: Option<Progress>,
     /// The voters, sorted by name; empty before bootstrap.
@@ -52,6 +47,18 @@ pub(crate) struct ClusterStatus {
     pub(crate) discovery: Vec<ProviderStatus>,
     /// The current problems, most urgent first.
     pub(crate) problems: Vec<StatusProblem>,
+}
+
+/// The source of a status, and whether its evidence is complete.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StatusView {
+    /// True if evidence is missing, so that other agents may report a different result.
+    #[serde(default)]
+    pub(crate) partial: bool,
+    /// The evidence that is missing; null unless `partial` is true.
+    pub(crate) partial_reason: Option<String>,
+    /// The name of the agent that checked the servers; null if there is no current check.
+    pub(crate) checked_by: Option<String>,
 }
 
 /// The overall health of the cluster, as seen by one agent.

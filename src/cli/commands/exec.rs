@@ -39,7 +39,7 @@ use crate::{
         },
     },
 };
-use old_data::OldDataMover;
+use old_data::{OldDataMover, ServerArgs};
 use server_config::ServerConfigArgs;
 
 pub use crate::servers::launch::error::ExecError;
@@ -165,6 +165,12 @@ async fn start_without_data_dir(
     Ok(Ok(prepare_command(client, &decision, None, args, waiting).await?))
 }
 
+impl ExecArgs {
+    fn server(&self) -> ServerArgs<'_> {
+        ServerArgs { command: &self.command, configuration: &self.configuration }
+    }
+}
+
 /// The server's directories, whose volumes were mounted when they were opened, and the agent's settings at that time.
 struct OpenedData {
     dirs: ServerDataDirs,
@@ -211,7 +217,7 @@ async fn inspect_or_rebuild(
             Err(ExecError::Data(error)) if !is_denied(&error.path) && !waiting.is_expired() => error,
             found => return Ok(Some(found?)),
         };
-        let movable = old_data::check_movable(&dirs.dir, data, info, args);
+        let movable = old_data::check_movable(&dirs.dir, data, info, args.server());
         let disk = disk_report::send(client, dirs, LaunchStage::Unreadable, movable.is_ok(), waiting).await?;
         if !disk.allows_rebuild {
             return Err(ExecError::Data(error).into());
@@ -221,7 +227,7 @@ async fn inspect_or_rebuild(
             Err(why) => format!("{error}; it cannot be rebuilt, because {why}"),
         });
         if disk.missing_volume.is_some()
-            || mover.try_move(client, (&dirs.dir, data, None), args, waiting).await?
+            || mover.try_move(client, (&dirs.dir, data, None), args.server(), waiting).await?
         {
             return Ok(None);
         }
@@ -262,7 +268,7 @@ async fn wait_for_decision(
         let decision = report_server_state(client, &found, false, waiting).await?;
         if !found.has_state || !old_data::is_old(&decision) {
             mover = OldDataMover::default();
-        } else if mover.try_move(client, (dir, server_data, Some(&found)), args, waiting).await? {
+        } else if mover.try_move(client, (dir, server_data, Some(&found)), args.server(), waiting).await? {
             return Ok(None);
         }
         if decision["decision"] == "resume"
@@ -291,7 +297,7 @@ async fn wait_for_decision(
                 if found.has_state { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty };
             let can_move = disk.has_start_failed
                 && disk.allows_rebuild
-                && old_data::check_movable(dir, server_data, info, args).is_ok();
+                && old_data::check_movable(dir, server_data, info, args.server()).is_ok();
             if disk_report::send(client, dirs, stage, can_move, waiting).await?.missing_volume.is_some() {
                 return Ok(None);
             }

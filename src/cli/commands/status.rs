@@ -64,7 +64,7 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         Health::Unavailable => "UNAVAILABLE",
     };
     writeln!(output.out, "{health}: {}", shown(&status.summary))?;
-    if let Some(reason) = &status.partial_reason {
+    if let Some(reason) = &status.view.partial_reason {
         writeln!(output.out, "This view is partial: {}.", shown(reason))?;
     }
     writeln!(output.out)?;

@@ -110,7 +110,8 @@ impl HistoryGenerator {
             .map(|max| max.try_into().unwrap());
         observation.settings.founders = self.0.random_range(1..=SERVERS);
         observation.settings.has_group_key = self.chance(85);
-        observation.settings.replace_failed = self.chance(90).then_some(Duration::from_secs(300));
+        let timeout = Duration::from_secs(self.one_of(&[30, 300]));
+        observation.settings.replace_failed = self.chance(90).then_some(timeout);
         if self.chance(20) {
             let mut on_disk = BTreeMap::new();
             for server in 0..SERVERS {

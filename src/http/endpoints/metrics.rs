@@ -232,7 +232,7 @@ fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus
     let all = all.map(|(health, name)| ([("health", name)], u32::from(status.health == health)));
     page.gauge("health", "1 for the health that the status command shows, 0 for the others.", all)?;
     let help = "Whether the health rests on incomplete evidence, so that other agents may disagree.";
-    page.gauge("health_partial", help, [(NO_LABELS, u32::from(status.partial))])?;
+    page.gauge("health_partial", help, [(NO_LABELS, u32::from(status.view.partial))])?;
     let help = "Further hosts that can fail without the loss of quorum; absent without a cluster.";
     let tolerated = status.failures_tolerated.or((status.health == Unavailable).then_some(0));
     page.gauge("failures_tolerated", help, tolerated.map(|count| (NO_LABELS, count)))?;

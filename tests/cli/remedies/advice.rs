@@ -63,6 +63,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             Command("maintenance on --for 25h", &["maintenance on --for 30m"]),
         ),
         ("maintenance mode needs a tag", Test("maintenance_mode_needs_room_for_its_tag")),
+        ("mount it or a new one", Test("test_missing_volume_is_waited_for")),
         // Moving old data aside.
         ("MiB available there", None),
         (

@@ -37,6 +37,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
     vec![
         ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
         ("if this persists, run `chronik-agent status` on {name}", Informational),
+        ("which cannot become the only voter", Test("test_cluster_is_restored_from_a_spare")),
         ("to end it sooner, run", Test("maintenance_mode_outlives_the_agent_that_started_it")),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),

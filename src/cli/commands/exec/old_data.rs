@@ -1,6 +1,7 @@
 //! Moves the data of a removed or rolled-back server aside while `exec` waits, once the agent allows it.
 
 use std::{
+    ffi::OsString,
     io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -8,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::ExecArgs;
+use super::server_config::ServerConfigArgs;
 use crate::{
     api::{self, old_data::OldDataVerdict},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
@@ -25,6 +26,13 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The reason codes with which a server waits on old data.
 const REASONS: [&str; 2] = ["removed_voter", "server_state_old"];
+
+/// The server's command and the flags that configure it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ServerArgs<'a> {
+    pub(super) command: &'a [OsString],
+    pub(super) configuration: &'a ServerConfigArgs,
+}
 
 /// The state of the checks during one wait.
 #[derive(Debug, Default)]
@@ -46,7 +54,7 @@ impl OldDataMover {
         &mut self,
         client: &Client,
         (dir, data, found): (&Path, &DataDir, Option<&DataDirInspection>),
-        args: &ExecArgs,
+        args: ServerArgs<'_>,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<bool, CliError> {
         if waiting.elapsed() < *self.due.get_or_insert(waiting.elapsed() + CHECK_INTERVAL) {
@@ -101,7 +109,12 @@ async fn ask_agent(client: &Client) -> Option<(api::Info, OldDataVerdict)> {
 }
 
 /// Checks that nothing on this host would prevent a move. It lists every file, so a normal start does without it.
-pub(super) fn check_movable(dir: &Path, data: &DataDir, info: &api::Info, args: &ExecArgs) -> io::Result<()> {
+pub(super) fn check_movable(
+    dir: &Path,
+    data: &DataDir,
+    info: &api::Info,
+    args: ServerArgs<'_>,
+) -> io::Result<()> {
     data.entries(&args.configuration.generated_files(dir))?.check(&needed_paths(info, args), now())
 }
 
@@ -110,14 +123,14 @@ fn now() -> SystemTime {
 }
 
 /// Moves the data, and returns the list of the directories that now hold it.
-fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: &ExecArgs) -> io::Result<String> {
+fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: ServerArgs<'_>) -> io::Result<String> {
     let entries = data.entries(&args.configuration.generated_files(dir))?;
     let copies = entries.move_aside(&needed_paths(info, args), now())?;
     Ok(copies.iter().map(|copy| copy.display().to_string()).collect::<Vec<_>>().join(" and "))
 }
 
 /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
-fn needed_paths(info: &api::Info, args: &ExecArgs) -> Vec<PathBuf> {
+fn needed_paths(info: &api::Info, args: ServerArgs<'_>) -> Vec<PathBuf> {
     let config = &info.config;
     let agent = [
         &config.encrypt_key_file,

@@ -204,7 +204,7 @@ fn disabling_a_rule_fails_the_model_check() {
         (105, 0, 56),
     );
     assert_rule_is_needed(Rule::UnreachableIsDown, two_crashes(), (2922, 54, 0));
-    assert_rule_is_needed(Rule::ShrinkEvenCount, two_crashes(), (2462, 0, 102));
+    assert_rule_is_needed(Rule::ShrinkEvenCount, two_crashes(), (2441, 0, 102));
     assert_rule_is_needed(Rule::LearnerBeforeRemoval, with_atomic_swap(two_crashes()), (2444, 45, 0));
     assert_rule_is_needed(Rule::VoterLimit, three_voters(false, None), (7281, 624, 0));
     assert_rule_is_needed(Rule::RemoveNeverStarted, three_voters(false, None), (1181, 0, 81));

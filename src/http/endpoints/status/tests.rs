@@ -15,7 +15,7 @@ use crate::{
 
 #[test]
 fn only_a_verdict_makes_the_view_complete() {
-    let facts = |it: ClusterStatus| (it.health, it.failures_tolerated, it.writable, it.partial);
+    let facts = |it: ClusterStatus| (it.health, it.failures_tolerated, it.writable, it.view.partial);
     assert_eq!(
         facts(show(&cluster(), verdict(MemberState::Current, None))),
         (Health::Healthy, Some(1), Some(true), false)
