@@ -35,8 +35,9 @@ def test_hung_disks_show_in_an_idle_cluster(new_cluster, version):
     leader, second, third = hosts = start(new_cluster, "etcd", version).leader_first()
     with third.hung_disk():
         eventually(lambda: assert_status(hosts, "degraded", 0, "voter_stalled"))
-        assert not third.votes()
-        assert leader.votes() and not leader.run("chronik-agent health --for replicated").ok
+        assert not third.run("chronik-agent health --for vote").ok
+        leader.check("chronik-agent health --for vote")
+        assert not leader.run("chronik-agent health --for replicated").ok
         with second.hung_disk():
             eventually(lambda: assert_status(hosts, "unavailable", 0))
     eventually(lambda: assert_status(hosts, "healthy", 1))
@@ -86,7 +87,8 @@ def test_full_etcd_is_unavailable_until_the_fix_is_applied(new_cluster):
     host, *_ = hosts = cluster.bootstrap()
     eventually(lambda: "space exceeded" in host.run("head -c 300000 /dev/zero | etcdctl put large").text)
     eventually(lambda: assert_status(hosts, "unavailable", 0, "NOSPACE"))
-    assert host.votes() and not host.run("chronik-agent health --for replicated").ok
+    host.check("chronik-agent health --for vote")
+    assert not host.run("chronik-agent health --for replicated").ok
     eventually(lambda: all('code="writes_failing"' in host.log("agent") for host in hosts))
     for command in re.findall("`(etcdctl .*?)`", host.problems()["writes_failing"]["fix"]):
         host.check(command.replace("REVISION", str(revision(host))))
