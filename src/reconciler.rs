@@ -19,7 +19,7 @@ mod voter_agents;
 
 use std::{sync::Arc, time::Duration};
 
-use chronik_core::planner::{NOT_LEADER, Request};
+use chronik_core::planner::{AWAITS_PROOF, NOT_LEADER, Request};
 use tokio::sync::mpsc;
 
 pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
@@ -48,6 +48,9 @@ use crate::{
 
 /// The shortest pause between polls. After a change, it lets the other servers apply the new configuration.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
+/// Time for which a request is held, so that a healthy cluster carries out a confirmed plan in one call. It covers a
+/// poll by the other voters' agents.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one poll, in case the driver does not enforce its own.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of consecutive failed polls after which the server counts as unresponsive. One is enough if the server has
@@ -145,15 +148,21 @@ impl Reconciler {
         let QueuedChangeRequest { operation, node, execute, requester } = queued;
         let request =
             Request { operation, node, execute, requester: requester.agent(self.handle.snapshot().about.id) };
-        let result = match self.poll_for_request().await {
-            Ok((response, cluster)) => {
-                Box::pin(self.applier.reconcile(&response, &cluster, Some(&request))).await?.response
+        let until = now() + PROOF_TIMEOUT;
+        loop {
+            let result = match self.poll_for_request().await {
+                Ok((response, cluster)) => {
+                    Box::pin(self.applier.reconcile(&response, &cluster, Some(&request))).await?.response
+                }
+                Err(result) => Some(result),
+            };
+            let result =
+                result.unwrap_or_else(|| ChangeResult::of(ChangeResultKind::Waits)(NOT_LEADER.to_owned()));
+            if result.text != AWAITS_PROOF || now() >= until {
+                return requester.respond(result, &self.handle).await;
             }
-            Err(result) => Some(result),
-        };
-        let result =
-            result.unwrap_or_else(|| ChangeResult::of(ChangeResultKind::Waits)(NOT_LEADER.to_owned()));
-        requester.respond(result, &self.handle).await
+            tokio::time::sleep(MIN_PAUSE).await;
+        }
     }
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {

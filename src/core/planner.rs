@@ -45,7 +45,7 @@ pub use self::{
         Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, ServerView, Takeover, Writes,
     },
     observation::SHRINK_TAG,
-    requests::NOT_LEADER,
+    requests::{AWAITS_PROOF, NOT_LEADER},
     waiting::{WaitingServer, delay_from_error},
 };
 pub use crate::shared_state::{
@@ -66,8 +66,6 @@ use crate::{
 pub const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between rounds during a change, when an operator or a joining server is waiting for each step.
 pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time without a request after which the planner finishes a requested replacement by itself.
-const RESUME_DELAY: Duration = Duration::from_secs(10);
 /// Time from the start of the checks for which their results may be used. The checks and the announcement take a few
 /// seconds at most, so a longer round means that the agent was paused.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(8);
@@ -212,7 +210,8 @@ impl Planner {
         let leads =
             inputs.is_leader() || self.coordination.takeover(inputs) == Some(Takeover::ThroughFollower);
         let is_acting = is_fresh && leads && server.abilities.changes.is_some();
-        let (intended, response) = self.choose(inputs, &observation, due, is_acting);
+        let chosen = self.choose(inputs, &observation, due, is_acting);
+        let (intended, response) = self.await_proof(chosen, inputs, &observation);
         let mut update = self.update(inputs, shared.history.clone());
         let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
         let step = intended.map(|it| {
@@ -237,15 +236,11 @@ impl Planner {
         }
         let waits = is_acting
             .then(|| self.decider.waits(step.as_ref().map(|it| it.step.clone()), &observation, inputs.now));
-        // A learner may need the leader's agent in order to start.
-        let has_work = !schedule.is_empty()
-            || inputs.request.is_some()
-            || observation.learners().any(|(_, it)| !it.is_up())
-            || intent::unfinished(inputs).next().is_some();
         let unknown = server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
         Plan {
             unknown: unknown.map(|id| (id.clone(), observer.probe_error(id))).collect(),
-            moves_leadership: has_work && self.coordination.take_move(inputs),
+            moves_leadership: has_work(inputs, &observation, &schedule)
+                && self.coordination.take_move(inputs),
             waiting: waits.as_ref().map(|it| waiting::servers(&observation, it)).unwrap_or_default(),
             statuses: waits
                 .as_ref()
@@ -364,9 +359,29 @@ impl Planner {
             let (intended, response) = requests::answer(&mut self.decider, request, inputs, observation);
             return (intended, Some(response));
         }
-        let may_resume = inputs.now >= *requested_at + RESUME_DELAY && inputs.desired.has_gossip_key;
+        let may_resume = inputs.now >= *requested_at + intent::RESUME_DELAY && inputs.desired.has_gossip_key;
         let resumed = may_resume.then(|| requests::resume(&mut self.decider, inputs, observation)).flatten();
         (resumed.or_else(|| due.map(automatic)), None)
+    }
+
+    /// Holds back the removal of a running voter until the others have shown that they still replicate.
+    fn await_proof(
+        &mut self,
+        (intended, response): (Option<Intended>, Option<ChangeResult>),
+        inputs: &Inputs<'_>,
+        observation: &ClusterObservation,
+    ) -> (Option<Intended>, Option<ChangeResult>) {
+        if let Some(Intended { change: Change::Remove(removed, _), .. }) = &intended
+            && observation.voters().any(|(id, voter)| *id == removed.id && voter.is_up())
+            && self.disabled != Some(Safeguard::CurrentCopies)
+            && !self.progress.confirm_removal(&removed.id, inputs)
+        {
+            return (
+                None,
+                response.map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
+            );
+        }
+        (intended, response)
     }
 
     /// Records the intent to make a change.
@@ -404,6 +419,15 @@ impl Planner {
             Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
         }
     }
+}
+
+/// Returns true if something needs an agent on the leader's host.
+fn has_work(inputs: &Inputs<'_>, observation: &ClusterObservation, schedule: &[Scheduled]) -> bool {
+    // A learner may need the leader's agent in order to start.
+    !schedule.is_empty()
+        || inputs.request.is_some()
+        || observation.learners().any(|(_, it)| !it.is_up())
+        || intent::unfinished(inputs).next().is_some()
 }
 
 fn automatic(Scheduled { candidate, .. }: &Scheduled) -> Intended {

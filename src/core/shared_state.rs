@@ -18,6 +18,8 @@ use crate::{bootstrap::ClusterId, membership::Membership, node::NodeId};
 const MEMBER_TTL: Duration = Duration::from_secs(15);
 /// Lifetime of a verdict on other agents, which are told in turns. One turn through 1,000 agents takes about a minute.
 const NON_MEMBER_TTL: Duration = Duration::from_secs(120);
+/// Time by which a relayed verdict must be newer than the known one. Its age omits the time in transit.
+const RELAY_MARGIN: Duration = Duration::from_millis(1_500);
 /// Maximum number of peers whose history digest is remembered.
 const MAX_PEERS: usize = 4_096;
 
@@ -100,7 +102,7 @@ pub(crate) struct Attachment {
     cluster_id: Option<ClusterId>,
     #[n(1)]
     pub(crate) host: HostReport,
-    /// The sender's own verdict, and its age in milliseconds.
+    /// The sender's latest verdict, and its age in milliseconds. It is relayed for agents that cannot reach its author.
     #[n(2)]
     verdict: Option<(Verdict, u64)>,
     #[n(3)]
@@ -115,8 +117,6 @@ pub(crate) struct Attachment {
 pub struct Replica {
     state: SharedState,
     host: HostReport,
-    /// True if the latest verdict is this agent's own.
-    is_author: bool,
     peer_digests: BTreeMap<NodeId, u32>,
 }
 
@@ -132,7 +132,7 @@ impl Replica {
         self.state.history.merge(history);
         self.host = host;
         if let Some(verdict) = verdict {
-            (self.state.latest, self.is_author) = (Some((verdict, now)), true);
+            self.state.latest = Some((verdict, now));
         }
     }
 
@@ -156,7 +156,10 @@ impl Replica {
         Box::new(Attachment {
             cluster_id: history.cluster_id,
             host: self.host.clone(),
-            verdict: latest.as_ref().filter(|_| self.is_author).map(|(it, at)| (it.clone(), age(at))),
+            verdict: latest
+                .as_ref()
+                .filter(|(it, _)| it.author != peer)
+                .map(|(it, at)| (it.clone(), age(at))),
             history_digest,
             history: (self.peer_digests.get(&peer) != Some(&history_digest)).then(|| history.clone()),
         })
@@ -181,11 +184,12 @@ impl Replica {
             return;
         };
         self.state.history.merge(sent.history.clone().unwrap_or_default());
-        if let Some((verdict, age)) = sent.verdict.as_ref().filter(|(it, _)| it.author == from)
+        if let Some((verdict, age)) = &sent.verdict
+            && let margin = if verdict.author == from { Duration::ZERO } else { RELAY_MARGIN }
             && let Some(at) = now.checked_sub(Duration::from_millis(*age))
-            && self.state.latest.as_ref().is_none_or(|(_, before)| *before <= at)
+            && self.state.latest.as_ref().is_none_or(|(_, before)| *before + margin <= at)
         {
-            (self.state.latest, self.is_author) = (Some((verdict.clone(), at)), false);
+            self.state.latest = Some((verdict.clone(), at));
         }
     }
 }

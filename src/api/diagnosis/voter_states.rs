@@ -112,7 +112,10 @@ impl Observations<'_> {
             agent: agent.map(|agent| agent.status),
             server,
             progress,
-            leader: server == ServerStatus::Up && assessed.map_or(leads_local_server, |it| it.is_leader),
+            leader: server == ServerStatus::Up
+                && assessed
+                    .filter(|_| view.is_none() || self.verdict().is_some_and(|it| it.is_writable))
+                    .map_or(leads_local_server, |it| it.is_leader),
             available: is_alive && progress != Some(Progress::Stalled),
             down_since: since.map(|at| Time::at(about, at)),
         }

@@ -87,7 +87,10 @@ impl RepairRules<'_> {
         let agent = policy.observation.agent_of(voter)?;
         let is_terminated = voter.node.is_some_and(|node| policy.facts.repair.terminated.contains(&node));
         Some(match agent.life {
-            AgentLiveness::Alive if !agent.is_proven => return None,
+            // The leader's host may be the only one that cannot reach it, so only a ready spare justifies a repair.
+            AgentLiveness::Alive if !agent.is_proven && policy.promotable_learners().next().is_none() => {
+                return None;
+            }
             AgentLiveness::AwayForSome(_) => return None,
             _ if policy.is_above_target() => RepairCause::AboveTarget,
             _ if policy.facts.stalled.contains(id) => RepairCause::Stalled,
@@ -129,7 +132,7 @@ impl RepairRules<'_> {
         voter: &ClusterMemberEntry,
     ) -> Result<Candidate, &'static str> {
         let policy = &self.policy;
-        let cause = self.cause(id, voter).ok_or("the agents have not confirmed the state of its host")?;
+        let cause = self.cause(id, voter).ok_or("its agent neither answers the leader's nor is down for all others, as in a partial network partition")?;
         if policy.first_not_started().is_some_and(|(other, _)| other != id) {
             return Err("another voter has yet to start");
         }

@@ -12,6 +12,8 @@ use crate::{
 
 /// Time for which a record affects decisions. It covers an operator who follows an alert.
 const RECENT: Duration = Duration::from_secs(600);
+/// Time without a request after which the planner finishes a requested replacement by itself.
+pub(super) const RESUME_DELAY: Duration = Duration::from_secs(10);
 /// The wait before a server is added a third time. It doubles with each further failure.
 const FIRST_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -73,6 +75,16 @@ pub(super) fn unfinished<'a>(inputs: &'a Inputs<'_>) -> impl Iterator<Item = (Se
     begun
         .filter_map(|it| Some((server_id(&it.replaces)?, it)))
         .filter(|(id, _)| inputs.server.members.contains_key(id))
+}
+
+/// Returns the requested removal of a former leader that has got only as far as moving the leadership.
+pub(super) fn leader_removal<'a>(inputs: &'a Inputs<'_>) -> Option<(ServerId, &'a ChangeRecord)> {
+    let last = inputs.shared.history.changes.last()?;
+    let is_own =
+        last.action == ChangeAction::Remove && last.node == Some(last.author) && last.author != inputs.me;
+    let is_open =
+        !last.is_done && last.is_requested() && (RESUME_DELAY..6 * RESUME_DELAY).contains(&age(last, inputs));
+    Some((server_id(&last.member).filter(|_| is_own && is_open)?, last))
 }
 
 /// Returns the recorded number of voters, unless `--voters` has changed since.

@@ -20,6 +20,8 @@ const STALL_TIME: Duration = Duration::from_secs(8);
 const STABLE_PERIOD: Duration = MAX_LAG;
 /// Time after which a learner that has not caught up gives way to a waiting server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time for which an entry serves as proof that the other voters work. It covers two slow polls.
+const PROOF_LIFETIME: Duration = Duration::from_secs(10);
 /// Time for which the leader's indexes are kept. A longer gap between observations discards all evidence.
 const MEMORY: Duration = Duration::from_secs(20);
 
@@ -32,6 +34,8 @@ pub(super) struct Progress {
     observed_at: Option<Instant>,
     /// The last time at which the log stood still for lack of a quorum.
     halted_at: Option<Instant>,
+    /// The running voter to remove, with the index and the time at which that was decided.
+    pending_removal: Option<(ServerId, u64, Instant)>,
 }
 
 /// The evidence about one member. Each time is the start of an unbroken period.
@@ -99,6 +103,22 @@ impl Progress {
         self.members.get(id).is_some_and(|member| member.applied.is_some())
     }
 
+    /// Returns true once a majority of the other voters has applied an entry from after the decision to remove `voter`.
+    /// Being current is not enough, because a disk may have hung within the last [`MAX_LAG`].
+    pub(super) fn confirm_removal(&mut self, voter: &ServerId, inputs: &Inputs<'_>) -> bool {
+        let Inputs { server, now, .. } = *inputs;
+        let Some(index) = server.index.filter(|_| server.abilities.has_comparable_index) else { return true };
+        self.pending_removal.take_if(|(id, _, at)| id != voter || now > *at + PROOF_LIFETIME);
+        let &mut (_, before, decided_at) = self.pending_removal.get_or_insert((voter.clone(), index, now));
+        // The write check does not advance the log of every server version.
+        let needed = index.min(before + 1);
+        let others = || server.members.iter().filter(|(id, it)| it.is_voter && *id != voter);
+        let proven = others().filter_map(|(id, _)| self.members.get(id)).filter(|it| {
+            it.state == Some(MemberState::Current) && it.applied.is_none_or(|(applied, ..)| applied >= needed)
+        });
+        decided_at < now && proven.count() > others().count() / 2
+    }
+
     /// Records the leader's index. On another host, the highest index of any voter stands for it.
     fn record_index(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let voters = evidence
@@ -117,9 +137,10 @@ impl Progress {
     }
 
     /// Returns the lowest index that shows progress. A member that failed during an outage has every index up to its end.
-    fn baseline(&self) -> Option<u64> {
+    fn baseline(&self, now: Instant) -> Option<u64> {
         let resumed = self.indexes.iter().find(|(_, at)| Some(*at) > self.halted_at);
-        resumed.or(self.indexes.front()).map(|(index, _)| *index)
+        let is_resuming = self.halted_at.is_some_and(|at| at < now && now < at + MAX_LAG);
+        resumed.or(self.indexes.front().filter(|_| !is_resuming)).map(|(index, _)| *index)
     }
 
     fn judge(
@@ -161,7 +182,7 @@ impl Progress {
             MemberState::Stalled
         } else if lag > MAX_LAG {
             MemberState::Behind
-        } else if is_heard && self.baseline().is_some_and(|index| index <= applied) {
+        } else if is_heard && self.baseline(inputs.now).is_some_and(|index| index <= applied) {
             MemberState::Current
         } else {
             MemberState::Unverified

@@ -18,6 +18,8 @@ use crate::{
 
 /// The response of an agent that does not make the changes. Agents of all releases recognise it by this text.
 pub const NOT_LEADER: &str = "the server is no longer the leader";
+/// The response to a request that can go ahead once the other voters' agents have polled their servers again.
+pub const AWAITS_PROOF: &str = "checking that the other voters still replicate";
 
 /// Returns the change to make now for a request, and the response.
 pub(super) fn answer(
@@ -87,13 +89,16 @@ pub(super) fn resume(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> Option<Intended> {
-    intent::unfinished(inputs).find_map(|(id, begun)| {
+    intent::unfinished(inputs).chain(intent::leader_removal(inputs)).find_map(|(id, begun)| {
         let cause = if begun.cause == ChangeRecord::LEAVING {
             ChangeRecord::LEAVING
         } else {
             ChangeRecord::REQUESTED
         };
-        let request = if votes(begun, observation) {
+        let is_removal = begun.action == ChangeAction::Remove;
+        let only_removal_is_left =
+            if is_removal { begun.replacement.is_none() } else { votes(begun, observation) };
+        let request = if only_removal_is_left {
             OperatorRequest::Remove(id.clone())
         } else {
             // A departure that has only added a spare leaves nothing half done.
@@ -103,7 +108,7 @@ pub(super) fn resume(
         else {
             return None;
         };
-        let replacement = replacement(&plan).or(Some(begun.name.clone()));
+        let replacement = replacement(&plan).or((!is_removal).then(|| begun.name.clone()));
         Some(Intended {
             change: plan.step.change,
             cause,

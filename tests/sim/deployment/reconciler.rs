@@ -99,6 +99,11 @@ impl Deployment {
         });
     }
 
+    /// Stops the operator's commands, as Ctrl-C does.
+    pub(crate) fn interrupt_commands(&mut self) {
+        self.commands.clear();
+    }
+
     pub(super) fn run_reconciler(&mut self, host: HostIndex) {
         let now = self.world.now;
         let machine = self.world.machine_mut(host).unwrap();

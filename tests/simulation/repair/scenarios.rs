@@ -130,6 +130,35 @@ fn running_voter_stays_while_another_lags() {
 }
 
 #[test]
+fn running_voter_stays_if_another_disk_has_only_just_hung() {
+    check_needs(Safeguard::CurrentCopies, &Setup::etcd(3, 1), |run| {
+        run.inject(FaultKind::HungDisk, 1, FOREVER);
+        run.inject(FaultKind::Request(ChangeOperation::Replace), 2, SECOND);
+        keeps_voters(run, 40 * SECOND)
+    });
+}
+
+#[test]
+fn interrupted_replacement_of_the_leader_is_finished() {
+    check(&Setup::etcd(3, 1), |run| {
+        run.inject(FaultKind::Request(ChangeOperation::Replace), 0, SECOND);
+        let moved = run.run_until(10 * SECOND, |run| run.log.contains("n0: remove n0"));
+        run.interrupt_commands();
+        moved.is_some() && keeps_voters(run, 5 * SECOND) && reaches(run, &[1, 2, 3], 30 * SECOND)
+    });
+}
+
+#[test]
+fn voter_cut_off_from_the_leader_gets_its_verdict_and_is_replaced() {
+    check(&Setup::etcd(3, 1), |run| {
+        run.inject(FaultKind::CutLink(0), 1, FOREVER);
+        keeps_voters(run, 40 * SECOND)
+            && run.status(1).is_some_and(|(status, _)| status.health == Health::Degraded)
+            && reaches(run, &[0, 2, 3], 40 * SECOND)
+    });
+}
+
+#[test]
 fn repair_that_crowds_a_zone_waits_and_is_undone() {
     check_needs(Safeguard::Spread, &Setup { zones: 3, ..Setup::etcd(3, 1) }, |run| {
         run.inject(FaultKind::PowerCut, 1, LONG_TIMEOUT + 30 * SECOND);
