@@ -74,6 +74,13 @@ fn random_faults_are_repaired_without_harm() {
 }
 
 #[test]
+fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
+    for seed in [251, 282] {
+        assert!(run_case(seed, random_case(seed), false).is_some());
+    }
+}
+
+#[test]
 fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
     let cut = |host, at, lasts| Fault {
         kind: FaultKind::PowerCut,

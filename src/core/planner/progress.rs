@@ -32,7 +32,7 @@ pub(super) struct Progress {
     indexes: VecDeque<(u64, Instant)>,
     members: BTreeMap<ServerId, MemberProgress>,
     observed_at: Option<Instant>,
-    /// The last time at which the log stood still for lack of a quorum.
+    /// The last time at which the log may have stood still: it lacked a quorum, or was not observed.
     halted_at: Option<Instant>,
     /// The running voter to remove, with the index and the time at which that was decided.
     pending_removal: Option<(ServerId, u64, Instant)>,
@@ -47,6 +47,7 @@ struct MemberProgress {
     has_advanced: bool,
     current_since: Option<Instant>,
     unstable_since: Option<Instant>,
+    acknowledged_since: Option<Instant>,
     unacknowledged_since: Option<Instant>,
 }
 
@@ -54,11 +55,11 @@ impl Progress {
     /// Updates the state of every member.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let now = inputs.now;
-        if self.observed_at.replace(now).is_some_and(|before| now > before + MEMORY) {
-            *self = Self { observed_at: Some(now), ..Self::default() };
+        if self.observed_at.replace(now).is_none_or(|before| now > before + MEMORY) {
+            *self = Self { observed_at: Some(now), halted_at: Some(now), ..Self::default() };
         }
         self.record_index(inputs, evidence);
-        if !inputs.has_leader() || evidence.writes == Writes::TimedOut {
+        if is_halted(inputs, evidence) {
             self.halted_at = Some(now);
         }
         let keep = |since: Option<Instant>, holds: bool| holds.then(|| since.unwrap_or(now));
@@ -75,6 +76,8 @@ impl Progress {
             }
             it.unacknowledged_since =
                 keep(it.unacknowledged_since, evidence.acknowledging.get(id) == Some(&false));
+            it.acknowledged_since =
+                keep(it.acknowledged_since, evidence.acknowledging.get(id) == Some(&true));
             it.state = Some(self.judge((id, member), &it, answers, inputs, evidence));
             it.current_since =
                 keep(it.current_since, it.state == Some(MemberState::Current) && it.applied.is_some());
@@ -137,9 +140,10 @@ impl Progress {
     }
 
     /// Returns the lowest index that shows progress. A member that failed during an outage has every index up to its end.
-    fn baseline(&self, now: Instant) -> Option<u64> {
+    fn baseline(&self, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<u64> {
         let resumed = self.indexes.iter().find(|(_, at)| Some(*at) > self.halted_at);
-        let is_resuming = self.halted_at.is_some_and(|at| at < now && now < at + MAX_LAG);
+        let is_resuming =
+            !is_halted(inputs, evidence) && self.halted_at.is_some_and(|at| inputs.now < at + MAX_LAG);
         resumed.or(self.indexes.front().filter(|_| !is_resuming)).map(|(index, _)| *index)
     }
 
@@ -164,9 +168,12 @@ impl Progress {
         }
         let Some((applied, unchanged_since, _)) = it.applied else {
             let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == Writes::Committed;
+            // A server acknowledges as soon as it starts, before it has caught up.
+            let is_settled = it.state == Some(MemberState::Current)
+                || it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
             return match acknowledges.or(member.is_up) {
                 _ if it.unacknowledged_since.is_some_and(|at| age(at) > STALL_TIME) => MemberState::Stalled,
-                Some(true) if member.is_voter => MemberState::Current,
+                Some(true) if member.is_voter && is_settled => MemberState::Current,
                 _ if leads => MemberState::Current,
                 Some(_) | None => MemberState::Unverified,
             };
@@ -182,7 +189,7 @@ impl Progress {
             MemberState::Stalled
         } else if lag > MAX_LAG {
             MemberState::Behind
-        } else if is_heard && self.baseline(inputs.now).is_some_and(|index| index <= applied) {
+        } else if is_heard && self.baseline(inputs, evidence).is_some_and(|index| index <= applied) {
             MemberState::Current
         } else {
             MemberState::Unverified
@@ -204,6 +211,10 @@ impl MemberProgress {
     fn is_stable(&self, now: Instant) -> bool {
         self.current_since.is_some_and(|since| now >= since + STABLE_PERIOD)
     }
+}
+
+fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
+    !inputs.has_leader() || evidence.writes == Writes::TimedOut
 }
 
 fn applied(report: &AgentStatusReport) -> Option<u64> {

@@ -158,7 +158,7 @@ impl Deployment {
                     evidence.writes = Writes::TimedOut;
                 }
                 if is_surveyed && entry.is_none() && self.now >= probed_at {
-                    evidence.reports = self.hosts[host].reconciler.reports.take().unwrap();
+                    evidence.reports = self.hosts[host].reconciler.reports.take()?;
                     let plan = self.with_inputs(host, &round.view, round.request.as_ref(), |it, inputs| {
                         it.plan(inputs, &evidence)
                     });
