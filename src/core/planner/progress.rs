@@ -168,9 +168,11 @@ impl Progress {
         }
         let Some((applied, unchanged_since, _)) = it.applied else {
             let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == Writes::Committed;
-            // A server acknowledges as soon as it starts, before it has caught up.
+            // A server acknowledges before it has caught up, so an agent that can query it must report an index first.
+            let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
+            let is_queried = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up.is_some());
             let is_settled = it.state == Some(MemberState::Current)
-                || it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
+                || !is_queried && it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
             return match acknowledges.or(member.is_up) {
                 _ if it.unacknowledged_since.is_some_and(|at| age(at) > STALL_TIME) => MemberState::Stalled,
                 Some(true) if member.is_voter && is_settled => MemberState::Current,
