@@ -98,7 +98,10 @@ impl Survey {
         replica: &Replica,
         now: Instant,
     ) -> impl Iterator<Item = (NodeId, MembershipRpcMessage)> {
-        self.missing.iter().map(move |to| {
+        // Connections are opened in order, and the members' responses matter most.
+        let (members, others): (Vec<&NodeId>, Vec<_>) =
+            self.missing.iter().partition(|to| self.about.contains(to));
+        members.into_iter().chain(others).map(move |to| {
             let (about, attachment) = (self.about.clone(), Some(replica.attachment_for(*to, now)));
             (*to, MembershipRpcMessage::SurveyRequest(SurveyRequest { request_id, about, attachment }))
         })

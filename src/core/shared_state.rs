@@ -18,8 +18,9 @@ use crate::{bootstrap::ClusterId, membership::Membership, node::NodeId};
 const MEMBER_TTL: Duration = Duration::from_secs(15);
 /// Lifetime of a verdict on other agents, which are told in turns. One turn through 1,000 agents takes about a minute.
 const NON_MEMBER_TTL: Duration = Duration::from_secs(120);
-/// Time by which a relayed verdict must be newer than the known one. Its age omits the time in transit.
-const RELAY_MARGIN: Duration = Duration::from_millis(1_500);
+/// Time by which a relayed verdict must be newer than the known one. Its age omits the time in transit, which is
+/// long if the relaying agent was paused, so it must not displace one that has just come from the author.
+const RELAY_MARGIN: Duration = Duration::from_secs(5);
 /// Maximum number of peers whose history digest is remembered.
 const MAX_PEERS: usize = 4_096;
 

@@ -25,6 +25,10 @@ const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 const MOVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval at which observers get an unchanged verdict.
 const OBSERVER_INTERVAL: Duration = Duration::from_secs(40);
+/// Agents without a server are told a few at a time, so that they do not delay the responses that a decision needs: at
+/// least this many in a round, and all within [`ROUNDS_PER_TURN`].
+const MIN_TURN: usize = 8;
+const ROUNDS_PER_TURN: usize = 20;
 
 /// This agent's part in managing the cluster.
 #[derive(Debug, Default)]
@@ -70,7 +74,7 @@ impl Coordination {
         for agent in involved
             .iter()
             .chain(others.iter().filter(has_server).take(MOST / 2))
-            .chain(others.iter().filter(is_due))
+            .chain(others.iter().filter(is_due).take(MIN_TURN.max(others.len() / ROUNDS_PER_TURN)))
         {
             if asked.len() < MOST {
                 asked.insert(agent.id);
