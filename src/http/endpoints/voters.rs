@@ -151,7 +151,7 @@ fn check_not_learner(api: &Api, snapshot: &Snapshot, seen: &PolledServerStatus) 
     let Some(restore) = restore.filter(|_| is_learner) else { return Ok(()) };
     Err(format!(
         "this server is a learner, which cannot become the only voter: keep a voter instead. If every voter is lost \
-         for good, stop all servers. For this one, {restore}. Start it through `exec`, run `chronik-agent bootstrap \
+         permanently, stop all servers. For this one, {restore}. Start it through `exec`, run `chronik-agent bootstrap \
          adopt --voter {me}`, and start the others with their data moved aside"
     ))
 }
