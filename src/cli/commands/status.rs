@@ -1,13 +1,13 @@
 //! Implements `status`, which shows the cluster's health and what to do on one screen.
 
-use std::{cell::Cell, io};
+use std::{cell::Cell, io, time::Duration};
 
 use clap::Args;
 
 use crate::{
     api::{
         failure_domains::FailureDomain,
-        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, VoterStatus},
+        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem, VoterStatus},
     },
     cli::{
         client::{Client, RawApiResponse},
@@ -23,6 +23,9 @@ use crate::{
 };
 
 const PATH: &str = "/v1/status";
+/// The longest wait for the first evidence about a server that has just started. It covers three polls.
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(7);
+const EVIDENCE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Show the cluster's health and what to do about any problem
 ///
@@ -38,6 +41,10 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
+    if let Some(client) = args.view.single_shot_client() {
+        // After a timeout, the status says what is unconfirmed.
+        tokio::time::timeout(EVIDENCE_TIMEOUT, wait_for_evidence(&client)).await.ok();
+    }
     let degraded = Cell::new(false);
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let status: ClusterStatus = client.parse(PATH, response)?;
@@ -53,6 +60,18 @@ pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Co
             Err(error.explain_missing_route("upgrade it, or use `chronik-agent quorum`").into())
         }
         result => Ok(Completion { outcome: result?, degraded: degraded.get() }),
+    }
+}
+
+/// Waits while the cluster is degraded only for lack of evidence, as it is just after a server has become ready.
+async fn wait_for_evidence(client: &Client) {
+    let is_doubt =
+        |it: &StatusProblem| [StatusProblem::UNCONFIRMED, "voter_unverified"].contains(&it.code.as_str());
+    while let Ok(status) = client.get_json::<ClusterStatus>(PATH).await
+        && status.health == Health::Degraded
+        && status.problems.iter().filter(|problem| problem.degrades).all(is_doubt)
+    {
+        tokio::time::sleep(EVIDENCE_INTERVAL).await;
     }
 }
 

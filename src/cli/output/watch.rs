@@ -29,6 +29,11 @@ pub(crate) struct WatchFlags {
 }
 
 impl WatchFlags {
+    /// Returns the client if the output is printed only once.
+    pub(crate) fn single_shot_client(&self) -> Option<Client> {
+        self.at.client().ok().filter(|_| !self.watch)
+    }
+
     /// Fetches `path` and prints the response as raw JSON or through `show`. With `--watch`, repeats after every
     /// change.
     pub(crate) async fn run(
