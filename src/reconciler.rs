@@ -19,7 +19,7 @@ mod voter_agents;
 
 use std::{sync::Arc, time::Duration};
 
-use chronik_core::planner::{AWAITS_PROOF, NOT_LEADER, Request};
+use chronik_core::planner::{NOT_LEADER, Request};
 use tokio::sync::mpsc;
 
 pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
@@ -35,7 +35,7 @@ use self::{
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
-    handle::{Handle, HandleError, Stopped, live_config::LiveConfig},
+    handle::{Handle, HandleError, Stopped, change_request, live_config::LiveConfig},
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
@@ -146,19 +146,27 @@ impl Reconciler {
     /// Answers an operator's request from a fresh poll, and makes the first step of its plan if asked to.
     async fn handle_change_request(&mut self, queued: QueuedChangeRequest) -> Result<(), Stopped> {
         let QueuedChangeRequest { operation, node, execute, requester } = queued;
-        let request =
-            Request { operation, node, execute, requester: requester.agent(self.handle.snapshot().about.id) };
+        let (node, accepts_data_loss) = change_request::parse_target(&node);
+        let request = Request {
+            operation,
+            node,
+            execute,
+            accepts_data_loss,
+            requester: requester.agent(self.handle.snapshot().about.id),
+        };
         let until = now() + PROOF_TIMEOUT;
         loop {
-            let result = match self.poll_for_request().await {
+            let (result, awaits_proof) = match self.poll_for_request().await {
                 Ok((response, cluster)) => {
-                    Box::pin(self.applier.reconcile(&response, &cluster, Some(&request))).await?.response
+                    let status =
+                        Box::pin(self.applier.reconcile(&response, &cluster, Some(&request))).await?;
+                    (status.response, status.awaits_proof)
                 }
-                Err(result) => Some(result),
+                Err(result) => (Some(result), false),
             };
             let result =
                 result.unwrap_or_else(|| ChangeResult::of(ChangeResultKind::Waits)(NOT_LEADER.to_owned()));
-            if result.text != AWAITS_PROOF || now() >= until {
+            if !awaits_proof || now() >= until {
                 return requester.respond(result, &self.handle).await;
             }
             tokio::time::sleep(MIN_PAUSE).await;

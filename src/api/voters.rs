@@ -85,7 +85,7 @@ pub struct WaitingServerEntry {
     pub message: String,
 }
 
-/// The request body of `POST /v1/voters/add`, `/remove` and `/replace`.
+/// A request body of `POST /v1/voters/add`, `/remove` and `/replace` that accepts no loss of data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WishRequest")]
@@ -97,6 +97,22 @@ pub struct VoterChangeRequest {
     /// changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
+}
+
+/// The request body of `POST /v1/voters/add`, `/remove` and `/replace`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "WishRequest")]
+pub(crate) struct ChangeRequestBody {
+    /// The agent or member to add, remove or replace, by id or name.
+    pub(crate) node: String,
+    /// The confirmation number from an earlier response that described the plan. Sending it executes the first step of
+    /// that plan, and it is valid only once. If omitted, the request only returns a plan and changes nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ticket: Option<u64>,
+    /// True to remove the member even if it may hold the only current copy of a stream or queue.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) i_will_lose_data: bool,
 }
 
 /// The request body of `POST /v1/voters/recover`.

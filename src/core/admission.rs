@@ -70,6 +70,7 @@ mod member_list;
 mod membership_change;
 mod mutants;
 mod operator_request;
+mod placement;
 mod policy;
 mod policy_input;
 mod policy_output;
@@ -103,6 +104,7 @@ pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use operator_request::{
     HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
 };
+pub use placement::{Placement, Redundancy, ReplicaGroup};
 pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
 pub use policy_output::PolicyOutcome;
 pub use safeguards::{Hold, Safeguards};
@@ -114,6 +116,7 @@ pub(crate) use self::{
     candidate::Timeout,
     decider::Decider,
     facts::{Facts, Handover},
+    placement::summarize,
     schedule::Scheduled,
 };
 use self::{layout::LayoutRules, request_planner::RequestPlanner};

@@ -19,6 +19,7 @@
 //! Store the replica's [`History`] whenever it changes, and restore it with an update after a restart.
 
 mod coordination;
+mod data_findings;
 mod findings;
 mod inputs;
 mod intent;
@@ -42,10 +43,10 @@ use self::{
 };
 pub use self::{
     inputs::{
-        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, ServerView, Takeover, Writes,
+        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, ServerView, Takeover, WriteCheck,
     },
     observation::SHRINK_TAG,
-    requests::{AWAITS_PROOF, NOT_LEADER},
+    requests::NOT_LEADER,
     waiting::{WaitingServer, delay_from_error},
 };
 pub use crate::shared_state::{
@@ -65,10 +66,12 @@ use crate::{
 /// Interval between rounds: short enough for changes to spread within seconds, and negligible load for the server.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between rounds during a change, when an operator or a joining server is waiting for each step.
-pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time from the start of the checks for which their results may be used. The checks and the announcement take a few
 /// seconds at most, so a longer round means that the agent was paused.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(8);
+
+const AWAITS_PROOF: &str = "checking that the other voters still replicate";
 
 /// One agent's planner. It remembers only timers and evidence, so a restart delays a change and loses nothing.
 #[derive(Debug, Default)]
@@ -86,6 +89,8 @@ pub struct Planner {
     /// The time at which the evidence of this round expires.
     expires_at: Option<Instant>,
     requested_at: Option<Instant>,
+    /// True if this round reads the placement afresh. Between rounds, true if the next one must.
+    checks_placement: bool,
     disabled: Option<Safeguard>,
 }
 
@@ -123,6 +128,8 @@ pub struct Plan {
     pub moves_leadership: bool,
     /// The response to the request. If there is a step, it holds only once that has been made.
     pub response: Option<ChangeResult>,
+    /// True if a removal waits only for the evidence of the next rounds.
+    pub awaits_proof: bool,
     /// The servers that wait for a change.
     pub waiting: Vec<WaitingServer>,
     /// What to tell the agents of servers that are not yet running voters.
@@ -142,6 +149,8 @@ pub struct PlannedChange {
     pub step: Step,
     /// Other dead voters that may be removed with it. Some servers cannot forget one without forgetting all.
     pub also_gone: BTreeSet<ServerId>,
+    /// The data that it gives up, because that is already lost or an operator accepts its loss.
+    pub data_given_up: Option<String>,
     /// Its records in the history.
     pub records: Vec<ChangeRecord>,
     /// The agents that must get those records first. Empty on a repeated attempt.
@@ -172,7 +181,9 @@ impl Planner {
         let has_trouble = !is_calm || inputs.is_voter() && !inputs.has_leader();
         let surveys = inputs.is_leader() || has_trouble || inputs.request.is_some();
         let about = self.agents.values().copied().collect();
+        self.checks_placement |= inputs.request.is_some();
         let checks = Checks {
+            placement: self.checks_placement,
             survey: surveys.then(|| self.coordination.survey(inputs, &about)),
             writes: surveys && inputs.is_voter() && inputs.has_leader(),
             acknowledgements: inputs.is_leader()
@@ -210,8 +221,8 @@ impl Planner {
         let leads =
             inputs.is_leader() || self.coordination.takeover(inputs) == Some(Takeover::ThroughFollower);
         let is_acting = is_fresh && leads && server.abilities.changes.is_some();
-        let chosen = self.choose(inputs, &observation, due, is_acting);
-        let (intended, response) = self.await_proof(chosen, inputs, &observation);
+        let (intended, response, awaits_proof) = self.decide(inputs, &observation, due, is_acting);
+        self.checks_placement = awaits_proof || is_acting && is_imminent(&schedule, inputs.now);
         let mut update = self.update(inputs, shared.history.clone());
         let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
         let step = intended.map(|it| {
@@ -230,10 +241,7 @@ impl Planner {
             is_stuck: self.coordination.is_stuck(inputs),
         };
         update.verdict = self.coordination.is_reporter.then(|| findings.verdict());
-        let is_known = |new: &Verdict| before.latest.as_ref().is_some_and(|(old, _)| old.is_same_as(new));
-        if update.history != before.history || !update.verdict.as_ref().is_none_or(is_known) {
-            self.coordination.news_at = Some(inputs.now);
-        }
+        self.coordination.note_news(before, &update, inputs.now);
         let waits = is_acting
             .then(|| self.decider.waits(step.as_ref().map(|it| it.step.clone()), &observation, inputs.now));
         let unknown = server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
@@ -253,6 +261,7 @@ impl Planner {
             is_acting,
             step,
             response,
+            awaits_proof,
             confirmed,
         }
     }
@@ -283,7 +292,7 @@ impl Planner {
     ) -> Duration {
         let is_settling = |id| self.progress.state(id) == MemberState::Current && self.progress.has_index(id);
         let is_busy = self.coordination.has_news(inputs)
-            || is_acting && schedule.first().is_some_and(|it| it.due <= inputs.now + 2 * POLL_INTERVAL)
+            || is_acting && is_imminent(schedule, inputs.now)
             || is_acting
                 && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
         if is_busy { FAST_POLL_INTERVAL } else { POLL_INTERVAL }
@@ -315,7 +324,7 @@ impl Planner {
         let reported = others_verdict(inputs).and_then(|verdict| verdict.member(inputs.me));
         let state = reported.map_or(self.progress.state(&server.me), |me| me.state);
         self.own.is_lagging_learner = !inputs.is_voter() && state != MemberState::Current;
-        self.own.reaches_quorum = inputs.has_leader() && evidence.writes != Writes::TimedOut;
+        self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
         self.coordination.observe(inputs, evidence, self.own);
     }
 
@@ -341,7 +350,25 @@ impl Planner {
         confirmed
     }
 
-    /// Returns the change to make now, and the response if there is a request.
+    /// Returns the change to make now, the response if there is a request, and whether a removal awaits proof.
+    fn decide(
+        &mut self,
+        inputs: &Inputs<'_>,
+        observation: &ClusterObservation,
+        due: Option<&Scheduled>,
+        is_acting: bool,
+    ) -> (Option<Intended>, Option<ChangeResult>, bool) {
+        match self.choose(inputs, observation, due, is_acting) {
+            (Some(it), response) if self.awaits_proof(&it.change, inputs, observation) => (
+                None,
+                response.map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
+                true,
+            ),
+            (intended, response) => (intended, response, false),
+        }
+    }
+
+    /// Returns the change that the rules allow, and the response if there is a request.
     fn choose(
         &mut self,
         inputs: &Inputs<'_>,
@@ -364,24 +391,19 @@ impl Planner {
         (resumed.or_else(|| due.map(automatic)), None)
     }
 
-    /// Holds back the removal of a running voter until the others have shown that they still replicate.
-    fn await_proof(
+    /// Returns true if `change` is a removal that needs newer evidence: a fresh placement and, for a running voter, proof
+    /// that the others still replicate.
+    fn awaits_proof(
         &mut self,
-        (intended, response): (Option<Intended>, Option<ChangeResult>),
+        change: &Change,
         inputs: &Inputs<'_>,
         observation: &ClusterObservation,
-    ) -> (Option<Intended>, Option<ChangeResult>) {
-        if let Some(Intended { change: Change::Remove(removed, _), .. }) = &intended
-            && observation.voters().any(|(id, voter)| *id == removed.id && voter.is_up())
-            && self.disabled != Some(Safeguard::CurrentCopies)
-            && !self.progress.confirm_removal(&removed.id, inputs)
-        {
-            return (
-                None,
-                response.map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
-            );
-        }
-        (intended, response)
+    ) -> bool {
+        let Change::Remove(removed, _) = change else { return false };
+        !self.checks_placement
+            || observation.voters().any(|(id, voter)| *id == removed.id && voter.is_up())
+                && self.disabled != Some(Safeguard::CurrentCopies)
+                && !self.progress.confirm_removal(&removed.id, inputs)
     }
 
     /// Records the intent to make a change.
@@ -394,6 +416,7 @@ impl Planner {
         let optimistic = self.decider.facts.safeguards.assume_up(observation);
         PlannedChange {
             also_gone: self.decider.gone_beside(&intended.change, &optimistic, inputs.now),
+            data_given_up: self.decider.data_given_up(&intended.change, observation),
             step: Step { change: intended.change, on_version: observation.list.version },
             announce_to: others.collect(),
             records,
@@ -419,6 +442,10 @@ impl Planner {
             Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
         }
     }
+}
+
+fn is_imminent(schedule: &[Scheduled], now: Instant) -> bool {
+    schedule.first().is_some_and(|it| it.due <= now + 2 * POLL_INTERVAL)
 }
 
 /// Returns true if something needs an agent on the leader's host.

@@ -18,6 +18,20 @@ use crate::{
 pub(crate) const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
 /// The responses of an agent that does not make the changes, in this release and in b04e171.
 const NOT_IN_CHARGE: [&str; 2] = [NOT_LEADER, "the server that led does not lead any more"];
+/// Follows the member's name in a request that accepts the loss of its data. An agent of an earlier release finds no
+/// such member, and refuses.
+const ACCEPTS_DATA_LOSS: &str = " --i-will-lose-data";
+
+/// Returns the target of a request, as it is sent to the leader's agent.
+pub(crate) fn target(node: &str, accepts_data_loss: bool) -> String {
+    let node = node.trim_end_matches(ACCEPTS_DATA_LOSS);
+    if accepts_data_loss { format!("{node}{ACCEPTS_DATA_LOSS}") } else { node.to_owned() }
+}
+
+/// Returns the arguments of [`target`].
+pub(crate) fn parse_target(target: &str) -> (String, bool) {
+    (target.trim_end_matches(ACCEPTS_DATA_LOSS).to_owned(), target.ends_with(ACCEPTS_DATA_LOSS))
+}
 
 /// The reason why the leader's agent gave no response.
 #[derive(Debug)]

@@ -133,21 +133,21 @@ fn voter_routes() -> Vec<Route> {
              `ticket` from the last response",
             voters::add,
         )
-        .request_body::<api::voters::VoterChangeRequest>()
+        .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
             "remove a member from the server cluster; returns a plan to confirm step by step, like /v1/voters/add",
             voters::remove,
         )
-        .request_body::<api::voters::VoterChangeRequest>()
+        .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
             "replace a voter with another server; returns a plan to confirm step by step, like /v1/voters/add",
             voters::replace,
         )
-        .request_body::<api::voters::VoterChangeRequest>()
+        .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/recover",

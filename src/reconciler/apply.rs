@@ -43,6 +43,7 @@ pub(super) struct ReconcileStatus {
     pub(super) shrink_target: Option<usize>,
     /// The response, if the round had a request.
     pub(super) response: Option<ChangeResult>,
+    pub(super) awaits_proof: bool,
 }
 
 /// The part of the reconciler that changes the cluster's membership.
@@ -108,19 +109,16 @@ impl ChangeApplier {
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
             return self.skip_round().await.map(|()| ReconcileStatus::default());
         };
-        if request.is_some() {
-            self.replication.invalidate();
-        }
-        let replication_pending = self.replication.check(&*driver, reported, now()).await;
         let (checks, update) = self.with_inputs(&view, cluster, request, Planner::checks);
         let survey =
             self.link.survey(update, checks.survey.clone().unwrap_or_default(), checks.about.clone());
-        let (evidence, reports) = tokio::join!(poll.check(&checks), survey);
+        let placement = self.replication.check(&*driver, reported, checks.placement, now());
+        let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
         let reports = checks.survey.and(Some(reports?)).unwrap_or_default();
-        let evidence = Evidence { reports, replication_pending, ..evidence };
+        let evidence = Evidence { reports, placement: placement.map(|it| poll.server_id(it)), ..evidence };
         let plan =
             self.with_inputs(&view, cluster, request, |planner, inputs| planner.plan(inputs, &evidence));
-        let mut status = status(&plan, poll, evidence.replication_pending);
+        let mut status = status(&plan, poll, evidence.placement.pending);
         self.interval = plan.interval;
         repair_log::record(&plan.confirmed, None, &self.handle);
         let announce_to = plan.step.as_ref().map(|it| it.announce_to.clone()).unwrap_or_default();
@@ -248,7 +246,15 @@ impl ChangeApplier {
         };
         let is_here = self.driver.kind().facts().takes_place_itself
             && self.pending_joins.record_change(&planned.step.change, &change);
-        if is_here { Ok(()) } else { self.driver.change(&change, planned.step.on_version).await }
+        match &planned.data_given_up {
+            _ if is_here => Ok(()),
+            None => self.driver.change(&change, planned.step.on_version).await,
+            Some(data) => {
+                self.driver.change_with_data_loss(&change, planned.step.on_version).await?;
+                tracing::warn!(change = %planned.step.change, data, "removed a member that held data with no other current copy");
+                Ok(())
+            }
+        }
     }
 
     /// Right after a voter is added, reports the new voter list to the bootstrap state machine, including the new
@@ -359,5 +365,6 @@ fn status(plan: &Plan, poll: Poll<'_>, replication_pending: Option<String>) -> R
             .or(lags.then(|| "the local learner has not caught up with the voters".to_owned())),
         shrink_target: plan.shrink_target,
         response: plan.response.clone(),
+        awaits_proof: plan.awaits_proof,
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use chronik_core::planner::{
-    Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover, Writes,
+    Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover,
 };
 
 use super::voter_agents;
@@ -122,12 +122,7 @@ impl Poll<'_> {
             answering: health.up.iter().filter_map(|member| self.server_id(member)).collect(),
             unknown: self.by_server_id(health.unknown),
             acknowledging: self.by_server_id(acknowledging),
-            writes: match writes {
-                WriteCheck::Unknown => Writes::Unknown,
-                WriteCheck::Committed => Writes::Committed,
-                WriteCheck::TimedOut => Writes::TimedOut,
-                WriteCheck::Refused { problem, fix } => Writes::Refused { problem, fix },
-            },
+            writes,
             ..Evidence::default()
         }
     }
@@ -138,7 +133,7 @@ impl Poll<'_> {
         members.find(|member| self.server_id(member).as_ref() == Some(id)).cloned()
     }
 
-    fn server_id(self, member: &str) -> Option<ServerId> {
+    pub(super) fn server_id(self, member: &str) -> Option<ServerId> {
         Identity { group: self.response.identity.group.clone(), member: member.to_owned() }
             .server_id(self.driver.kind())
     }

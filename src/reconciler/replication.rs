@@ -1,8 +1,11 @@
-//! Tracks whether the server's data is fully replicated, and has the driver restore missing replicas.
+//! Tracks where the server's data is, and has the driver restore missing replicas.
 
 use std::time::{Duration, Instant};
 
-use crate::servers::{Driver, Replication, ServerMember, ServerPollResult};
+use crate::{
+    admission::Placement,
+    servers::{Driver, ServerMember, ServerPollResult},
+};
 
 /// Interval between checks while replication is complete and the members are unchanged. A check may list every stream
 /// or queue.
@@ -13,43 +16,37 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct ReplicationMonitor {
     /// The time of the latest replication check, and the members at that time.
     checked: Option<(Instant, Vec<ServerMember>)>,
-    pending: Option<String>,
+    placement: Placement,
     restore_error: Option<String>,
 }
 
 impl ReplicationMonitor {
-    /// Forces a new replication check on the next call to [`Self::check`].
-    pub(super) fn invalidate(&mut self) {
-        self.checked = None;
-    }
-
-    /// Describes a replica that is missing or behind, or the error if the check failed. Returns `None` if replication
-    /// is complete.
+    /// Returns where the data is. A recent result is reused unless `must_be_fresh`.
     pub(super) async fn check(
         &mut self,
         driver: &dyn Driver,
         response: &ServerPollResult,
+        must_be_fresh: bool,
         now: Instant,
-    ) -> Option<String> {
+    ) -> &Placement {
         let is_recent = self
             .checked
             .as_ref()
             .is_some_and(|(at, members)| now < *at + IDLE_INTERVAL && *members == response.members);
-        if !is_recent || self.pending.is_some() {
-            self.pending = match driver.replication(response).await {
-                Ok(Replication::Complete) => None,
-                Ok(Replication::Pending(detail)) => Some(detail),
-                Err(error) => Some(format!("cannot check the replicas: {error}")),
-            };
+        if must_be_fresh || !is_recent || self.placement.pending.is_some() || driver.is_placement_stale() {
+            self.placement = driver.placement(response).await.unwrap_or_else(|error| {
+                let members = response.members.iter().map(|it| it.member.clone()).collect();
+                Placement::unknown(members, format!("cannot check the replicas: {error}"))
+            });
             self.checked = Some((now, response.members.clone()));
             self.restore_error = None;
         }
-        self.pending.clone()
+        &self.placement
     }
 
     /// Asks the driver to restore replicas if any are pending. Only the leader's agent calls this.
     pub(super) async fn restore(&mut self, driver: &dyn Driver, response: &ServerPollResult) {
-        if self.pending.is_some() {
+        if self.placement.pending.is_some() {
             let error = driver.restore_replicas(response).await.err();
             self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
         }

@@ -15,7 +15,7 @@ use super::{
     kind::Kind,
 };
 use crate::{
-    admission,
+    admission::{self, Placement},
     bootstrap::{ClusterId, InitialConfig, ServerId},
     node::Endpoints,
     string_enum::StringEnum as _,
@@ -177,17 +177,31 @@ pub trait Driver: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Checks, without changing anything, whether the application data has all of its replicas. Returns within four
-    /// seconds.
+    /// Reports, without changing anything, which members hold the application data and which of them are current.
+    /// Returns within four seconds.
     ///
-    /// A running member is removed only if the leader's agent gets [`Replication::Complete`]; an error counts as
-    /// incomplete. `health --for replicated` uses each agent's own result. The default suits servers whose voters all
-    /// hold all the data.
-    fn replication<'a>(
+    /// No member is removed while this fails, and no running member while a replica is pending. The default suits
+    /// servers whose voters all hold all the data.
+    fn placement<'a>(
         &'a self,
         _: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<Placement, ServerRequestError>> {
+        Box::pin(std::future::ready(Ok(Placement::default())))
+    }
+
+    /// Returns true if the last poll showed that the result of [`Self::placement`] has changed.
+    fn is_placement_stale(&self) -> bool {
+        false
+    }
+
+    /// Reports whether [`Self::placement`] finds all replicas.
+    fn replication<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
-        Box::pin(std::future::ready(Ok(Replication::Complete)))
+        Box::pin(async {
+            Ok(self.placement(poll).await?.pending.map_or(Replication::Complete, Replication::Pending))
+        })
     }
 
     /// Starts to restore missing replicas. The leader's agent calls this repeatedly while replication is pending, so it
@@ -229,6 +243,16 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// [`Self::forwards_changes`] is true. If `on_version` is set, the change is applied only if the cluster
     /// configuration still has that version. Returns within six seconds.
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
+
+    /// Applies a removal like [`Self::change`], which refuses to give up the only copy of any data. This one is called
+    /// instead if that data is already lost, or if an operator has accepted its loss.
+    fn change_with_data_loss<'a>(
+        &'a self,
+        change: &'a MemberChange,
+        on_version: Option<u64>,
+    ) -> ServerChangeFuture<'a> {
+        self.change(change, on_version)
+    }
 }
 
 /// Timeout for one poll of the local server, including all its requests. A local server responds within milliseconds,

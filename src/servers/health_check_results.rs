@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(inline)]
+pub use chronik_core::planner::WriteCheck;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,24 +57,4 @@ pub enum Replication {
     Complete,
     /// A replica is missing or behind. The text names it, for example `stream orders has 2 of 3 replicas`.
     Pending(String),
-}
-
-/// Whether the cluster accepts writes through the local server.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum WriteCheck {
-    /// The driver cannot tell: the server offers no such check, or the agent could not log in.
-    #[default]
-    Unknown,
-    /// The server accepted a request that takes the path of a write, and reports nothing that blocks writes.
-    Committed,
-    /// The server could not get a request confirmed by a quorum in time.
-    TimedOut,
-    /// The server rejects or blocks writes, even if it has a quorum.
-    Refused {
-        /// The cause, for example `etcd has a NOSPACE alarm`.
-        problem: String,
-        /// What the operator should do.
-        fix: String,
-    },
 }

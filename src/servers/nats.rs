@@ -328,6 +328,18 @@ impl Driver for Nats {
         Some(self.with_timeout(CHANGE_TIMEOUT, self.step_down(poll)))
     }
 
+    fn placement<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
+        Box::pin(async {
+            Ok(match self.replication(poll).await? {
+                Replication::Complete => admission::Placement::default(),
+                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
+            })
+        })
+    }
+
     fn replication<'a>(
         &'a self,
         poll: &'a ServerPollResult,

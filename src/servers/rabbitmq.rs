@@ -280,6 +280,18 @@ impl Driver for RabbitMq {
         Box::pin(async { timeout(PROBE_TIMEOUT, self.alarm()).await.ok().flatten().unwrap_or_default() })
     }
 
+    fn placement<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
+        Box::pin(async {
+            Ok(match self.replication(poll).await? {
+                Replication::Complete => admission::Placement::default(),
+                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
+            })
+        })
+    }
+
     fn replication<'a>(
         &'a self,
         poll: &'a ServerPollResult,

@@ -306,6 +306,18 @@ impl Driver for Redis {
         })
     }
 
+    fn placement<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
+        Box::pin(async {
+            Ok(match self.replication(poll).await? {
+                Replication::Complete => admission::Placement::default(),
+                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
+            })
+        })
+    }
+
     fn replication<'a>(
         &'a self,
         _: &'a ServerPollResult,

@@ -50,6 +50,7 @@ fn merge_finding(finding: &Finding, problems: &mut Vec<StatusProblem>) {
         "voter_unverified" => &[NOT_RUNNING, &["agent_down"]].concat(),
         "volume_missing" => &["server_down"],
         "leader_agent_down" => &["agent_down"],
+        "only_copy" | "replicas_unavailable" => NOT_RUNNING,
         _ => &[],
     };
     let listed = problems.iter_mut().find(|it| it.node == node && same_fault.contains(&it.code.as_str()));
@@ -58,6 +59,11 @@ fn merge_finding(finding: &Finding, problems: &mut Vec<StatusProblem>) {
         // Starting the server would not help.
         (Some(listed), "volume_missing") => *listed = StatusProblem { degrades: true, ..new },
         (Some(listed), "leader_agent_down") => (listed.cause, listed.message) = (Some(new.code), new.message),
+        // The usual fix, a replacement, would be refused.
+        (Some(listed), "only_copy" | "replicas_unavailable") => {
+            listed.message = format!("{}; {}", listed.message, new.message);
+            (listed.cause, listed.fix) = (Some(new.code), new.fix);
+        }
         (Some(_), _) => {}
     }
 }

@@ -9,9 +9,7 @@ use clap::{Args, Subcommand};
 use crate::{
     api::{
         self,
-        voters::{
-            Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
-        },
+        voters::{ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus, Voters},
     },
     cli::{
         api_flags::ApiFlags,
@@ -52,12 +50,12 @@ enum VotersSubcommand {
     Add(VoterChangeArgs),
     /// Remove a member from the cluster
     ///
-    /// The removal is refused if it would cause the loss of quorum.
-    Remove(VoterChangeArgs),
+    /// The removal is refused if it would cause the loss of quorum or of data.
+    Remove(RemovalArgs),
     /// Replace a voter with a waiting server
     ///
     /// The replacement can also be the same server with an empty data directory.
-    Replace(VoterChangeArgs),
+    Replace(RemovalArgs),
     /// Recover from permanent quorum loss by keeping a single server
     ///
     /// The kept server becomes the only member. Run this command against that server's own agent.
@@ -99,12 +97,26 @@ struct VoterChangeArgs {
     timeout: Duration,
 }
 
+/// The flags of `voters remove` and `voters replace`.
+#[derive(Debug, Args)]
+struct RemovalArgs {
+    #[command(flatten)]
+    change: VoterChangeArgs,
+    /// Remove the member even if it may hold the only current copy of a stream or queue
+    #[arg(long)]
+    i_will_lose_data: bool,
+}
+
 pub(crate) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
         None => list::run(&args.at.client()?, args.format, output).await,
-        Some(VotersSubcommand::Add(args)) => execute_change("add", args, output).await,
-        Some(VotersSubcommand::Remove(args)) => execute_change("remove", args, output).await,
-        Some(VotersSubcommand::Replace(args)) => execute_change("replace", args, output).await,
+        Some(VotersSubcommand::Add(args)) => execute_change("add", args, false, output).await,
+        Some(VotersSubcommand::Remove(args)) => {
+            execute_change("remove", args.change, args.i_will_lose_data, output).await
+        }
+        Some(VotersSubcommand::Replace(args)) => {
+            execute_change("replace", args.change, args.i_will_lose_data, output).await
+        }
         Some(VotersSubcommand::Recover(args)) => recover(args, output).await,
     }
 }
@@ -114,6 +126,7 @@ pub(crate) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Out
 async fn execute_change(
     verb: &str,
     args: VoterChangeArgs,
+    i_will_lose_data: bool,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
@@ -122,8 +135,7 @@ async fn execute_change(
         Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
     };
-    let mut request =
-        VoterChangeSession { client: &client, operation: verb, node, replacement: None, member: None };
+    let mut request = VoterChangeSession { i_will_lose_data, ..VoterChangeSession::new(&client, verb, node) };
     let mut message = String::new();
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
@@ -259,15 +271,21 @@ struct VoterChangeSession<'a> {
     client: &'a Client,
     operation: &'a str,
     node: String,
+    i_will_lose_data: bool,
     /// The replacement server named by the latest plan.
     replacement: Option<String>,
     /// The server's own id of the member that `voters remove` is removing.
     member: Option<String>,
 }
 
-impl VoterChangeSession<'_> {
+impl<'a> VoterChangeSession<'a> {
+    fn new(client: &'a Client, operation: &'a str, node: String) -> Self {
+        Self { client, operation, node, i_will_lose_data: false, replacement: None, member: None }
+    }
+
     async fn send(&self, ticket: Option<u64>) -> Result<VoterChangeResponse, ClientError> {
-        let request = VoterChangeRequest { node: self.node.clone(), ticket };
+        let request =
+            ChangeRequestBody { node: self.node.clone(), ticket, i_will_lose_data: self.i_will_lose_data };
         self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
     }
 
@@ -365,13 +383,7 @@ pub(crate) async fn remove_local_server(
     output: &mut Output<'_>,
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
-    let request = VoterChangeSession {
-        client,
-        operation: "remove",
-        node: myself.to_string(),
-        replacement: None,
-        member: None,
-    };
+    let request = VoterChangeSession::new(client, "remove", myself.to_string());
     let mut message = String::new();
     loop {
         let why = match request.send(None).await {

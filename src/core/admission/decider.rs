@@ -10,6 +10,7 @@ use super::{
     candidate::Timeout,
     facts::Facts,
     guard,
+    layout::LayoutRules,
     member_list::ClusterMemberEntry,
     membership_change::{Change, Removal, Step},
     operator_request::{OperatorRequest, OperatorRequestRefused, RequestEvaluation},
@@ -100,6 +101,35 @@ impl Decider {
         }
     }
 
+    /// Returns why the data keeps a member in the cluster.
+    pub(crate) fn data_hold(
+        &self,
+        id: &ServerId,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Option<Hold> {
+        guard::data_hold(&self.policy(observation, now), id)
+    }
+
+    /// Names the data that `change` gives up.
+    pub(crate) fn data_given_up(&self, change: &Change, observation: &ClusterObservation) -> Option<String> {
+        let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
+            return None;
+        };
+        self.facts.placement.at_risk(&removed.id, observation.list.members.get(&removed.id)?.is_up())
+    }
+
+    /// Returns the running voter that a layout change would remove, and why its data prevents that.
+    pub(crate) fn layout_hold(
+        &self,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Option<(String, Hold)> {
+        let policy = self.policy(observation, now);
+        let (voter, _) = LayoutRules { policy }.candidate()?.removes?;
+        Some((voter.name, guard::data_hold(&policy, &voter.id)?))
+    }
+
     /// Evaluates an operator's request. The outer error delays it, and the inner one refuses it.
     pub(crate) fn request(
         &mut self,
@@ -150,7 +180,8 @@ impl Decider {
         let policy = self.policy(observation, now);
         let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
         let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
-            policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter)
+            (policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter))
+                && self.facts.placement.at_risk(id, false).is_none()
         };
         observation.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
     }

@@ -6,7 +6,10 @@ use std::{
     time::Instant,
 };
 
-use super::safeguards::{Hold, Safeguards};
+use super::{
+    placement::Placement,
+    safeguards::{Hold, Safeguards},
+};
 use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Everything that the rules know beyond the observation. The default value restricts nothing.
@@ -15,6 +18,9 @@ pub(crate) struct Facts {
     pub(crate) repair: RepairInputs,
     pub(crate) layout: LayoutInputs,
     pub(crate) safeguards: Safeguards,
+    pub(crate) placement: Placement<ServerId>,
+    /// True if the operator's request accepts the loss of the data on the member that it removes.
+    pub(crate) accepts_data_loss: bool,
     /// The voters that are up, but are not known to keep up with the leader.
     pub(crate) lagging: BTreeSet<ServerId>,
     /// The members that count as down because they do not replicate, although they answer.

@@ -2,13 +2,19 @@
 
 use super::{
     majority::{VoterTally, majority},
+    member_list::ClusterMemberEntry,
     membership_change::{Change, Removal},
     mutants::Rule,
+    placement::Holder,
     policy::{PolicyEvaluator, named_member},
+    policy_input::{Agent, AgentServerState},
     safeguards::Hold,
     wait_reason::MembershipWaitReason,
 };
-use crate::{bootstrap::ServerId, node::NodeId};
+use crate::{
+    bootstrap::ServerId,
+    node::{NodeId, Role},
+};
 
 /// The reason for the long wait if [`worsens_spread`] holds.
 pub(super) const WORSE_SPREAD: &str =
@@ -71,7 +77,7 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
     // The removal of a voter that is down commits only if a majority of the others is current.
     let member = &policy.observation.list.members[removed];
     if !member.is_voter || !member.is_up() && !facts.safeguards.unknown.contains_key(removed) {
-        return None;
+        return data_hold(policy, removed);
     }
     let others = policy.observation.voters().filter(|(id, voter)| *id != removed && voter.is_up());
     let (lagging, current): (Vec<_>, Vec<_>) = others.partition(|(id, _)| facts.lagging.contains(id));
@@ -80,7 +86,51 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
         .first()
         .filter(|_| is_needed)
         .map(|(_, it)| format!("{} is not known to have caught up", it.name));
-    facts.safeguards.replication_pending.clone().or(lag).map(Hold::ReplicationPending)
+    facts
+        .safeguards
+        .replication_pending
+        .clone()
+        .or(lag)
+        .map(Hold::ReplicationPending)
+        .or_else(|| data_hold(policy, removed))
+}
+
+/// Returns the reason to keep a member whose removal could lose data that is not on a majority of the voters.
+pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
+    let members = &policy.observation.list.members;
+    let state = |id: &ServerId| match members.get(id) {
+        Some(member) if member.is_up() => Holder::Running,
+        Some(member) if emptied_host(policy, member).is_none() => Holder::Away,
+        Some(_) | None => Holder::Gone,
+    };
+    let data = policy.facts.placement.blocking(id, state).filter(|_| !policy.facts.accepts_data_loss)?;
+    let member = named_member(id, members.get(id)?);
+    Some(match state(id) {
+        Holder::Running => Hold::OnlyCopy { member, data, is_running: true },
+        Holder::Away => Hold::OnlyCopy { member, data, is_running: false },
+        Holder::Gone => Hold::ReplicasUnavailable { member, data },
+    })
+}
+
+/// Returns the live agent that has an empty server in place of `voter`: the voter's own agent, or a new one at its
+/// address if the agent's state was lost too.
+pub(super) fn emptied_host<'a>(
+    policy: &PolicyEvaluator<'a>,
+    voter: &ClusterMemberEntry,
+) -> Option<&'a Agent> {
+    let observation = policy.observation;
+    let is_emptied = |(node, agent): &(&NodeId, &Agent)| {
+        let is_empty =
+            agent.server == AgentServerState::Waiting && policy.facts.repair.empty_servers.contains(node);
+        let has_lost_data = if voter.node == Some(**node) {
+            agent.server == AgentServerState::Lost || is_empty && voter.has_run == Some(true)
+        } else {
+            let is_at_address = voter.address.is_some() && voter.address == agent.address;
+            is_empty && is_at_address && observation.is_dead(voter) && observation.member_of(**node).is_none()
+        };
+        has_lost_data && agent.is_alive() && agent.is_proven && agent.role == Role::Server
+    };
+    observation.agents.iter().find(is_emptied).map(|(_, agent)| agent)
 }
 
 /// Returns true if moving a vote between two agents would concentrate the voters on a host, in a zone or in a

@@ -133,7 +133,13 @@ impl<'a> LayoutRules<'a> {
     /// Returns the last voter by name in the most crowded zone, so that an operator can predict which hosts remain.
     fn most_redundant_voter(&self, except: Option<NodeId>) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
         let voters = self.policy.observation.voters().filter(|(_, it)| except.is_none() || it.node != except);
-        voters.max_by_key(|(_, voter)| (self.policy.voters_in_zone_of(voter.node), name_order(&voter.name)))
+        voters.max_by_key(|(id, voter)| {
+            (
+                self.policy.voters_in_zone_of(voter.node),
+                self.policy.facts.placement.at_risk(id, true).is_none(),
+                name_order(&voter.name),
+            )
+        })
     }
 }
 

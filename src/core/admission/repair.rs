@@ -10,13 +10,10 @@ use super::{
     membership_change::{Change, Removal},
     mutants::{RepairRule, Rule},
     policy::{PolicyEvaluator, STARTUP_TIMEOUT, named_member},
-    policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState},
+    policy_input::{AbsenceReason, Agent, AgentLiveness},
     wait_reason::MembershipWaitReason,
 };
-use crate::{
-    bootstrap::ServerId,
-    node::{NodeId, Role},
-};
+use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Default wait before a running spare replaces a failed host. It outlasts a brief network fault, and leaves time for
 /// failure detection and an election within a total of 20 s.
@@ -25,6 +22,8 @@ const HOST_FAILED_TIMEOUT: Duration = Duration::from_secs(12);
 const TERMINATED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default wait before a voter without data is replaced. It gives a volume that is mounted late time to appear.
 const DATA_LOST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same if the lost data has no other copy, so that a mistake would cost more than a rebuild.
+const ONLY_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -77,7 +76,7 @@ impl RepairRules<'_> {
         if voter.is_up() || !policy.has_quorum(policy.tally) || !policy.is_repair_enabled() {
             return None;
         }
-        if self.emptied_host(voter).is_some() {
+        if guard::emptied_host(policy, voter).is_some() {
             return Some(RepairCause::DataLost);
         }
         // A new voter that never starts has its own timeout.
@@ -99,27 +98,6 @@ impl RepairRules<'_> {
             AgentLiveness::AwayForAll(AbsenceReason::Failed) => RepairCause::HostFailed,
             AgentLiveness::AwayForAll(_) => RepairCause::HostStopped,
         })
-    }
-
-    /// Returns the live agent that has an empty server in place of `voter`: the voter's own agent, or a new one at its
-    /// address if the agent's state was lost too.
-    fn emptied_host(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
-        let observation = self.policy.observation;
-        let is_emptied = |(node, agent): &(&NodeId, &Agent)| {
-            let is_empty = agent.server == AgentServerState::Waiting
-                && self.policy.facts.repair.empty_servers.contains(node);
-            let has_lost_data = if voter.node == Some(**node) {
-                agent.server == AgentServerState::Lost || is_empty && voter.has_run == Some(true)
-            } else {
-                let is_at_address = voter.address.is_some() && voter.address == agent.address;
-                is_empty
-                    && is_at_address
-                    && observation.is_dead(voter)
-                    && observation.member_of(**node).is_none()
-            };
-            has_lost_data && agent.is_alive() && agent.is_proven && agent.role == Role::Server
-        };
-        observation.agents.iter().find(is_emptied).map(|(_, agent)| agent)
     }
 
     /// Proposes the repair of a voter that is down.
@@ -146,6 +124,16 @@ impl RepairRules<'_> {
             }
             Some(spare) => (Some(spare.name.clone()), self.wait_with_spare(voter, spare, cause)),
             None => self.repair_without_spare(id, voter, cause)?,
+        };
+        let is_only_copy =
+            cause == RepairCause::DataLost && policy.facts.placement.at_risk(id, false).is_some();
+        let wait = match wait {
+            // The record of the server's volumes was lost too, so nothing shows whether one is missing.
+            Timeout::Short(_) if is_only_copy && policy.observation.is_dead(voter) => {
+                Timeout::Long("its old disk may hold the only copy of some data")
+            }
+            Timeout::Short(_) if is_only_copy => Timeout::Short(ONLY_COPY_TIMEOUT),
+            Timeout::None | Timeout::Short(_) | Timeout::Long(_) | Timeout::Extended => wait,
         };
         let is_overdue = policy.is_due_for_replacement(id, voter);
         let shrinks = cause == RepairCause::AboveTarget || is_overdue && policy.tally.is_even();
@@ -204,7 +192,7 @@ impl RepairRules<'_> {
             || observation.learners().filter(|(_, it)| !it.is_up()).count() < kind.learner_room;
         let has_room =
             |agent: &&Agent| !facts.unfit.keys().any(|node| observation.agents.get(node) == Some(*agent));
-        if let Some(emptied) = self.emptied_host(voter).filter(|_| has_slot)
+        if let Some(emptied) = guard::emptied_host(&self.policy, voter).filter(|_| has_slot)
             && let Some(agent) =
                 Some(emptied).filter(has_room).or(self.policy.reliable_joiner().map(|(_, it)| it))
         {

@@ -41,6 +41,24 @@ pub enum Hold {
     },
     /// The joining server has repeatedly been added and did not start.
     BackingOff,
+    /// The member to remove may hold the only current copy of some data.
+    #[non_exhaustive]
+    OnlyCopy {
+        /// The member to remove.
+        member: NamedMember,
+        /// The names of the streams or queues.
+        data: String,
+        /// True if the member's server is running.
+        is_running: bool,
+    },
+    /// The member has lost its data, and an empty replica in its place could help to elect one that is behind.
+    #[non_exhaustive]
+    ReplicasUnavailable {
+        /// The member to remove.
+        member: NamedMember,
+        /// The names of the streams or queues.
+        data: String,
+    },
 }
 
 impl Safeguards {
@@ -72,6 +90,8 @@ impl Hold {
             Self::ReplicationPending(_) => "replication_pending",
             Self::NoDiskSpace { .. } => "no_disk_space",
             Self::BackingOff => "backing_off",
+            Self::OnlyCopy { .. } => "only_copy",
+            Self::ReplicasUnavailable { .. } => "replicas_unavailable",
         }
     }
 
@@ -80,6 +100,10 @@ impl Hold {
         match self {
             Self::MemberUnknown { member, error } => format!("the state of {member} is unknown ({error})"),
             Self::ReplicationPending(detail) => format!("replication is not complete ({detail})"),
+            Self::OnlyCopy { member, data, .. } => {
+                format!("{member} may hold the only current copy of {data}")
+            }
+            Self::ReplicasUnavailable { data, .. } => format!("too few other replicas of {data} are current"),
             Self::NoDiskSpace { needed_mib } => {
                 format!("the joining server has less than {needed_mib} MiB of free disk space")
             }
@@ -91,7 +115,15 @@ impl Hold {
 
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
+        let or_accept = |safe: &str, member: &NamedMember| {
+            format!(
+                "{safe}, or accept the loss with `chronik-agent voters remove {member} --i-will-lose-data`"
+            )
+        };
         match self {
+            Self::OnlyCopy { member, is_running: true, .. } => or_accept("copy that data elsewhere and delete it", member),
+            Self::OnlyCopy { member, .. } => or_accept(&format!("start {member} with its data"), member),
+            Self::ReplicasUnavailable { member, .. } => or_accept("start their servers", member),
             Self::MemberUnknown { member, .. } => {
                 format!(
                     "make sure that the agent on {member} is running, and fix what `chronik-agent voters` reports there"

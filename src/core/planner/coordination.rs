@@ -14,7 +14,7 @@ use crate::{
     membership::Member,
     membership_rpc::MOST,
     node::{NodeId, Role},
-    shared_state::{LocalServer, verdict::Verdict},
+    shared_state::{LocalServer, SharedState, Update, verdict::Verdict},
 };
 
 /// Age up to which another agent's verdict shows that it is at work. A verdict is sent with the poll after its own.
@@ -82,6 +82,14 @@ impl Coordination {
         }
         self.surveyed_at.extend(asked.iter().map(|node| (*node, inputs.now)));
         asked
+    }
+
+    /// Notes the time if `update` changes the verdict or the history.
+    pub(super) fn note_news(&mut self, before: &SharedState, update: &Update, now: Instant) {
+        let is_known = |new: &Verdict| before.latest.as_ref().is_some_and(|(old, _)| old.is_same_as(new));
+        if update.history != before.history || !update.verdict.as_ref().is_none_or(is_known) {
+            self.news_at = Some(now);
+        }
     }
 
     /// Returns true if some agent has yet to be sent the latest change.

@@ -1,10 +1,10 @@
 //! Puts the result of a round into words: the verdict, with each problem and its fix.
 
-use super::{inputs::Writes, intent, observation::Observer};
+use super::{data_findings::DataFindings, inputs::WriteCheck, intent, observation::Observer};
 use crate::{
     admission::{
-        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, RepairCause, Scheduled, Timeout,
-        VoterCount,
+        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, RepairCause, Scheduled,
+        Timeout, VoterCount,
     },
     bootstrap::ServerId,
     shared_state::{
@@ -24,18 +24,9 @@ pub(super) struct Findings<'a> {
     pub(super) is_stuck: bool,
 }
 
-fn problem(code: &str, node: Option<&str>, message: String, fix: Option<&str>) -> Finding {
-    Finding {
-        code: code.to_owned(),
-        degrades: true,
-        node: node.map(str::to_owned),
-        message,
-        fix: fix.map(str::to_owned),
-    }
-}
-
-fn remark(finding: Finding) -> Finding {
-    Finding { degrades: false, ..finding }
+fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
+    let message = format!("{voter} is not removed automatically, because {}", hold.problem());
+    Finding::problem(hold.code(), Some(voter), message, Some(&hold.remedy())).into_remark()
 }
 
 impl Findings<'_> {
@@ -58,23 +49,26 @@ impl Findings<'_> {
             members: members.iter().map(member).collect(),
             is_writable: outage.is_none(),
             findings: Vec::new(),
+            data_tolerance: None,
             next: self.next_step().filter(|_| !self.is_stuck),
         };
-        let pending = evidence.replication_pending.as_ref().map(|it| {
-            problem("replication_pending", None, format!("replication is not complete: {it}"), None)
-        });
+        let data = DataFindings { inputs, observation: self.observation, placement: &evidence.placement };
+        let by_voters = verdict.assess(inputs.agents).failures_tolerated;
+        verdict.data_tolerance = data.failures_tolerated();
         let colocated = Vec::from_iter(verdict.colocated_voters(inputs.agents)).join(", ");
         let shared_host = (!colocated.is_empty()).then(|| {
             let message = format!("{colocated} each share a host with another voter, and fail with it");
-            remark(problem("shared_host", None, message, Some("run each voter on a host of its own")))
+            Finding::problem("shared_host", None, message, Some("run each voter on a host of its own"))
+                .into_remark()
         });
         verdict
             .findings
             .extend(outage.into_iter().chain(members.iter().filter_map(|(id, it)| self.member(id, it))));
-        verdict.findings.extend(
-            [self.unmanaged_leader(), self.size(), pending, self.layout(), shared_host].into_iter().flatten(),
-        );
+        verdict
+            .findings
+            .extend([self.unmanaged_leader(), self.size(), self.layout(), shared_host].into_iter().flatten());
         verdict.findings.extend(self.observation.voters().filter_map(|(id, it)| self.obstacle(id, it)));
+        verdict.findings.extend(data.findings(by_voters));
         verdict
     }
 
@@ -90,15 +84,18 @@ impl Findings<'_> {
             .filter(|(id, it)| it.is_up() || progress.state(id) == MemberState::Unknown);
         let has_majority = may_work.count() > self.observation.voters().count() / 2;
         match &evidence.writes {
-            Writes::Refused { problem: why, fix } => {
-                Some(problem("writes_failing", None, format!("the cluster refuses writes: {why}"), Some(fix)))
-            }
-            Writes::Committed => None,
+            WriteCheck::Refused { problem: why, fix } => Some(Finding::problem(
+                "writes_failing",
+                None,
+                format!("the cluster refuses writes: {why}"),
+                Some(fix),
+            )),
+            WriteCheck::Committed => None,
             _ if !inputs.has_leader() => {
-                Some(problem("no_leader", None, "the cluster has no leader".to_owned(), fix))
+                Some(Finding::problem("no_leader", None, "the cluster has no leader".to_owned(), fix))
             }
-            Writes::Unknown if has_majority => None,
-            Writes::Unknown | Writes::TimedOut => Some(problem(
+            WriteCheck::Unknown if has_majority => None,
+            WriteCheck::Unknown | WriteCheck::TimedOut => Some(Finding::problem(
                 "writes_failing",
                 None,
                 "writes do not reach a majority of the voters".to_owned(),
@@ -139,19 +136,27 @@ impl Findings<'_> {
                 format!("if this persists, run `chronik-agent status` on {name}"),
             ),
         };
-        Some(Finding { degrades: member.is_voter, ..problem(code, Some(name), message, Some(&fix)) })
+        Some(Finding { degrades: member.is_voter, ..Finding::problem(code, Some(name), message, Some(&fix)) })
     }
 
     fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
         let is_down = matches!(self.observer.progress.state(id), MemberState::Down | MemberState::Stalled);
+        // Without a leader nothing is removed, and the placement is unknown as a matter of course.
+        let hold = self.decider.data_hold(id, self.observation, self.observer.inputs.now);
+        if let Some(hold) = hold.filter(|_| is_down && self.observer.inputs.has_leader()) {
+            return Some(kept_for_data(&voter.name, &hold));
+        }
         let why =
             is_down.then(|| self.decider.obstacle(id, self.observation, self.observer.inputs.now))??;
-        Some(remark(problem(
-            "repair_blocked",
-            Some(&voter.name),
-            format!("{} is not being replaced, because {why}", voter.name),
-            None,
-        )))
+        Some(
+            Finding::problem(
+                "repair_blocked",
+                Some(&voter.name),
+                format!("{} is not being replaced, because {why}", voter.name),
+                None,
+            )
+            .into_remark(),
+        )
     }
 
     fn unmanaged_leader(&self) -> Option<Finding> {
@@ -159,7 +164,7 @@ impl Findings<'_> {
         let name = &self.observation.list.members.get(leader)?.name;
         let message =
             format!("the leader, {name}, has no working agent, and no other agent can change the members");
-        Some(problem(
+        Some(Finding::problem(
             "leader_agent_down",
             Some(name),
             message,
@@ -178,7 +183,7 @@ impl Findings<'_> {
         if voters < desired {
             let fix =
                 "start another host with an agent and a server, or set --voters to the size that you want";
-            return Some(problem(
+            return Some(Finding::problem(
                 "below_target",
                 None,
                 format!("the cluster has {voters} of its {desired} voters"),
@@ -194,7 +199,7 @@ impl Findings<'_> {
             let message =
                 "with --voters 1 the cluster tolerates no failure, although it has hosts for three voters"
                     .to_owned();
-            problem(
+            Finding::problem(
                 "single_voter",
                 None,
                 message,
@@ -204,6 +209,9 @@ impl Findings<'_> {
     }
 
     fn layout(&self) -> Option<Finding> {
+        if let Some((voter, hold)) = self.decider.layout_hold(self.observation, self.observer.inputs.now) {
+            return Some(kept_for_data(&voter, &hold));
+        }
         let (member, cause) =
             self.next?.candidate.removes.as_ref().filter(|(_, cause)| cause.is_layout_change())?;
         let message = if *cause == RepairCause::ScaleDown {
@@ -211,7 +219,7 @@ impl Findings<'_> {
         } else {
             "the voters are not spread evenly across datacenters or zones"
         };
-        Some(remark(problem(cause.code(), Some(&member.name), message.to_owned(), None)))
+        Some(Finding::problem(cause.code(), Some(&member.name), message.to_owned(), None).into_remark())
     }
 
     fn next_step(&self) -> Option<NextStep> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    admission::{ReconfigCapabilities, VoterCount},
+    admission::{Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
     membership::Membership,
     membership_rpc::{AgentStatusReport, ChangeOperation},
@@ -131,6 +131,8 @@ pub struct Checks {
     pub writes: bool,
     /// True to ask the leader which members acknowledge its messages.
     pub acknowledgements: bool,
+    /// True to read the placement of the data afresh, because a member may be removed.
+    pub placement: bool,
 }
 
 /// The results of the checks. None may be older than the poll.
@@ -143,28 +145,29 @@ pub struct Evidence {
     /// Whether each member acknowledges the leader's messages, where that is known.
     pub acknowledging: BTreeMap<ServerId, bool>,
     /// Whether writes commit.
-    pub writes: Writes,
-    /// Why the data is not known to have all its replicas.
-    pub replication_pending: Option<String>,
+    pub writes: WriteCheck,
+    /// Where the data is. It may be older than the poll, unless [`Checks::placement`] was set.
+    pub placement: Placement<ServerId>,
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
 }
 
-/// The result of checking that writes commit.
+/// Whether the cluster accepts writes through the local server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Writes {
-    /// There was no conclusive check.
+#[non_exhaustive]
+pub enum WriteCheck {
+    /// The driver cannot tell: the server offers no such check, or the agent could not log in.
     #[default]
     Unknown,
-    /// A majority took part in a request.
+    /// The server accepted a request that takes the path of a write, and reports nothing that blocks writes.
     Committed,
-    /// No majority responded.
+    /// The server could not get a request confirmed by a quorum in time.
     TimedOut,
-    /// The cluster works, but refuses writes.
+    /// The server rejects or blocks writes, even if it has a quorum.
     Refused {
-        /// The server's reason.
+        /// The cause, for example `etcd has a NOSPACE alarm`.
         problem: String,
-        /// What an operator must do.
+        /// What the operator should do.
         fix: String,
     },
 }
@@ -180,6 +183,8 @@ pub struct Request {
     pub requester: NodeId,
     /// False for a dry run.
     pub execute: bool,
+    /// True to remove the member even if it may hold the only copy of some data.
+    pub accepts_data_loss: bool,
 }
 
 impl Inputs<'_> {

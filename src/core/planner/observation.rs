@@ -113,8 +113,10 @@ impl Observer<'_> {
             },
             safeguards: Safeguards {
                 unknown: unknown.collect(),
-                replication_pending: self.evidence.replication_pending.clone(),
+                replication_pending: self.evidence.placement.pending.clone(),
             },
+            placement: self.evidence.placement.clone(),
+            accepts_data_loss: self.inputs.request.is_some_and(|request| request.accepts_data_loss),
             lagging: voters(&[MemberState::Behind, MemberState::Unverified]),
             stalled: voters(&[MemberState::Stalled]),
             slow_learners: observation

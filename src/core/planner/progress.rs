@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::inputs::{Evidence, Inputs, ListedMember, Writes};
+use super::inputs::{Evidence, Inputs, ListedMember, WriteCheck};
 use crate::{bootstrap::ServerId, membership_rpc::AgentStatusReport, shared_state::verdict::MemberState};
 
 /// The lag of a current member. Its agent's report can be two slow polls old.
@@ -167,7 +167,7 @@ impl Progress {
             return MemberState::Current;
         }
         let Some((applied, unchanged_since, _)) = it.applied else {
-            let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == Writes::Committed;
+            let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == WriteCheck::Committed;
             // A server acknowledges before it has caught up, so an agent that can query it must report an index first.
             let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
             let is_queried = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up.is_some());
@@ -216,7 +216,7 @@ impl MemberProgress {
 }
 
 fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
-    !inputs.has_leader() || evidence.writes == Writes::TimedOut
+    !inputs.has_leader() || evidence.writes == WriteCheck::TimedOut
 }
 
 fn applied(report: &AgentStatusReport) -> Option<u64> {

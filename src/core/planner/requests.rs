@@ -18,8 +18,6 @@ use crate::{
 
 /// The response of an agent that does not make the changes. Agents of all releases recognise it by this text.
 pub const NOT_LEADER: &str = "the server is no longer the leader";
-/// The response to a request that can go ahead once the other voters' agents have polled their servers again.
-pub const AWAITS_PROOF: &str = "checking that the other voters still replicate";
 
 /// Returns the change to make now for a request, and the response.
 pub(super) fn answer(
@@ -73,7 +71,9 @@ pub(super) fn answer(
     let replacement = replacement(&plan).or(successor.map(|(_, it)| it.name.clone()));
     let newcomer = replacement.as_ref().filter(|_| is_removal).and_then(|name| live_agent(name, observation));
     if !request.execute {
-        return (None, ChangeResult { verdict: ChangeResultKind::Plan, text: plan.to_string(), newcomer });
+        let lost = decider.data_given_up(&plan.step.change, observation);
+        let text = lost.map_or_else(|| plan.to_string(), |data| format!("{plan}\nThis may lose {data}."));
+        return (None, ChangeResult { verdict: ChangeResultKind::Plan, text, newcomer });
     }
     // A voter whose successor is added still waits for its own removal.
     let verdict = if is_departure && !is_removal { ChangeResultKind::Waits } else { ChangeResultKind::Made };

@@ -28,6 +28,9 @@ pub struct Verdict {
     /// The next automatic removal or replacement.
     #[n(4)]
     pub next: Option<NextStep>,
+    /// The number of hosts that the weakest replica group can lose, if the data is in such groups.
+    #[n(5)]
+    pub data_tolerance: Option<usize>,
 }
 
 /// The state of one member of the server's cluster.
@@ -142,6 +145,22 @@ pub struct Assessment {
     pub is_partial: bool,
 }
 
+impl Finding {
+    pub(crate) fn problem(code: &str, node: Option<&str>, message: String, fix: Option<&str>) -> Self {
+        Self {
+            code: code.to_owned(),
+            degrades: true,
+            node: node.map(str::to_owned),
+            message,
+            fix: fix.map(str::to_owned),
+        }
+    }
+
+    pub(crate) fn into_remark(self) -> Self {
+        Self { degrades: false, ..self }
+    }
+}
+
 impl MemberVerdict {
     /// Returns the member's state, unless gossip has since cast doubt on it. Gossip reports a crash sooner than the
     /// next verdict does.
@@ -208,16 +227,23 @@ impl Verdict {
         shared.map(|voter| voter.name.as_str()).collect()
     }
 
-    /// Counts how many hosts can fail, taking those with the most current voters first.
     fn failures_tolerated(&self, agents: &Membership) -> usize {
         let current = self.voters().filter(|voter| voter.state_now(agents) == MemberState::Current);
-        let mut by_host = BTreeMap::<_, usize>::new();
-        for (position, voter) in current.enumerate() {
-            *by_host.entry(voter.host(agents).ok_or(position)).or_default() += 1;
-        }
-        let mut votes: Vec<_> = by_host.into_values().collect();
-        votes.sort_unstable();
-        let keeps_quorum = |hosts: &usize| votes[..*hosts].iter().sum::<usize>() > self.voters().count() / 2;
-        (0..votes.len()).filter(keeps_quorum).count()
+        let by_voters =
+            hosts_to_spare(current.map(|voter| voter.host(agents)), self.voters().count() / 2 + 1);
+        let failed_since = self.members.iter().filter(|it| it.state_now(agents) != it.state).count();
+        self.data_tolerance.map_or(by_voters, |by_data| by_voters.min(by_data.saturating_sub(failed_since)))
     }
+}
+
+/// Counts how many hosts can fail while `quorum` replicas remain, taking those with the most replicas first. Each
+/// item of `hosts` is the host of one replica.
+pub(crate) fn hosts_to_spare(hosts: impl Iterator<Item = Option<IpAddr>>, quorum: usize) -> usize {
+    let mut by_host = BTreeMap::<_, usize>::new();
+    for (position, host) in hosts.enumerate() {
+        *by_host.entry(host.ok_or(position)).or_default() += 1;
+    }
+    let mut votes: Vec<_> = by_host.into_values().collect();
+    votes.sort_unstable();
+    (1..votes.len()).filter(|left| votes[..*left].iter().sum::<usize>() >= quorum).count()
 }

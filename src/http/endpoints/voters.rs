@@ -11,7 +11,7 @@ use axum::{
 use super::{bootstrap, status::status};
 use crate::{
     api::voters::{
-        Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
+        ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus, Voters,
         VotersResponse, WaitingServerEntry,
     },
     bootstrap::{Cluster, ClusterId, Decision, Voter},
@@ -169,13 +169,14 @@ fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String
 async fn forward_change_request(
     api: &Api,
     operation: ChangeOperation,
-    request: VoterChangeRequest,
+    request: ChangeRequestBody,
 ) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
     let seen = require_server_status(&snapshot)?;
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let removes_local_server = operation == ChangeOperation::Remove && node == snapshot.about.id.to_string();
-    let response = change_request::forward(&api.handle, (operation, &node), request.ticket).await;
+    let target = change_request::target(&node, request.i_will_lose_data);
+    let response = change_request::forward(&api.handle, (operation, &target), request.ticket).await;
     let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
         response.map_err(|error| describe_forward_error(api, seen, error))?;
     // After `leave --for-good`, the agent may stop before it sees the new voter list.

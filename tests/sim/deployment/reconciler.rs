@@ -12,7 +12,8 @@ use chronik_agent::{
     node::NodeId,
 };
 use chronik_core::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, SHRINK_TAG, ServerView, Update, Writes,
+    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, SHRINK_TAG, ServerView, Update,
+    WriteCheck,
 };
 
 use super::{
@@ -152,10 +153,11 @@ impl Deployment {
                     .is_some()
                 {
                     let refused =
-                        || Writes::Refused { problem: "NOSPACE".to_owned(), fix: "compact".to_owned() };
-                    evidence.writes = if self.raft.is_out_of_space { refused() } else { Writes::Committed };
+                        || WriteCheck::Refused { problem: "NOSPACE".to_owned(), fix: "compact".to_owned() };
+                    evidence.writes =
+                        if self.raft.is_out_of_space { refused() } else { WriteCheck::Committed };
                 } else if entry.take_if(|_| self.now >= round.start + COMMIT_TIMEOUT).is_some() {
-                    evidence.writes = Writes::TimedOut;
+                    evidence.writes = WriteCheck::TimedOut;
                 }
                 if is_surveyed && entry.is_none() && self.now >= probed_at {
                     evidence.reports = self.hosts[host].reconciler.reports.take()?;
@@ -263,8 +265,13 @@ impl Deployment {
         };
         let command = self.commands.remove(self.commands.iter().position(is_due)?);
         let requester = self.node_id(command.leaver.unwrap_or(host));
-        let request =
-            Request { operation: command.operation, node: command.node.clone(), requester, execute: true };
+        let request = Request {
+            operation: command.operation,
+            node: command.node.clone(),
+            requester,
+            execute: true,
+            accepts_data_loss: false,
+        };
         self.commands.push(OperatorCommand { due: self.now + COMMAND_INTERVAL, ..command });
         Some(request)
     }

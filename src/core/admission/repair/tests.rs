@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::*;
 use crate::admission::{
-    Admission, ClusterObservation, ObservedHealth, RepairInputs, Safeguards,
+    Admission, AgentServerState, ClusterObservation, ObservedHealth, RepairInputs, Safeguards,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down, member, member_entry},
 };
 

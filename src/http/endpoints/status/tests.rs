@@ -142,6 +142,7 @@ fn verdict(state: MemberState, finding: Option<&str>) -> Verdict {
         author: fixture::id(1),
         members: (1..=3).map(member).collect(),
         is_writable: true,
+        data_tolerance: None,
         findings: finding.into_iter().collect(),
         next: None,
     }

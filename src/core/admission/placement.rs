@@ -1,0 +1,153 @@
+//! Describes where the application data is, and decides which of it a member's removal would put at risk.
+
+use std::collections::BTreeSet;
+
+/// The most groups that one message names.
+const MAX_NAMES: usize = 3;
+const UNLISTED: &str = "data that the agent cannot list";
+
+/// Where a cluster's data is. `M` identifies a member.
+///
+/// The default value describes a server whose voters all hold all the data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Placement<M = String> {
+    /// The streams, queues and other units that have replicas of their own.
+    pub groups: Vec<ReplicaGroup<M>>,
+    /// The members that may hold data which is missing from `groups`.
+    pub unlisted: BTreeSet<M>,
+    /// Describes a replica that is missing or behind, or why that is unknown.
+    pub pending: Option<String>,
+}
+
+/// The replicas of one stream, queue or data set, or the processes that make a failover possible.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaGroup<M = String> {
+    /// The name for messages, such as `stream ORDERS in account APP`.
+    pub name: String,
+    /// How the group survives the loss of a member.
+    pub redundancy: Redundancy,
+    /// The members that are assigned a replica, whether or not they are running.
+    pub holders: BTreeSet<M>,
+    /// The holders that are running and known to have every acknowledged write. Empty if the group has no leader.
+    pub current: BTreeSet<M>,
+}
+
+/// How a replica group survives the loss of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Redundancy {
+    /// The data is replicated, and accepts writes while this many holders are current.
+    Replicated(usize),
+    /// There is one copy, which the driver moves before it removes a running member.
+    Movable,
+    /// There is one copy, which cannot be moved.
+    Fixed,
+    /// The group has no data, but a failover needs this many current holders.
+    Failover(usize),
+}
+
+/// The state of a member's copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Holder {
+    Running,
+    /// The server is down or cannot be checked, and its data may be intact.
+    Away,
+    /// The host reports that the data is lost, or the member has been removed.
+    Gone,
+}
+
+impl<M> Default for Placement<M> {
+    fn default() -> Self {
+        Self { groups: Vec::new(), unlisted: BTreeSet::new(), pending: None }
+    }
+}
+
+impl<M: Ord> Placement<M> {
+    /// Creates a placement that lists all data.
+    pub fn new(groups: Vec<ReplicaGroup<M>>, pending: Option<String>) -> Self {
+        Self { groups, unlisted: BTreeSet::new(), pending }
+    }
+
+    /// Creates a placement in which any of `members` may hold anything.
+    pub fn unknown(members: BTreeSet<M>, reason: String) -> Self {
+        Self { groups: Vec::new(), unlisted: members, pending: Some(reason) }
+    }
+
+    /// Converts the members' identifiers, and drops the members for which `convert` returns `None`.
+    pub fn map<N: Ord>(&self, convert: impl Fn(&M) -> Option<N>) -> Placement<N> {
+        let all = |members: &BTreeSet<M>| members.iter().filter_map(&convert).collect();
+        let group = |it: &ReplicaGroup<M>| {
+            ReplicaGroup::new(it.name.clone(), it.redundancy, all(&it.holders), all(&it.current))
+        };
+        Placement {
+            groups: self.groups.iter().map(group).collect(),
+            unlisted: all(&self.unlisted),
+            pending: self.pending.clone(),
+        }
+    }
+
+    /// Names the data that the cluster may lose if `member` is removed.
+    pub(super) fn at_risk(&self, member: &M, is_running: bool) -> Option<String> {
+        let groups = self.groups.iter().filter(|group| group.needs(member, is_running));
+        let unlisted = self.unlisted.contains(member).then_some(UNLISTED);
+        summarize(groups.map(|group| group.name.as_str()).chain(unlisted))
+    }
+
+    /// Names the data that would be safer if `member` stayed.
+    pub(super) fn blocking(&self, member: &M, state: impl Fn(&M) -> Holder) -> Option<String> {
+        if state(member) != Holder::Gone {
+            return self.at_risk(member, state(member) == Holder::Running);
+        }
+        // The lost copy is no reason to wait. But its empty successor could vote for a replica that is behind.
+        let groups =
+            self.groups.iter().filter(|group| group.needs(member, false) && group.may_recover(&state));
+        let unlisted =
+            self.unlisted.contains(member) && self.unlisted.iter().any(|it| state(it) != Holder::Gone);
+        summarize(groups.map(|group| group.name.as_str()).chain(unlisted.then_some(UNLISTED)))
+    }
+}
+
+impl<M: Ord> ReplicaGroup<M> {
+    /// Creates a group.
+    pub fn new(name: String, redundancy: Redundancy, holders: BTreeSet<M>, current: BTreeSet<M>) -> Self {
+        Self { name, redundancy, holders, current }
+    }
+
+    /// Returns the number of current holders that the group needs, or `None` if it is not replicated.
+    pub(crate) fn quorum(&self) -> Option<usize> {
+        match self.redundancy {
+            Redundancy::Replicated(quorum) | Redundancy::Failover(quorum) => Some(quorum),
+            Redundancy::Movable | Redundancy::Fixed => None,
+        }
+    }
+
+    fn needs(&self, member: &M, is_running: bool) -> bool {
+        let others = self.current.iter().filter(|it| *it != member).count();
+        let can_hand_over = is_running && self.current.contains(member);
+        self.holders.contains(member)
+            && match self.redundancy {
+                Redundancy::Replicated(quorum) => others == 0 || others + usize::from(can_hand_over) < quorum,
+                Redundancy::Movable => !can_hand_over,
+                Redundancy::Fixed => true,
+                Redundancy::Failover(_) => false,
+            }
+    }
+
+    /// Returns true if a holder may yet return, or enough are running to elect a leader.
+    fn may_recover(&self, state: impl Fn(&M) -> Holder) -> bool {
+        let count = |wanted| self.holders.iter().filter(|it| state(it) == wanted).count();
+        self.quorum().is_some_and(|quorum| count(Holder::Away) > 0 || count(Holder::Running) >= quorum)
+    }
+}
+
+/// Lists the first few names and counts the rest. Returns `None` if there are none.
+pub(crate) fn summarize<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let first = Vec::from_iter(names.by_ref().take(MAX_NAMES));
+    match names.count() {
+        _ if first.is_empty() => None,
+        0 => Some(first.join(", ")),
+        more => Some(format!("{} and {more} more", first.join(", "))),
+    }
+}
