@@ -41,8 +41,16 @@ pub(crate) enum LaunchStage {
 pub(crate) struct DiskVerdict {
     /// The reason why the directories must not be used, and its fix; null if no volume is missing.
     pub(crate) missing_volume: Option<String>,
+    /// The reason why the server must not start on this data, which it might erase, and its fix; null if it may.
+    pub(crate) start_refusal: Option<String>,
     /// True if the server has not stayed up since its last start.
     pub(crate) has_start_failed: bool,
     /// True if the agent is set up to rebuild this server from the other members.
     pub(crate) allows_rebuild: bool,
+}
+
+impl DiskVerdict {
+    pub(crate) fn allows_start(&self) -> bool {
+        self.missing_volume.is_none() && self.start_refusal.is_none()
+    }
 }

@@ -167,7 +167,7 @@ impl StatusProblem {
     /// The code of the problem that nothing confirms the cluster's health.
     pub(crate) const UNCONFIRMED: &str = "health_unconfirmed";
 
-    pub(super) fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
+    pub(crate) fn new(code: &str, node: Option<&str>, message: String, fix: Option<String>) -> Self {
         let (code, node) = (code.to_owned(), node.map(str::to_owned));
         Self { code, cause: None, degrades: true, node, message, fix, next_action: None }
     }

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 /// How long the report of a waiting `exec` holds. It is repeated every second, except during a check of old data, which
 /// takes up to ten.
 const REPORT_TTL: Duration = Duration::from_secs(15);
+/// How long a refusal to start outlasts its cause, so that an agent that has regained contact learns of a removal.
+const REFUSAL_TTL: Duration = Duration::from_secs(3);
 /// The number of starts in a row that make a crash loop.
 const CRASH_LOOP_STARTS: u32 = 3;
 /// How long a server must respond for its start to count as successful.
@@ -45,6 +47,8 @@ pub(crate) struct HostHistory {
     free_bytes: Option<u64>,
     restarts: Option<Restarts>,
     up_since: Option<Instant>,
+    /// The latest reason why the server must not start on its data.
+    pub(crate) refused: Option<(Instant, String)>,
     pub(crate) deadline: Option<Instant>,
 }
 
@@ -91,6 +95,11 @@ impl HostHistory {
     /// Returns true if `exec` is waiting on data that it cannot read.
     pub(crate) fn is_data_unreadable(&self, now: Instant) -> bool {
         matches!(self.launcher(now), Some(LauncherState::Unreadable { .. }))
+    }
+
+    /// Returns the reason why the server must not start on its data.
+    pub(crate) fn start_refusal(&self, now: Instant) -> Option<String> {
+        self.refused.as_ref().filter(|(at, _)| now - *at < REFUSAL_TTL).map(|(_, why)| why.clone())
     }
 
     fn launcher(&self, now: Instant) -> Option<LauncherState> {

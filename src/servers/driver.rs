@@ -244,7 +244,7 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// configuration still has that version. Returns within six seconds.
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
 
-    /// Applies a removal like [`Self::change`], which refuses to give up the only copy of any data. This one is called
+    /// Applies a removal like [`Self::change`], which may refuse to give up the only copy of any data. This one is called
     /// instead if that data is already lost, or if an operator has accepted its loss.
     fn change_with_data_loss<'a>(
         &'a self,

@@ -9,7 +9,9 @@ mod handshake;
 mod members;
 mod merge_user_config;
 mod nkey_auth;
+mod placement;
 mod replication_check;
+mod stream_names;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,14 +21,14 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::{sync::Mutex, time::timeout};
 
 use self::{
-    connection::{Connection, Reply},
+    connection::{Connection, JSZ, REQUEST_TIMEOUT, Reply},
     handshake::{Dialer, ServerInfo},
-    members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, voter},
+    members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, members_not_down, voter},
     nkey_auth::User,
-    replication_check::Inventory,
+    placement::{PlacementReader, inventory},
 };
 use super::{
     client::{
@@ -38,12 +40,12 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError,
     },
-    health_check_results::{MemberHealth, Replication},
+    health_check_results::MemberHealth,
     kind::Kind,
     launch::config_file,
 };
 use crate::{
-    admission,
+    admission::{self, Placement},
     bootstrap::{ClusterId, InitialConfig, ServerId},
     signing::NodeKey,
 };
@@ -51,14 +53,8 @@ use crate::{
 /// The membership rules of NATS: a new server votes immediately, and can join while another member is down.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-/// Timeout for the handshake and for each request.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Time to wait for all servers to answer a broadcast, which takes one round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the replication check lets JetStream followers catch up with the position that their leader reported. It
-/// allows for several round trips and a disk write.
-const CATCH_UP_TIME: Duration = Duration::from_millis(200);
-const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 const VARZ: &str = "$SYS.REQ.SERVER.PING.VARZ";
 const REMOVE: &str = "$JS.API.SERVER.REMOVE";
 const STEP_DOWN: &str = "$JS.API.META.LEADER.STEPDOWN";
@@ -76,11 +72,12 @@ struct Nats {
     dialer: Dialer,
     /// The NATS user that the agent logs in as; `None` if the driver is only used offline, as in `exec`.
     user: Option<User>,
+    placement: Mutex<PlacementReader>,
 }
 
 impl Nats {
     fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
-        Self { dialer: Dialer::new(url, tls), user: key.map(User::derive_from) }
+        Self { dialer: Dialer::new(url, tls), user: key.map(User::derive_from), placement: Mutex::default() }
     }
 
     /// Applies a timeout to `operation`, and adds the server's address to its error.
@@ -96,8 +93,7 @@ impl Nats {
     }
 
     async fn connect(&self) -> Result<Connection, Fault> {
-        let (lines, info) = self.dialer.dial(REQUEST_TIMEOUT).await?;
-        Connection::log_in(lines, info, self.user.as_ref()).await
+        Connection::open(&self.dialer, self.user.as_ref()).await
     }
 
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
@@ -126,25 +122,6 @@ impl Nats {
         Ok(ServerPollResult { leader: Some(leader), members, ..local_only_result(&server.info, None) })
     }
 
-    async fn check_replication(&self, poll: &ServerPollResult) -> Result<Replication, Fault> {
-        if poll.leader.is_none() {
-            return Err(Fault::Leaderless);
-        }
-        let mut server = self.connect().await?;
-        let running = members_not_down(&poll.members);
-        let members = poll.members.iter().map(|member| member_id(&member.member)).collect();
-        let problem = match inventory(&mut server, &running).await? {
-            Err(problem) => Some(problem),
-            Ok(first) if first.first_problem(&first, &members).is_none() => None,
-            Ok(first) => {
-                sleep(CATCH_UP_TIME).await;
-                let second = inventory(&mut server, &running).await?;
-                second.map_or_else(Some, |second| second.first_problem(&first, &members))
-            }
-        };
-        Ok(problem.map_or(Replication::Complete, Replication::Pending))
-    }
-
     /// Makes the leader named in `poll` step down, unless another server has taken over since.
     async fn step_down(&self, poll: &ServerPollResult) -> Result<(), Fault> {
         let mut server = self.connect().await?;
@@ -169,6 +146,8 @@ impl Nats {
         let running = members_not_down(&members);
         if running.contains(member) {
             evacuate(&mut server, member, &running).await?;
+        } else if self.placement.lock().await.has_reported(member) {
+            return Err(Fault::refused("the server has just stopped, so its streams must be checked again"));
         }
         command(&mut server, REMOVE, &json!({"peer": "", "peer_id": member_id(member)})).await
     }
@@ -186,22 +165,11 @@ async fn meta_group(server: &mut Connection) -> Result<Option<Group>, Fault> {
     Ok(Some(meta).filter(|meta| !meta.leader.is_empty()))
 }
 
-/// Lists the streams and consumers of all accounts. The inner error names a server whose report is missing.
-async fn inventory(
-    server: &mut Connection,
-    running: &BTreeSet<&str>,
-) -> Result<Result<Inventory, String>, Fault> {
-    // The default limit is 1024 accounts.
-    let options =
-        json!({"accounts": true, "streams": true, "consumer": true, "config": true, "limit": i32::MAX});
-    Ok(Inventory::new(server.gather(JSZ, &options, running, REQUEST_TIMEOUT).await?, running))
-}
-
 /// Starts moving the JetStream streams whose only replica is on `member` to other servers. Returns an error as long as
 /// any such stream remains, so the caller must retry. Removing the member earlier would lose their messages, because
 /// NATS would recreate the streams elsewhere, empty.
 async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str>) -> Result<(), Fault> {
-    let inventory = inventory(server, running).await?.map_err(Fault::Refused)?;
+    let inventory = inventory(server, running).await?;
     let streams = inventory.unreplicated_on(member);
     for (name, _) in streams.iter().filter(|(_, is_moving)| !is_moving) {
         let subject = format!("{MOVE}.{}.{}", name.account, name.stream);
@@ -225,10 +193,6 @@ async fn command(server: &mut Connection, subject: &str, body: &Value) -> Result
     let reply: Value = server.request(subject, body, CHANGE_TIMEOUT).await?;
     let unconfirmed = || Fault::not_understood(format!("{subject} reports neither success nor an error"));
     (reply["success"] == true).then_some(()).ok_or_else(unconfirmed)
-}
-
-fn members_not_down(members: &[ServerMember]) -> BTreeSet<&str> {
-    members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
 }
 
 /// Builds a poll result that lists only the local server.
@@ -331,20 +295,9 @@ impl Driver for Nats {
     fn placement<'a>(
         &'a self,
         poll: &'a ServerPollResult,
-    ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
-        Box::pin(async {
-            Ok(match self.replication(poll).await? {
-                Replication::Complete => admission::Placement::default(),
-                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
-            })
-        })
-    }
-
-    fn replication<'a>(
-        &'a self,
-        poll: &'a ServerPollResult,
-    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
-        self.with_timeout(SERVER_POLL_TIMEOUT, self.check_replication(poll))
+    ) -> BoxFuture<'a, Result<Placement, ServerRequestError>> {
+        let read = async { self.placement.lock().await.read(&self.dialer, self.user.as_ref(), poll).await };
+        self.with_timeout(SERVER_POLL_TIMEOUT, read)
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

@@ -28,7 +28,7 @@ use super::{
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
         ServerRequestError, StartBlockerFuture,
     },
-    health_check_results::{MemberHealth, Replication, WriteCheck},
+    health_check_results::{MemberHealth, WriteCheck},
     kind::Kind,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
@@ -161,14 +161,14 @@ impl RabbitMq {
         poll.leader.as_ref().ok_or(Fault::Leaderless)?;
         let mut node = self.connect().await?;
         let members = poll.members.iter().map(|member| member.member.clone()).collect();
-        let inventory = Inventory::read(&mut node, members, &self.sight(poll).await, None).await?;
+        let inventory = Inventory::read(&mut node, members, &self.sight(poll).await).await?;
         Ok((node, inventory))
     }
 
     /// Removes the node `leaving` from the RabbitMQ cluster, in several stages that also deal with its queue and stream
     /// replicas. Each stage is planned from the cluster's current state, so calling this again resumes an interrupted
     /// removal.
-    async fn remove(&self, leaving: &str) -> Result<(), Fault> {
+    async fn remove(&self, leaving: &str, may_lose_data: bool) -> Result<(), Fault> {
         let mut node = self.connect().await?;
         loop {
             let status = Status::read(&mut node).await?;
@@ -180,8 +180,8 @@ impl RabbitMq {
             if members.len() <= 2 {
                 return Err(Fault::Refused("the cluster needs at least two nodes; add one first".to_owned()));
             }
-            let inventory = Inventory::read(&mut node, members, &running, Some(leaving)).await?;
-            let plan = replica_planner::remove(&inventory, leaving, running.contains(leaving))
+            let inventory = Inventory::read(&mut node, members, &running).await?;
+            let plan = replica_planner::remove(&inventory, leaving, running.contains(leaving), may_lose_data)
                 .map_err(Fault::Refused)?;
             let result = execute(&mut node, &plan).await;
             if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
@@ -284,20 +284,8 @@ impl Driver for RabbitMq {
         &'a self,
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
-        Box::pin(async {
-            Ok(match self.replication(poll).await? {
-                Replication::Complete => admission::Placement::default(),
-                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
-            })
-        })
-    }
-
-    fn replication<'a>(
-        &'a self,
-        poll: &'a ServerPollResult,
-    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
         Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, async {
-            Ok(self.inventory(poll).await?.1.replication())
+            Ok(self.inventory(poll).await?.1.placement())
         }))
     }
 
@@ -310,6 +298,14 @@ impl Driver for RabbitMq {
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
-        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0).await }))
+        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0, false).await }))
+    }
+
+    fn change_with_data_loss<'a>(
+        &'a self,
+        change: &'a MemberChange,
+        _: Option<u64>,
+    ) -> ServerChangeFuture<'a> {
+        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0, true).await }))
     }
 }

@@ -19,14 +19,20 @@ use crate::os::{
 };
 
 /// The file in the state directory. It is read for each check, so that deleting it takes effect at once.
-const FILE: &str = "volumes.json";
+pub(crate) const FILE: &str = "volumes.json";
 const MODE: u32 = 0o600;
 const VERSION: u32 = 1;
+const MAX_SUPERSEDED: usize = 32;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct VolumeRecord {
     version: u32,
     dirs: BTreeMap<String, Volume>,
+    /// The server that started last, if it is of a kind that erases old data.
+    server_id: Option<String>,
+    /// The earlier ones in whose place an empty server was started, oldest first.
+    #[serde(default)]
+    superseded: Vec<String>,
 }
 
 /// The volume of one directory.
@@ -43,6 +49,7 @@ pub(crate) fn find_missing(state_dir: &Path, dirs: &BTreeMap<String, DirLocation
     let problem = match read(&file) {
         Ok(known) => {
             let (dir, volume) = known
+                .dirs
                 .iter()
                 .find(|(dir, volume)| dirs.get(*dir).is_some_and(|now| volume.is_missing(now)))?;
             let mount_point = volume.mount_point.display();
@@ -53,28 +60,43 @@ pub(crate) fn find_missing(state_dir: &Path, dirs: &BTreeMap<String, DirLocation
     Some(format!("{problem}, or delete the agent's {} to use the directory as it is", file.display()))
 }
 
-/// Records the volumes of `dirs`, if they have changed.
+/// Returns true if an empty server has been started in place of the one with this id.
+pub(crate) fn is_superseded(state_dir: &Path, server_id: &str) -> bool {
+    read(&state_dir.join(FILE)).is_ok_and(|known| known.superseded.iter().any(|id| id == server_id))
+}
+
+/// Records the volumes of `dirs` and, if it is given, the id of the starting server and whether it has data.
 ///
 /// # Errors
 /// Fails if the record cannot be written.
-pub(crate) fn write(state_dir: &Path, dirs: &BTreeMap<String, DirLocation>) -> io::Result<()> {
+pub(crate) fn write(
+    state_dir: &Path,
+    dirs: &BTreeMap<String, DirLocation>,
+    server: Option<(String, bool)>,
+) -> io::Result<()> {
     let (file, own_device) = (state_dir.join(FILE), mounts::locate(state_dir).map(|own| own.device));
     let volumes =
         dirs.iter().filter_map(|(dir, at)| Some((dir.clone(), Volume::of(at, own_device.as_deref())?)));
-    let record = VolumeRecord { version: VERSION, dirs: volumes.collect() };
-    if read(&file).is_ok_and(|known| known == record.dirs) {
+    let known = read(&file)?;
+    let mut record = VolumeRecord { dirs: volumes.collect(), ..known.clone() };
+    if let Some((id, has_data)) = server {
+        record.superseded.retain(|old| *old != id);
+        record.superseded.extend(record.server_id.replace(id.clone()).filter(|old| *old != id && !has_data));
+        record.superseded.drain(..record.superseded.len().saturating_sub(MAX_SUPERSEDED));
+    }
+    if record == known {
         return Ok(());
     }
     atomic_file::replace(&file, &serde_json::to_vec(&record)?, MODE)
 }
 
-fn read(file: &Path) -> io::Result<BTreeMap<String, Volume>> {
+fn read(file: &Path) -> io::Result<VolumeRecord> {
     let record: VolumeRecord = match fs::read(file) {
-        Err(_) if !file.exists() => return Ok(BTreeMap::new()),
+        Err(_) if !file.exists() => return Ok(VolumeRecord { version: VERSION, ..VolumeRecord::default() }),
         bytes => serde_json::from_slice(&bytes?)?,
     };
     match record.version {
-        VERSION => Ok(record.dirs),
+        VERSION => Ok(record),
         other => Err(io::Error::other(format!("it has the unknown version {other}"))),
     }
 }
@@ -115,6 +137,7 @@ mod tests {
             let location = mounts::locate_in(table, Path::new("/var/lib/etcd")).unwrap();
             find_missing(&fixture, &[("/var/lib/etcd".to_owned(), location)].into()).is_some()
         };
+        assert!(is_superseded(&fixture, "host-1-old") && !is_superseded(&fixture, "host-1-new"));
         assert!(is_missing("1 0 8:1 / /"));
         assert!(!is_missing("1 0 8:1 / /\n2 1 8:2 / /var/lib/etcd"));
     }

@@ -28,6 +28,8 @@ class Kind:
     can_move = False
     # A pattern in the stack dump of a server that cannot stop because of a known bug of its own.
     shutdown_bug = None
+    # The number of replicas of the test data, for a server that can have fewer than members.
+    replica_count = None
     # Exceptions that mean "try again" when the client raises them.
     errors = (AssertionError, OSError)
 
@@ -53,6 +55,13 @@ class Kind:
 
     def read(self, host):
         """Returns the set of stored numbers."""
+        raise NotImplementedError
+
+    def write_unreplicated(self, count):
+        """Stores the first `count` numbers on one host, and returns it. Returns None if the server replicates all data."""
+
+    def read_unreplicated(self, host):
+        """Returns the set of those numbers."""
         raise NotImplementedError
 
     def check_replicas(self):

@@ -66,7 +66,7 @@ def test_removal_waits_for_replicas(new_cluster):
     # The new server votes in the meta group, but cannot hold the application's stream.
     new = cluster.add_host()
     config = new.path(CONFIG).read_text()
-    new.write(CONFIG, config.replace("APP {", "OTHER {"))
+    new.write(CONFIG, config.replace("APP", "OTHER"))
     new.start()
     eventually(lambda: members(first) == {host.name: True for host in cluster.hosts})
     wait_for_pending(first, "stream S in account APP")

@@ -55,7 +55,7 @@ def test_small_queues_move_and_the_last_copy_is_kept(new_cluster, version):
 
     def is_refused(host):
         result = leader.run(f"chronik-agent voters remove {host.name} --yes --timeout 10s")
-        assert not result.ok and 'only copy of classic queue "local"' in result.text, result.text
+        assert not result.ok and 'only current copy of classic queue "local"' in result.text, result.text
 
     eventually(lambda: is_refused(leaving))
     rabbit.channel(leaving).queue_delete("local")
@@ -80,6 +80,6 @@ def test_small_queues_move_and_the_last_copy_is_kept(new_cluster, version):
     cluster.add_host().start()
     eventually(lambda: is_refused(dying))
     consistently(lambda: dying.name in [member["name"] for member in leader.api("/v1/voters")["members"]], 15)
-    rabbit.ctl(leader, "forget_cluster_node", f"rabbit@{dying.ip}")
+    leader.check(f"chronik-agent voters remove {dying.name} --i-will-lose-data --yes")
     cluster.wait_for_voters()
     eventually(rabbit.check_replicas)

@@ -281,8 +281,8 @@ async fn wait_for_decision(
             continue;
         }
         if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
-            let blocker = if found.has_state {
-                None
+            let blocker = if found.has_state || disk.start_refusal.is_some() {
+                disk.start_refusal
             } else {
                 server_data.unmet_precondition(&predecessor_endpoints(&decision)).await
             };
@@ -298,7 +298,7 @@ async fn wait_for_decision(
             let can_move = disk.has_start_failed
                 && disk.allows_rebuild
                 && old_data::check_movable(dir, server_data, info, args.server()).is_ok();
-            if disk_report::send(client, dirs, stage, can_move, waiting).await?.missing_volume.is_some() {
+            if !disk_report::send(client, dirs, stage, can_move, waiting).await?.allows_start() {
                 return Ok(None);
             }
             let starting = server_data.record_start()?;

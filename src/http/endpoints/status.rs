@@ -6,7 +6,7 @@ use axum::{
     response::Response,
 };
 
-use super::maintenance;
+use super::{maintenance, server_disk};
 use crate::{
     api::{
         diagnosis::{summarize, voter_states::Observations},
@@ -33,6 +33,10 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     let verdict = &api.handle.verdict.borrow().clone();
     let mut status =
         summarize(Observations { snapshot, server_health, data_lost, verdict }, index(snapshot, verdict));
+    if let Some(why) = server_disk::start_refusal(api) {
+        let problem = StatusProblem::new("start_refused", Some(&status.node), why, None);
+        status.problems.push(StatusProblem { degrades: false, ..problem });
+    }
     status.problems.extend(maintenance::status(api, snapshot).until.map(|until| StatusProblem {
         next_action: None,
         cause: None,

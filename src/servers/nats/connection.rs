@@ -9,9 +9,16 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{handshake::ServerInfo, nkey_auth::User};
+use super::{
+    handshake::{Dialer, ServerInfo},
+    nkey_auth::User,
+};
 use crate::servers::{client::line_protocol::LineConnection, driver::Fault};
 
+/// Timeout for the handshake and for each request.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
+/// Asks every server for its JetStream state.
+pub(super) const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 /// Read limit for the replies to one request. Stream reports take about 1 kB per replica, and by default NATS
 /// disconnects a client that has more than this pending (`max_pending`).
 const MAX_REPLY_BYTES: u64 = 64 << 20;
@@ -28,6 +35,13 @@ pub(super) struct Connection {
     pub(super) info: ServerInfo,
 }
 
+/// A message on a subscribed subject.
+pub(super) struct Message {
+    pub(super) subject: String,
+    pub(super) headers: Vec<u8>,
+    pub(super) body: Vec<u8>,
+}
+
 /// A reply to a `$SYS.REQ.SERVER` request.
 #[derive(Debug, Deserialize)]
 pub(super) struct Reply<T> {
@@ -41,12 +55,9 @@ struct Sender {
 }
 
 impl Connection {
-    /// Authenticates as `user` if the server has nkey users.
-    pub(super) async fn log_in(
-        lines: LineConnection,
-        info: ServerInfo,
-        user: Option<&User>,
-    ) -> Result<Self, Fault> {
+    /// Connects, and authenticates as `user` if the server has nkey users.
+    pub(super) async fn open(dialer: &Dialer, user: Option<&User>) -> Result<Self, Fault> {
+        let (lines, info) = dialer.dial(REQUEST_TIMEOUT).await?;
         let mut options = json!({"verbose": false, "pedantic": false, "name": "chronik-agent", "lang": "rust",
             "version": env!("CARGO_PKG_VERSION"), "protocol": 1, "headers": true, "no_responders": true});
         if let Some((user, nonce)) = user.zip(info.nonce.as_ref()) {
@@ -98,6 +109,25 @@ impl Connection {
         Ok(replies)
     }
 
+    pub(super) async fn subscribe(&mut self, subjects: &[&str]) -> Result<(), Fault> {
+        for subject in subjects {
+            self.sequence += 1;
+            self.lines.send(&format!("SUB {subject} {}\r\n", self.sequence)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns all messages that the server has received for the subscriptions so far.
+    pub(super) async fn flush(&mut self) -> Result<Vec<Message>, Fault> {
+        self.lines.reset_limit(MAX_REPLY_BYTES);
+        self.lines.send("PING\r\n").await?;
+        let mut messages = Vec::new();
+        while let Some(message) = self.message().await? {
+            messages.push(message);
+        }
+        Ok(messages)
+    }
+
     /// Publishes a request and returns its reply subject.
     async fn publish(&mut self, subject: &str, body: &Value) -> Result<String, Fault> {
         if subject.contains(|char: char| char.is_ascii_whitespace()) {
@@ -114,6 +144,15 @@ impl Connection {
 
     async fn reply<T: DeserializeOwned>(&mut self, reply_to: &str) -> Result<T, Fault> {
         loop {
+            if let Some(reply) = self.message().await?.filter(|it| it.subject == reply_to) {
+                return decode(&reply.headers, &reply.body);
+            }
+        }
+    }
+
+    /// Reads the next message, or returns `None` at a `PONG`.
+    async fn message(&mut self) -> Result<Option<Message>, Fault> {
+        loop {
             let line = self.line().await?;
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             let (subject, header_length, length) = match *fields.as_slice() {
@@ -123,15 +162,18 @@ impl Connection {
                     self.lines.send("PONG\r\n").await?;
                     continue;
                 }
+                ["PONG"] => return Ok(None),
                 _ => continue,
             };
             let invalid = || Fault::not_understood("a message has an invalid length");
             let message = self.lines.body(length.parse().map_err(|_| invalid())?).await?;
-            if subject == reply_to {
-                let parts = header_length.parse().ok().and_then(|at| message.split_at_checked(at));
-                let (headers, body) = parts.ok_or_else(invalid)?;
-                return decode(headers, body);
-            }
+            let parts = header_length.parse().ok().and_then(|at| message.split_at_checked(at));
+            let (headers, body) = parts.ok_or_else(invalid)?;
+            return Ok(Some(Message {
+                subject: subject.to_owned(),
+                headers: headers.to_vec(),
+                body: body.to_vec(),
+            }));
         }
     }
 

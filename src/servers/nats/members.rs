@@ -1,6 +1,6 @@
 //! Raft groups as NATS reports them, and the members of the JetStream meta group.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -83,6 +83,10 @@ impl Group {
         });
         std::iter::once(voter(self.leader, true)).chain(followers).collect()
     }
+}
+
+pub(super) fn members_not_down(members: &[ServerMember]) -> BTreeSet<&str> {
+    members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
 }
 
 /// Builds a voting member whose address is not known yet.

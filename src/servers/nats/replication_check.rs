@@ -1,4 +1,4 @@
-//! Decides from every server's `JSZ` report whether all streams and consumers are fully replicated.
+//! Decides from every server's `JSZ` report which replicas of each stream and consumer are current.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,8 @@ use std::{
 
 use serde::Deserialize;
 
-use super::members::{Group, Peer};
+use super::members::{Group, Peer, member_id};
+use crate::admission::{Redundancy, ReplicaGroup};
 
 /// The streams and consumers that one server holds. NATS omits empty lists.
 #[derive(Debug, Deserialize)]
@@ -71,11 +72,17 @@ struct Asset {
     group: Option<Group>,
     /// The last sequence number on each server that holds a copy.
     positions: BTreeMap<String, u64>,
+    /// The peer ids of the servers that hold a copy, or that any of those lists.
+    peers: BTreeSet<String>,
 }
 
 /// All streams and consumers of the cluster at one moment.
 #[derive(Debug, Default)]
-pub(super) struct Inventory(BTreeMap<AssetName, Asset>);
+pub(super) struct Inventory {
+    assets: BTreeMap<AssetName, Asset>,
+    /// The accounts that may use JetStream.
+    pub(super) accounts: BTreeSet<String>,
+}
 
 impl Inventory {
     /// Builds the list of all JetStream streams and consumers from the per-server `reports`. Fails if the report of any
@@ -94,6 +101,7 @@ impl Inventory {
             let report =
                 report.ok_or_else(|| format!("server {server} did not report all of its streams"))?;
             for account in report.account_details {
+                this.accounts.insert(account.id.clone());
                 for stream in account.stream_detail {
                     this.add_stream(server, &account.id, stream);
                 }
@@ -105,9 +113,11 @@ impl Inventory {
     fn add_stream(&mut self, server: &str, account: &str, stream: Stream) {
         let mut add = |consumer, replicas, group: Option<Group>, position: Position| {
             let name = AssetName { account: account.to_owned(), stream: stream.name.clone(), consumer };
-            let asset = self.0.entry(name).or_default();
+            let asset = self.assets.entry(name).or_default();
             asset.replicas = asset.replicas.max(replicas);
             asset.positions.insert(server.to_owned(), position.last_seq);
+            let listed = group.iter().flat_map(|group| &group.replicas).map(|peer| peer.id.clone());
+            asset.peers.extend(listed.chain([member_id(server)]));
             // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
             let claims = group.filter(|group| group.leader == server).into_iter().chain(asset.group.take());
             asset.group = claims.max_by_key(|group| group.replicas.len());
@@ -132,7 +142,7 @@ impl Inventory {
     /// Followers of a busy stream always trail their leader. A follower therefore counts as caught up once it has
     /// reached the position that the leader had in `earlier`, a listing taken shortly before this one.
     pub(super) fn first_problem(&self, earlier: &Self, members: &BTreeSet<String>) -> Option<String> {
-        self.0.iter().find_map(|(name, asset)| {
+        self.assets.iter().find_map(|(name, asset)| {
             let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };
             if let Some(removed) = group.replicas.iter().find(|peer| !members.contains(&peer.id)) {
                 return Some(format!(
@@ -141,14 +151,7 @@ impl Inventory {
                     removed.name
                 ));
             }
-            let target = earlier.0.get(name).and_then(Asset::leader_position).or(asset.leader_position());
-            // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
-            // consumer's snapshot is its whole state.
-            let has_caught_up = |peer: &&Peer| {
-                let Some(position) = asset.positions.get(&peer.name) else { return false };
-                peer.is_active() && (Some(*position) >= target || name.consumer.is_some() && peer.current)
-            };
-            let ready = 1 + group.replicas.iter().filter(has_caught_up).count();
+            let ready = asset.current(name, earlier).len();
             let wanted = asset.replicas.min(members.len());
             if ready < wanted {
                 return Some(format!("{name} has {ready} of {wanted} replicas"));
@@ -157,15 +160,52 @@ impl Inventory {
         })
     }
 
+    /// Returns the replica groups in a cluster of this many members, which they name by peer id. See
+    /// [`Self::first_problem`] for `earlier`.
+    pub(super) fn groups(&self, earlier: &Self, members: usize) -> Vec<ReplicaGroup> {
+        let group = |(name, asset): (&AssetName, &Asset)| {
+            let listed = asset.group.as_ref().map_or(asset.peers.len(), |group| group.replicas.len() + 1);
+            let quorum = listed.max(asset.replicas.min(members)) / 2 + 1;
+            let redundancy =
+                if asset.replicas > 1 { Redundancy::Replicated(quorum) } else { Redundancy::Movable };
+            ReplicaGroup::new(name.to_string(), redundancy, asset.peers.clone(), asset.current(name, earlier))
+        };
+        self.assets.iter().map(group).collect()
+    }
+
+    pub(super) fn streams(&self) -> BTreeSet<AssetName> {
+        self.assets.keys().filter(|name| name.consumer.is_none()).cloned().collect()
+    }
+
     /// Returns the single-replica streams that `server` holds, each with whether it is already being moved.
     pub(super) fn unreplicated_on(&self, server: &str) -> Vec<(&AssetName, bool)> {
-        let streams = self.0.iter().filter(|(name, _)| name.consumer.is_none());
+        let streams = self.assets.iter().filter(|(name, _)| name.consumer.is_none());
         let held = streams.filter(|(_, asset)| asset.replicas == 1 && asset.positions.contains_key(server));
         held.map(|(name, asset)| (name, asset.is_moving() || asset.positions.len() > 1)).collect()
     }
 }
 
+impl AssetName {
+    pub(super) fn of_stream(account: &str, stream: &str) -> Self {
+        Self { account: account.to_owned(), stream: stream.to_owned(), consumer: None }
+    }
+}
+
 impl Asset {
+    /// Returns the peer ids of the leader and of the followers that have caught up.
+    fn current(&self, name: &AssetName, earlier: &Inventory) -> BTreeSet<String> {
+        let Some(group) = &self.group else { return BTreeSet::new() };
+        let target = earlier.assets.get(name).and_then(Self::leader_position).or(self.leader_position());
+        // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
+        // consumer's snapshot is its whole state.
+        let has_caught_up = |peer: &&Peer| {
+            let Some(position) = self.positions.get(&peer.name) else { return false };
+            peer.is_active() && (Some(*position) >= target || name.consumer.is_some() && peer.current)
+        };
+        let followers = group.replicas.iter().filter(has_caught_up).map(|peer| peer.id.clone());
+        followers.chain([member_id(&group.leader)]).collect()
+    }
+
     fn leader_position(&self) -> Option<u64> {
         self.positions.get(&self.group.as_ref()?.leader).copied()
     }

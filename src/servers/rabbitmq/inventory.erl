@@ -1,5 +1,5 @@
-%% Returns the replicas of every queue in every virtual host (`Inventory` in inventory.rs). Changes nothing.
-#{<<"running">> := RunningNames, <<"classic_on">> := ClassicOn} = Input,
+%% Returns the replicas of every queue in every virtual host (`Inventory` in replica_placement.rs). Changes nothing.
+#{<<"running">> := RunningNames} = Input,
 Running = [binary_to_atom(N) || N <- RunningNames],
 Deadline = erlang:monotonic_time(millisecond) + 2500,
 TimeLeft = fun() -> max(0, Deadline - erlang:monotonic_time(millisecond)) end,
@@ -78,9 +78,9 @@ IsMirrored = fun(Q) ->
         andalso Live([node(Pid) || Pid <- amqqueue:get_sync_slave_pids(Q)]) =/= []
 end,
 ClassicQueues = [
-    Describe(classic_queue, Q, [ClassicOn])
- || is_binary(ClassicOn), Q <- rabbit_amqqueue:list_by_type(classic), amqqueue:is_durable(Q),
-    atom_to_binary(amqqueue:qnode(Q)) =:= ClassicOn, not is_pid(amqqueue:get_exclusive_owner(Q)), not IsMirrored(Q)
+    (Describe(classic_queue, Q, Nodes))#{in_sync => Live(Nodes)}
+ || Q <- rabbit_amqqueue:list_by_type(classic), amqqueue:is_durable(Q),
+    not is_pid(amqqueue:get_exclusive_owner(Q)), not IsMirrored(Q), Nodes <- [[amqqueue:qnode(Q)]]
 ],
 
 %% The checks run concurrently, so that one stuck queue does not hide the state of the others.

@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::erlang_eval::Node;
-use crate::servers::{driver::Fault, health_check_results::Replication};
+use crate::{
+    admission::{Placement, Redundancy, ReplicaGroup},
+    servers::driver::Fault,
+};
 
 /// The replicas of RabbitMQ's queues and streams, as returned by inventory.erl.
 #[derive(Debug, Deserialize)]
@@ -46,15 +49,13 @@ pub(super) enum GroupKind {
 }
 
 impl Inventory {
-    /// Queries RabbitMQ for the replicas of all quorum queues, all streams and the stream coordinator. If `classic_on`
-    /// names a node, that node's unreplicated classic queues are included too.
+    /// Queries RabbitMQ for the replicas of all durable queues, all streams and the stream coordinator.
     pub(super) async fn read(
         node: &mut Node,
         members: BTreeSet<String>,
         running: &BTreeSet<String>,
-        classic_on: Option<&str>,
     ) -> Result<Self, Fault> {
-        let input = json!({"running": running, "classic_on": classic_on});
+        let input = json!({"running": running});
         Ok(Self { members, ..node.evaluate(include_str!("inventory.erl"), &input).await? })
     }
 
@@ -77,15 +78,29 @@ impl Inventory {
         group.replicas.len() < self.target(group) && !self.available.is_subset(&group.replicas)
     }
 
-    /// Reports whether all queues and streams are fully replicated. Replicas on unavailable members are ignored, so
-    /// that one stopped node does not make the others unhealthy.
-    pub(super) fn replication(&self) -> Replication {
-        let mut problems = self.groups.iter().filter_map(|group| self.problem(group));
-        match (problems.next(), problems.count()) {
-            (None, _) => Replication::Complete,
-            (Some(first), 0) => Replication::Pending(first),
-            (Some(first), more) => Replication::Pending(format!("{first} (and {more} more)")),
-        }
+    /// Returns the replica groups. Replicas on unavailable members do not count as pending, so that one stopped node
+    /// does not make the others unhealthy.
+    pub(super) fn placement(&self) -> Placement {
+        let replicated = self.groups.iter().filter(|group| group.kind != GroupKind::ClassicQueue);
+        let mut problems = replicated.filter_map(|group| self.problem(group));
+        let pending = problems.next().map(|first| match problems.count() {
+            0 => first,
+            more => format!("{first} (and {more} more)"),
+        });
+        let group = |group: &Group| {
+            let redundancy = match group.kind {
+                GroupKind::ClassicQueue => Redundancy::Fixed,
+                GroupKind::QuorumQueue | GroupKind::Stream if group.replicas.len() == 1 => {
+                    Redundancy::Movable
+                }
+                GroupKind::QuorumQueue | GroupKind::Stream | GroupKind::Coordinator => {
+                    Redundancy::Replicated(group.replicas.len() / 2 + 1)
+                }
+            };
+            let holders = if group.has_unknown_replicas() { &self.members } else { &group.replicas };
+            ReplicaGroup::new(group.to_string(), redundancy, holders.clone(), group.in_sync.clone())
+        };
+        Placement::new(self.groups.iter().map(group).collect(), pending)
     }
 
     fn problem(&self, group: &Group) -> Option<String> {
@@ -104,6 +119,11 @@ impl Inventory {
 }
 
 impl Group {
+    /// Returns true for the coordinator without a leader, who alone knows its members.
+    pub(super) fn has_unknown_replicas(&self) -> bool {
+        self.kind == GroupKind::Coordinator && self.leader.is_none()
+    }
+
     /// Returns the in-sync replicas on nodes other than `node`.
     pub(super) fn survivors<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a String> {
         self.in_sync.iter().filter(move |other| *other != node)

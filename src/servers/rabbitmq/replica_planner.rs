@@ -55,26 +55,22 @@ pub(super) fn remove<'a>(
     inventory: &'a Inventory,
     node: &'a str,
     is_running: bool,
+    may_lose_data: bool,
 ) -> Result<Plan<'a>, String> {
-    // The coordinator's members are known only from its leader.
-    let is_unknown = |group: &Group| group.kind == GroupKind::Coordinator && group.leader.is_none();
-    let affected: Vec<&Group> =
-        inventory.groups.iter().filter(|group| group.replicas.contains(node) || is_unknown(group)).collect();
+    // Forgetting the node deletes its classic queues, and leaves a group that has no majority as it is.
     let is_stranded = |group: &Group| {
-        group.kind == GroupKind::ClassicQueue || (!is_running && group.replicas.iter().eq([node]))
+        group.kind == GroupKind::ClassicQueue || !is_running && !group.tolerates_loss_of(node)
     };
-    if let Some(group) = affected.iter().find(|group| is_stranded(group)) {
-        let fix = if is_running {
-            "move its messages to a quorum queue and delete it".to_owned()
-        } else {
-            format!("start the node, or give up that data with `rabbitmqctl forget_cluster_node {node}`")
-        };
-        return Err(format!("{node} holds the only copy of {group}; {fix}"));
+    let held =
+        inventory.groups.iter().filter(|group| group.replicas.contains(node) || group.has_unknown_replicas());
+    let (stranded, affected): (Vec<&Group>, Vec<&Group>) = held.partition(|group| is_stranded(group));
+    if let Some(group) = stranded.first().filter(|_| !may_lose_data) {
+        return Err(format!("{node} may hold the only current copy of {group}"));
     }
     let at_risk: Vec<&Group> =
         affected.iter().copied().filter(|group| !group.tolerates_loss_of(node)).collect();
     if let Some(group) = at_risk.first() {
-        let plan = if is_running { evacuate(inventory, &at_risk, node) } else { Plan::new() };
+        let plan = evacuate(inventory, &at_risk, node);
         if plan.iter().all(Vec::is_empty) {
             return Err(format!(
                 "{group} has no majority of in-sync replicas without {node}; start its nodes and let them catch up"
@@ -167,7 +163,6 @@ mod tests {
         GroupKind::{ClassicQueue, Coordinator, QuorumQueue, Stream},
         *,
     };
-    use crate::servers::health_check_results::Replication;
 
     #[test]
     fn replicas_are_restored_to_the_configured_count() {
@@ -184,21 +179,17 @@ mod tests {
         ] {
             let inventory = inventory(members, vec![group(kind, size, replicas, replicas)]);
             assert_eq!(summary(&restore(&inventory)), expected, "{inventory:?}");
-            assert_eq!(
-                inventory.replication() == Replication::Complete,
-                expected.is_empty(),
-                "{inventory:?}"
-            );
+            assert_eq!(inventory.placement().pending.is_none(), expected.is_empty(), "{inventory:?}");
         }
     }
 
     #[test]
     fn lagging_replica_is_pending_only_on_available_node() {
         let mut inventory = inventory("abc", vec![group(Stream, None, "abc", "ab")]);
-        let pending = Replication::Pending(r#"stream "q" in vhost "/" has not caught up on c"#.to_owned());
-        assert_eq!(inventory.replication(), pending);
+        let pending = Some(r#"stream "q" in vhost "/" has not caught up on c"#.to_owned());
+        assert_eq!(inventory.placement().pending, pending);
         inventory.available.remove("c");
-        assert_eq!(inventory.replication(), Replication::Complete);
+        assert_eq!(inventory.placement().pending, None);
     }
 
     #[test]
@@ -214,7 +205,7 @@ mod tests {
             (group(Coordinator, None, "bc", ""), false, None),
         ] {
             let inventory = inventory("abc", vec![group]);
-            let plan = remove(&inventory, "a", is_running).ok();
+            let plan = remove(&inventory, "a", is_running, false).ok();
             assert_eq!(plan.as_ref().map(summary).as_deref(), expected, "{inventory:?}");
         }
     }
@@ -241,7 +232,8 @@ mod tests {
             let reported = if is_mutant { &replicas } else { &in_sync };
             let [before, after] = ["abcde", "bcde"]
                 .map(|members| inventory(members, vec![group(Stream, Some(size), &replicas, reported)]));
-            let plans = [remove(&before, "a", true), remove(&before, "a", false), Ok(restore(&after))];
+            let plans =
+                [remove(&before, "a", true, false), remove(&before, "a", false, false), Ok(restore(&after))];
             for step in plans.iter().flatten().flatten().flatten() {
                 let is_safe = match step.action {
                     Action::Delete => survivors * 2 > replicas.len() - 1,

@@ -33,6 +33,13 @@ class Server(Kind):
                 host.write(f"/etc/nats/{target}", Path(source).read_text(), 0o600)
         for path in ("/etc/nats/nats.conf", "/etc/nats/routes.conf"):
             host.write(path, documented(PAGE, f"`{path}`:", "text"))
+        if self.cluster.version.source == "system":
+            self.remove_import(host)
+
+    def remove_import(self, host):
+        """Takes away the agent's access to the account's list of streams, as NATS 2.9 requires."""
+        lines = host.path("/etc/nats/nats.conf").read_text().splitlines(keepends=True)
+        host.write("/etc/nats/nats.conf", "".join(line for line in lines if "STREAM.NAMES" not in line))
 
     @contextmanager
     def connect(self, host, user="app"):
@@ -60,17 +67,17 @@ class Server(Kind):
 
             yield request
 
-    def request(self, subject, body=None):
-        """Retries a request at the newest host until it succeeds."""
+    def request(self, subject, body=None, host=None):
+        """Retries a request at `host`, or else the newest, until it succeeds."""
 
         def attempt():
-            with self.connect(self.cluster.hosts[-1]) as request:
+            with self.connect(host or self.cluster.hosts[-1]) as request:
                 return request(subject, body)
 
         return eventually(attempt, errors=self.errors)
 
     def initialize(self):
-        self.request("$JS.API.STREAM.CREATE.S", {"name": "S", "num_replicas": self.cluster.size})
+        self.request("$JS.API.STREAM.CREATE.S", {"name": "S", "num_replicas": self.replica_count or self.cluster.size})
         config = {"durable_name": "C", "ack_policy": "explicit"}
         self.request("$JS.API.CONSUMER.DURABLE.CREATE.S.C", {"stream_name": "S", "config": config})
 
@@ -92,11 +99,22 @@ class Server(Kind):
         with self.connect(host) as request:
             assert request("S", number)["seq"]
 
-    def read(self, host):
+    def read(self, host, stream="S"):
         with self.connect(host) as request:
-            last = request("$JS.API.STREAM.INFO.S")["state"]["last_seq"]
-            replies = (request("$JS.API.STREAM.MSG.GET.S", {"seq": seq}) for seq in range(1, last + 1))
+            last = request(f"$JS.API.STREAM.INFO.{stream}")["state"]["last_seq"]
+            replies = (request(f"$JS.API.STREAM.MSG.GET.{stream}", {"seq": seq}) for seq in range(1, last + 1))
             return {int(base64.b64decode(reply["message"]["data"])) for reply in replies}
+
+    def write_unreplicated(self, count):
+        first = self.cluster.hosts[0]
+        names = {member["member"]: member["name"] for member in first.api("/v1/voters")["members"]}
+        holder = self.request("$JS.API.STREAM.CREATE.ONE", {"name": "ONE"}, first)["cluster"]["leader"]
+        for number in range(count):
+            self.request("ONE", number, first)
+        return next(host for host in self.cluster.hosts if host.name == names[holder])
+
+    def read_unreplicated(self, host):
+        return self.read(host, "ONE")
 
     def server_name(self, host):
         return next(member["member"] for member in host.api("/v1/voters")["members"] if member["name"] == host.name)

@@ -133,6 +133,18 @@ class Server(Kind):
     def read(self, host):
         return set.intersection(*(self.messages(host, *queue) for queue in QUEUES))
 
+    def write_unreplicated(self, count):
+        host = self.cluster.hosts[1]
+        self.declare(host, "/", "one", "classic")
+        channel = self.channel(host)
+        with channel.connection:
+            for number in range(count):
+                self.publish(channel, "one", number)
+        return host
+
+    def read_unreplicated(self, host):
+        return self.messages(host, "/", "one", "classic")
+
     def replicas(self, host):
         """Returns the nodes that run a replica of each queue, and the members of the stream coordinator."""
         encoded = self.ctl(host, "eval", LIST_REPLICAS).strip().strip('"')

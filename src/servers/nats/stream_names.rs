@@ -1,0 +1,177 @@
+//! Finds the streams that exist, including those that no running server holds.
+//!
+//! The system account sees only the streams on running servers. The meta leader knows all, but lists them only within
+//! each account. If the agent cannot ask there, it follows the requests that create and delete streams instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    connection::{Connection, Message, REQUEST_TIMEOUT},
+    handshake::Dialer,
+    replication_check::AssetName,
+};
+use crate::servers::driver::Fault;
+
+/// The account of all clients if no other is defined.
+const GLOBAL_ACCOUNT: &str = "$G";
+const NAMES: &str = "$JS.API.STREAM.NAMES";
+/// Prefix of the subject under which the system account may import an account's [`NAMES`].
+const IMPORTED_NAMES: &str = "chronik-agent.streams";
+/// The requests of all accounts pass through the system account.
+pub(super) const WATCHED: [&str; 3] =
+    ["$JS.API.STREAM.CREATE.*", "$JS.API.STREAM.RESTORE.*", "$JS.API.STREAM.DELETE.*"];
+/// The number of inventories after which a requested stream that no server reports counts as not created.
+const CREATION_CHECKS: u8 = 5;
+/// The number of failed inventories in a row after which a request may have been missed. It covers an election.
+const MAX_FAILURES: u8 = 12;
+
+/// Asks the meta leader for the streams of one account.
+pub(super) async fn list(
+    system: &mut Connection,
+    dialer: &Dialer,
+    account: &str,
+) -> Result<BTreeSet<AssetName>, Fault> {
+    #[derive(Deserialize)]
+    struct Page {
+        total: usize,
+        streams: Option<Vec<String>>,
+    }
+    let (server, subject) = if account == GLOBAL_ACCOUNT {
+        (&mut Connection::open(dialer, None).await?, NAMES.to_owned())
+    } else {
+        (system, format!("{IMPORTED_NAMES}.{account}"))
+    };
+    let mut names = BTreeSet::new();
+    loop {
+        let offset = names.len();
+        let page: Page = server.request(&subject, &json!({"offset": offset}), REQUEST_TIMEOUT).await?;
+        names.extend(page.streams.iter().flatten().map(|stream| AssetName::of_stream(account, stream)));
+        if names.len() == page.total {
+            return Ok(names);
+        }
+        if names.len() == offset {
+            return Err(Fault::refused("the streams changed while they were listed"));
+        }
+    }
+}
+
+/// The streams that may exist, according to the inventories and the requests since all servers last reported.
+#[derive(Debug, Default)]
+pub(super) struct KnownStreams {
+    /// `None` if a request may have been missed.
+    names: Option<BTreeSet<AssetName>>,
+    /// Streams that were requested and have not been seen, each with the number of inventories since.
+    requested: BTreeMap<AssetName, u8>,
+    /// The servers in the last inventory.
+    pub(super) reporters: BTreeSet<String>,
+    /// The number of members at that time.
+    pub(super) members: usize,
+    failures: u8,
+}
+
+impl KnownStreams {
+    pub(super) fn names(&self) -> Option<&BTreeSet<AssetName>> {
+        self.names.as_ref()
+    }
+
+    /// Notes that a request may have been missed.
+    pub(super) fn invalidate(&mut self) {
+        self.names = None;
+    }
+
+    /// Notes the start of an inventory, which counts as failed until it is recorded.
+    pub(super) fn begin_inventory(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+        self.names.take_if(|_| self.failures > MAX_FAILURES);
+    }
+
+    /// Records a request on one of the [`WATCHED`] subjects.
+    pub(super) fn record_request(&mut self, request: &Message) {
+        let Some(name) = requested_stream(request) else { return self.invalidate() };
+        if request.subject.starts_with("$JS.API.STREAM.DELETE.") {
+            self.requested.remove(&name);
+            self.names.as_mut().map(|names| names.remove(&name));
+        } else {
+            self.requested.insert(name, 0);
+        }
+    }
+
+    /// Records the streams that `reporters` hold, out of this many members.
+    pub(super) fn record_inventory(
+        &mut self,
+        visible: &BTreeSet<AssetName>,
+        reporters: BTreeSet<String>,
+        members: usize,
+    ) {
+        let has_lost_server = !self.reporters.is_subset(&reporters);
+        if reporters.len() == members {
+            self.names = Some(visible.clone());
+        } else if let Some(names) = &mut self.names {
+            names.extend(visible.iter().chain(self.requested.keys().filter(|_| has_lost_server)).cloned());
+        }
+        self.requested.retain(|name, checks| {
+            *checks += 1;
+            *checks < CREATION_CHECKS && !visible.contains(name)
+        });
+        (self.reporters, self.members, self.failures) = (reporters, members, 0);
+    }
+}
+
+fn requested_stream(request: &Message) -> Option<AssetName> {
+    #[derive(Deserialize)]
+    struct Client {
+        acc: String,
+        /// The account whose API the client has imported.
+        svc: Option<String>,
+    }
+    let headers = String::from_utf8_lossy(&request.headers);
+    let client: Client =
+        serde_json::from_str(headers.lines().find_map(|it| it.strip_prefix("Nats-Request-Info:"))?).ok()?;
+    Some(AssetName::of_stream(&client.svc.unwrap_or(client.acc), request.subject.rsplit('.').next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether stream S is known after the events: `c`reate, `d`elete, a `g`ap, a `f`ailed inventory, and an
+    /// inventory of so many of three servers, none of which holds it.
+    fn is_known(events: &str) -> Option<bool> {
+        let mut known = KnownStreams::default();
+        let request = |verb| Message {
+            subject: format!("$JS.API.STREAM.{verb}.S"),
+            headers: b"NATS/1.0\r\nNats-Request-Info: {\"acc\":\"A\"}\r\n\r\n".to_vec(),
+            body: Vec::new(),
+        };
+        for event in events.bytes() {
+            match event {
+                b'c' => known.record_request(&request("CREATE")),
+                b'd' => known.record_request(&request("DELETE")),
+                b'g' => known.invalidate(),
+                b'f' => known.begin_inventory(),
+                count => known.record_inventory(
+                    &BTreeSet::new(),
+                    (b'0'..count).map(|it| it.to_string()).collect(),
+                    3,
+                ),
+            }
+        }
+        Some(known.names()?.contains(&AssetName::of_stream("A", "S")))
+    }
+
+    #[test]
+    fn stream_created_just_before_a_failure_is_not_forgotten() {
+        for events in ["3c2", "3c32", "3cfff2222222"] {
+            assert_eq!(is_known(events), Some(true), "{events}");
+        }
+        for events in ["3c2d", "3c333332", "32c2", "3g32"] {
+            assert_eq!(is_known(events), Some(false), "{events}");
+        }
+        for events in ["2", "3g2", "32g2", "3fffffffffffff2"] {
+            assert_eq!(is_known(events), None, "{events}");
+        }
+    }
+}
