@@ -1,6 +1,7 @@
 //! Runs the reconciler, the task that polls the local server through its driver every few seconds and reports the
 //! result to the agent, as the server could itself do through the API. It also applies membership changes.
 
+mod adoption;
 mod apply;
 pub(crate) mod data_loss;
 mod error_log;
@@ -24,9 +25,10 @@ use tokio::sync::mpsc;
 
 pub(crate) use self::operator_requests::{ChangeRequester, QueuedChangeRequest};
 use self::{
+    adoption::SettingsWatch,
     apply::{ChangeApplier, ReconcileStatus},
     error_log::ServerErrorLog,
-    observe::now,
+    observe::{Poll, now},
     planner_link::PlannerLink,
     port_watch::PortWatch,
     progress_counter::ProgressCounter,
@@ -39,8 +41,8 @@ use crate::{
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
-        ClusterMatch, Driver, Fault, Leader, LocalServerState, PolledServerStatus, ServerHealth,
-        ServerPollResult, ServerRequestError,
+        ClusterMatch, Driver, Fault, LocalServerState, PolledServerStatus, ServerHealth, ServerPollResult,
+        ServerRequestError,
     },
     snapshot::Snapshot,
     string_enum::StringEnum as _,
@@ -80,6 +82,7 @@ pub(crate) struct Reconciler {
     last_reported: Option<ReportedVoterList>,
     applier: ChangeApplier,
     progress: ProgressCounter,
+    settings: SettingsWatch,
     /// Operators' membership change requests.
     change_requests: mpsc::Receiver<QueuedChangeRequest>,
 }
@@ -105,6 +108,8 @@ impl Reconciler {
         let server = format!("{}={}", driver.kind().word(), driver.place());
         let driver: Arc<dyn Driver> = driver.into();
         let config = configuration.now().config.clone();
+        let settings = SettingsWatch::load(config.state_dir.clone());
+        handle.server_health.send_modify(|health| health.settings = settings.tag(&handle.snapshot()));
         Self {
             applier: ChangeApplier::new(driver.clone(), own.clone(), configuration, handle.clone(), link),
             error_log: ServerErrorLog::new(server.clone()),
@@ -118,6 +123,7 @@ impl Reconciler {
             mismatches: 0,
             last_reported: None,
             progress: ProgressCounter::default(),
+            settings,
             change_requests: requests,
         }
     }
@@ -180,6 +186,7 @@ impl Reconciler {
             tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
         self.driver.recognise(&mut response, &mut snapshot.founding.holders.keys());
+        adoption::locate(&*self.driver, &mut response, &self.own_endpoints, &snapshot);
         Ok(voter_agents::with_addresses(self.driver.kind(), response, &snapshot))
     }
 
@@ -254,6 +261,8 @@ impl Reconciler {
         self.mismatches = 0;
         self.applier.skip_round().await?;
         self.error_log.record(&problem, should_warn, now());
+        let obstacle = (state == LocalServerState::Unknown).then_some(&*problem);
+        self.settings.handle_failure(obstacle, &self.handle.snapshot());
         let seen = PolledServerStatus {
             answers: false,
             leader: None,
@@ -269,6 +278,7 @@ impl Reconciler {
         health: ServerHealth,
         list: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
+        let health = ServerHealth { settings: self.settings.tag(&self.handle.snapshot()), ..health };
         let health_changed = self.handle.server_health.send_replace(health.clone()) != health;
         if !self.status.update(seen) && health_changed {
             self.status.index += 1;
@@ -294,6 +304,10 @@ impl Reconciler {
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
         let cluster_match = ClusterMatch::of(&*self.driver, &self.cluster_name, &response.identity, cluster);
+        if cluster.is_none() || matches!(cluster_match, ClusterMatch::Same(_)) {
+            let poll = Poll { driver: &*self.driver, response: &response };
+            self.settings.handle_poll(poll, &self.own_endpoints, snapshot).await;
+        }
         self.report_server(&response, cluster_match, snapshot).await?;
         let mut problems = response.troubles.clone();
         let list = VoterMap::from_response(kind, &response, snapshot);
@@ -326,14 +340,7 @@ impl Reconciler {
             Some(problem) => self.error_log.record(problem, true, now()),
             None => self.error_log.record_recovery(now()),
         }
-        let leader = response.leader.as_ref().map(|member| {
-            let agent = list.agent(member, &response, snapshot);
-            Leader {
-                member: member.clone(),
-                id: agent.map(|agent| agent.id),
-                name: agent.map(|agent| agent.name.clone()),
-            }
-        });
+        let leader = response.leader.as_ref().map(|member| list.leader(member, &response, snapshot));
         let seen = PolledServerStatus {
             answers: true,
             version: response.version.or_else(|| self.status.version.clone()),
@@ -351,7 +358,7 @@ impl Reconciler {
         let ReconcileStatus { unknown, replication_pending, shrink_target, .. } = members;
         self.publish_status(
             seen,
-            ServerHealth { state, unknown, replication_pending, shrink_target },
+            ServerHealth { state, unknown, replication_pending, shrink_target, settings: None },
             differing,
         )
         .await

@@ -21,6 +21,7 @@ mod preflight;
 mod rabbitmq;
 mod redis;
 mod registry;
+pub(crate) mod running_settings;
 mod server_flag;
 mod status;
 mod subprocess;
@@ -39,6 +40,7 @@ pub use self::{
     error::{Fault, ServerRequestError},
     health_check_results::{LocalServerState, MemberHealth, Replication, WriteCheck},
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
+    running_settings::RunningSettings,
     server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };

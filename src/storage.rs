@@ -4,5 +4,6 @@ pub mod api_token;
 pub mod key_file;
 pub(crate) mod membership_history;
 pub(crate) mod removal_record;
+pub(crate) mod server_settings;
 pub mod state_dir;
 pub(crate) mod volume_record;

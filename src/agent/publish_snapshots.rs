@@ -111,9 +111,11 @@ impl Publisher {
     /// Publishes the results of the reconciler and the termination watch in gossip, and reaps terminated members.
     pub(super) fn apply_results(&self, machine: &mut Machine, now: Instant) {
         let shrink_target = self.server_health.borrow().shrink_target.map(|voters| voters.to_string());
+        let settings = self.server_health.borrow().settings.clone();
         let terminations = self.terminations.borrow();
         for (key, value) in [
             (chronik_core::planner::SHRINK_TAG, &shrink_target),
+            (crate::servers::running_settings::SETTINGS_TAG, &settings),
             (INSTANCE_TAG, &terminations.instance),
             (TERMINATED_TAG, &terminations.confirmations),
         ] {

@@ -113,6 +113,17 @@ impl Verifier<'_> {
                 kind.word(),
                 response.identity.member
             ),
+            None if addresses[0]
+                .parse()
+                .is_ok_and(|addr: std::net::SocketAddr| addr.ip().is_unspecified()) =>
+            {
+                format!(
+                    "{} at {url} lists itself at the wildcard address {}: make it advertise the address and port of this \
+                 agent's --endpoint",
+                    kind.word(),
+                    addresses[0]
+                )
+            }
             Some(other) => format!(
                 "{} at {url} is the local server of agent {}: point --server at this agent's local server",
                 kind.word(),

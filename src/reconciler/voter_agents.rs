@@ -4,7 +4,7 @@ use crate::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
     membership::Member,
     node::{EndpointName, NodeId},
-    servers::{Kind, ServerMember, ServerPollResult},
+    servers::{Kind, Leader, ServerMember, ServerPollResult},
     snapshot::Snapshot,
 };
 
@@ -82,6 +82,12 @@ impl VoterMap {
         };
         self.voters.len() == cluster.voters.len()
             && self.voters.iter().all(|reference| cluster.voters.iter().any(|voter| is_it(reference, voter)))
+    }
+
+    /// Describes the leader, which the server identifies as `member`.
+    pub(super) fn leader(&self, member: &str, response: &ServerPollResult, snapshot: &Snapshot) -> Leader {
+        let agent = self.agent(member, response, snapshot);
+        Leader { member: member.to_owned(), id: agent.map(|it| it.id), name: agent.map(|it| it.name.clone()) }
     }
 
     /// Returns the agent of the member that the server identifies as `member`.

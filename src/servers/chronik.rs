@@ -23,6 +23,7 @@ use super::{
     },
     health_check_results::MemberHealth,
     kind::{DefaultEndpoint, Kind},
+    running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -351,6 +352,24 @@ impl Driver for Chronik {
         let key = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
         let port = ("api_port", self.client.url().port.to_string());
         Ok([port].into_iter().chain(key.map(|key| ("api_key", key))).collect())
+    }
+
+    fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
+        let settings = RunningSettings::default().own(NODE_ID, &poll.identity.member);
+        Box::pin(std::future::ready(Ok(settings.shared("api_port", self.client.url().port))))
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        _: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async {
+            let Some(addr) = &self.raft_addr else { return Ok(()) };
+            connect(addr).await.map_err(|error| {
+                format!("Chronik has no Raft port at {addr} ({error}); set it with --endpoint raft=HOST:PORT")
+            })
+        })
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {

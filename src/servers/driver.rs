@@ -13,6 +13,7 @@ pub(super) use super::error::{Fault, ServerRequestError};
 use super::{
     health_check_results::{MemberHealth, Replication, WriteCheck},
     kind::Kind,
+    running_settings::{RunningSettings, SettingsFuture},
 };
 use crate::{
     admission::{self, Placement},
@@ -87,6 +88,22 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Fails if the file given by `--server-secret-file` is unusable.
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         Ok(Vec::new())
+    }
+
+    /// Reads the names and settings that the servers of an adopted cluster must be started with. Templates get them as
+    /// `running`. Returns within two seconds.
+    fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
+        Box::pin(std::future::ready(Ok(RunningSettings::default())))
+    }
+
+    /// Checks, without changing anything, that the agents could replace this server, whose agent announces `own`. The
+    /// error names the setting and the fix. Returns within two seconds.
+    fn check_adoption<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        _own: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Returns the reason why a server without data must not start yet; `None` if it may start. The arguments are the

@@ -39,6 +39,7 @@ use super::{
     },
     health_check_results::{MemberHealth, WriteCheck},
     kind::{DefaultEndpoint, Kind},
+    running_settings::{RunningSettings, SERVER_NAME, SettingsFuture},
 };
 use crate::{
     admission,
@@ -211,6 +212,31 @@ impl Driver for Etcd {
             hex(cluster_id::compute_cluster_id(urls, &token))
         };
         if peers.is_some() { ["http", "https"].map(name).to_vec() } else { Vec::new() }
+    }
+
+    fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
+        let me = poll.members.iter().find(|member| member.member == poll.identity.member);
+        let url = me.and_then(|me| me.addresses.first()).map(|address| self.local.peers.url(address));
+        let settings = RunningSettings::default()
+            .own(SERVER_NAME, me.map_or("", |me| &me.name))
+            .shared("peer_scheme", url.unwrap_or_default().split(':').next().unwrap_or_default());
+        Box::pin(std::future::ready(Ok(settings)))
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+        _: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let me = poll.members.iter().find(|member| member.member == poll.identity.member);
+        // A joining member must list every peer URL of every member, and the agents announce only one.
+        Box::pin(std::future::ready(match me.filter(|me| me.addresses.len() > 1) {
+            Some(me) => Err(format!(
+                "etcd has several peer URLs; keep one with `etcdctl member update {} --peer-urls=URL`",
+                me.member
+            )),
+            None => Ok(()),
+        }))
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {

@@ -34,6 +34,8 @@ pub(crate) struct ServerHealth {
     pub(crate) replication_pending: Option<String>,
     /// The value of `--voters`, while this agent asks for the cluster to shrink to it.
     pub(crate) shrink_target: Option<usize>,
+    /// The value of the tag that announces the running settings of an adopted server.
+    pub(crate) settings: Option<String>,
 }
 
 /// Liveness of a cluster's members, keyed by [`ServerMember::member`](super::ServerMember::member).

@@ -11,6 +11,7 @@ mod merge_user_config;
 mod nkey_auth;
 mod placement;
 mod replication_check;
+mod running_settings;
 mod stream_names;
 
 use std::{
@@ -43,10 +44,12 @@ use super::{
     health_check_results::MemberHealth,
     kind::Kind,
     launch::config_file,
+    running_settings::SettingsFuture,
 };
 use crate::{
     admission::{self, Placement},
     bootstrap::{ClusterId, InitialConfig, ServerId},
+    node::Endpoints,
     signing::NodeKey,
 };
 
@@ -236,6 +239,18 @@ impl Driver for Nats {
             let heading = text.lines().find_map(|line| line.strip_prefix("# Cluster "))?;
             heading.split_once(", written by chronik-agent")?.0.parse().ok()
         })
+    }
+
+    fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
+        self.with_timeout(SERVER_POLL_TIMEOUT, async { running_settings::read(self.connect().await?).await })
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        own: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { running_settings::check(self.connect().await, own).await })
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {

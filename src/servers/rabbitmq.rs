@@ -8,6 +8,7 @@ mod erlang_handshake;
 mod merge_user_config;
 mod replica_placement;
 mod replica_planner;
+mod running_settings;
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use super::{
     },
     health_check_results::{MemberHealth, WriteCheck},
     kind::Kind,
+    running_settings::SettingsFuture,
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -249,6 +251,19 @@ impl Driver for RabbitMq {
 
     fn lacks<'a>(&'a self, others: &'a [Endpoints], now_ms: u64) -> StartBlockerFuture<'a> {
         Box::pin(self.start_blocker(others, now_ms))
+    }
+
+    fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
+        let read = async { running_settings::read(self.connect().await?, self.url.port).await };
+        Box::pin(request(self.place(), PROBE_TIMEOUT, read))
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        own: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { running_settings::check(self.connect().await, own).await })
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {

@@ -35,6 +35,7 @@ use super::{
     },
     health_check_results::MemberHealth,
     kind::Kind,
+    running_settings::{RunningSettings, SettingsFuture},
 };
 use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
 
@@ -319,6 +320,32 @@ impl Driver for ZooKeeper {
         let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
         let digest = self.password()?.map(|password| ("super_digest", digest(password)));
         Ok(digest.into_iter().chain([("agent_uses_tls", self.client.url.is_secure.to_string())]).collect())
+    }
+
+    fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
+        Box::pin(async {
+            let reply = self.client.four_letter_command(CONFIGURATION, CONF_TIMEOUT).await?;
+            let pairs = reply.lines().filter_map(|line| line.split_once('='));
+            let timing = pairs.filter(|(key, _)| ["tickTime", "initLimit", "syncLimit"].contains(key));
+            Ok(timing.fold(RunningSettings::default(), |settings, (key, value)| settings.shared(key, value)))
+        })
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        own: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async {
+            let describe = |error: ServerRequestError| format!("zookeeper at {error}");
+            configuration(&self.client)
+                .await
+                .map_err(describe)?
+                .check_adoption(own, self.client.url.is_secure)?;
+            reconfig::check_allowed(&self.client, self.password().map_err(describe)?.as_deref())
+                .await
+                .map_err(describe)
+        })
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {

@@ -52,12 +52,16 @@ class Double:
         return [int(change) for change in (self.dir / "changes").read_text().split()]
 
 
-@pytest.fixture
-def double(new_cluster, tmp_path, monkeypatch):
+def install_double(tmp_path, monkeypatch):
     program, script = tmp_path / "chronik-server", Path(__file__).with_name("chronik_double.py")
     program.write_text(f"#!/bin/sh\nDOUBLE='{tmp_path}' exec '{sys.executable}' '{script}' \"$@\"\n")
     program.chmod(0o755)
     monkeypatch.setenv("CHRONIK_SERVER", str(program))
+
+
+@pytest.fixture
+def double(new_cluster, tmp_path, monkeypatch):
+    install_double(tmp_path, monkeypatch)
     return Double(new_cluster("chronik"), tmp_path)
 
 

@@ -3,6 +3,7 @@
 
 mod disk_report;
 mod old_data;
+mod running_settings;
 pub(crate) mod server_config;
 
 use std::{
@@ -264,6 +265,7 @@ async fn wait_for_decision(
         if disk.missing_volume.is_some() || old_data::finish_move(dir, waiting)? {
             return Ok(None);
         }
+        running_settings::keep_name(client, server_data, waiting).await?;
         found = server_data.inspect()?;
         let decision = report_server_state(client, &found, false, waiting).await?;
         if !found.has_state || !old_data::is_old(&decision) {
@@ -403,7 +405,11 @@ async fn prepare_command(
 ) -> Result<Command, CliError> {
     let node: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
     let voters = endpoints_by_ordinal(decision, &node);
-    let renderer = TemplateRenderer::new(decision.clone(), node, args.configuration.set());
+    let previous = data.map(|_| args.configuration.outputs());
+    let mut values = decision.clone();
+    values["running"] =
+        running_settings::collect(client, decision, previous, waiting).await?.into_iter().collect();
+    let renderer = TemplateRenderer::new(values, node, args.configuration.set());
     let command = args.configuration.apply(&renderer, &args.command, data.is_some(), waiting.output)?;
     if let Some(data) = data {
         for (path, text) in data.updated_peer_configs(args.configuration.outputs(), &voters)? {
@@ -460,6 +466,7 @@ async fn open_data_dir(
             DataDir::generic(driver, dir, &args.configuration.generated_files(dir), &name)?
         }
     };
+    running_settings::keep_name(client, &data, waiting).await?;
     Ok(Some(OpenedData { dirs, data, info }))
 }
 

@@ -22,8 +22,12 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         let own = parse(context, file)?;
         setting(file, &own, "data_dir").map_or(Ok(()), |dir| context.check_data_dir(&dir))?;
         if context.has_data && flag.is_some() && own.contains_key("peers") {
-            // A member of a cluster that predates the agents.
-            return Ok(());
+            // A member of a cluster that predates the agents. Chronik reads its voters from the file at each start, so
+            // the list must be superseded if a driver changes the members.
+            if context.evaluate("api_port").is_err() {
+                return Ok(());
+            }
+            check_identity(context, &merged, file, &own)?;
         }
         merge(context, &mut merged, file, own)?;
         context.text = merged.to_string();
@@ -47,6 +51,23 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         own.require(&port)?;
     }
     if flag.is_some() { Ok(()) } else { context.pass_file(Some("--config")) }
+}
+
+/// Fails if the generated settings would change the node id or the ports of an existing member.
+fn check_identity(
+    context: &ConfigMergeContext<'_>,
+    generated: &Table,
+    file: &Path,
+    own: &Table,
+) -> Result<(), ExecError> {
+    if let Some((own, ours)) = setting(file, own, "node_id").zip(setting(file, generated, "node_id")) {
+        own.require(&ours.value)?;
+    }
+    let Some(Value::Table(advertised)) = own.get("advertise") else { return Ok(()) };
+    ["kafka", "wal", "raft"].into_iter().try_for_each(|name| {
+        let port = context.evaluate(&format!("port(endpoint(node, '{name}'))"))?;
+        setting(file, advertised, name).map_or(Ok(()), |own| own.require_port(name, &port))
+    })
 }
 
 fn merge(

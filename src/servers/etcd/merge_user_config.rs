@@ -238,6 +238,13 @@ fn check_membership(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -
 /// checks pass and a rolling restart continues until quorum is lost.
 fn check_peer_scheme(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Result<(), ExecError> {
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
+    if let Some(scheme) = context.renderer.running("peer_scheme").filter(|_| !context.has_data)
+        && urls(advertised).any(|url| url.scheme != scheme)
+    {
+        let cause =
+            format!("the adopted cluster has {scheme} peer URLs, but this member would have {advertised}");
+        return Err(config_error(cause, &format!("use {scheme} in listen-peer-urls")));
+    }
     let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next()) else {
         return Ok(());
     };

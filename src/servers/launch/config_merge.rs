@@ -44,6 +44,7 @@ pub(crate) struct ConfigMergeContext<'a> {
     /// The content of the generated file.
     pub(crate) text: String,
     /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
+    /// Set it if the server uses another file instead.
     pub(crate) is_kept: bool,
     /// The other files to write.
     pub(crate) files: &'a mut Vec<RenderedConfigFile>,

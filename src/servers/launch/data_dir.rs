@@ -150,6 +150,25 @@ impl DataDir {
         }
     }
 
+    /// Returns true if the server's id is its name, and it has data although `exec` has never started it.
+    pub(crate) fn is_named_by_operator(&self) -> bool {
+        let Self::Generic { dir, generated, driver: Some(driver), .. } = self else { return false };
+        driver.kind().facts().is_named_by_exec
+            && !dir.join(START_COUNTER_FILE).exists()
+            && has_data(dir, generated).unwrap_or(false)
+    }
+
+    /// Stores the id of a server whose data does not identify it.
+    pub(crate) fn set_server_id(&self, id: &str) -> Result<(), ExecError> {
+        let Self::Generic { dir, .. } = self else { return Ok(()) };
+        let file = dir.join(ID_FILE);
+        if fs::read_to_string(&file).is_ok_and(|kept| kept == id) {
+            return Ok(());
+        }
+        atomic_file::replace(&file, id.as_bytes(), ID_MODE)
+            .map_err(|error| cannot_use(dir, io::Error::other(error)))
+    }
+
     /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
     pub(crate) fn rejoins_on_start(&self) -> bool {
         matches!(self, Self::Generic { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)

@@ -83,6 +83,7 @@ impl TemplateRenderer {
         }
         let known: Vec<&str> = values.keys().map(String::as_str).collect();
         let known = known.join(", ");
+        values.entry("running").or_insert_with(|| Map::new().into());
         Self {
             environment: build_environment(unsafe_texts),
             values,
@@ -97,6 +98,16 @@ impl TemplateRenderer {
     /// Defines a template variable unless the user has set it.
     pub(crate) fn set_default(&mut self, key: &str, value: &str) {
         self.values.entry(key).or_insert_with(|| value.into());
+    }
+
+    /// Returns a setting of the adopted cluster, or of the local server in it.
+    pub(crate) fn running(&self, key: &str) -> Option<&str> {
+        self.values.get("running")?[key].as_str()
+    }
+
+    /// Returns true if the agents did not bootstrap the cluster.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.founders.is_empty()
     }
 
     /// Returns true if the decision is `join` and the local server has not been added to the cluster yet.

@@ -4,11 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use super::config_parser::NatsConfigOutline;
-use crate::servers::launch::{
-    config_file::RenderedConfigFile,
-    config_merge::ConfigMergeContext,
-    error::ExecError,
-    setting_origin::{Setting, config_error, is_loopback, resolve, split_address},
+use crate::servers::{
+    launch::{
+        config_file::{RenderedConfigFile, read_previous},
+        config_merge::ConfigMergeContext,
+        error::ExecError,
+        setting_origin::{Setting, config_error, is_loopback, resolve, split_address},
+    },
+    running_settings::{FILE_COMMENT, SERVER_NAME},
 };
 
 const STORE_DIR_KEYS: &[&str] =
@@ -30,7 +33,10 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         return check(context, &own, &generated);
     }
     if context.has_data && own.get(&["server_name"]).and(own.get(&["cluster.routes"])).is_some() {
-        // A member of a cluster that predates the agents.
+        // A member of a cluster that predates the agents. Without the comment, a later change to the generated file is
+        // still checked.
+        context.text =
+            context.text.split_inclusive('\n').filter(|line| !line.starts_with(FILE_COMMENT)).collect();
         return store_dir_setting(context, &own).map_or(Ok(()), |store| context.check_data_dir(&store));
     }
     check(context, &NatsConfigOutline::parse(context, &[context.path, file])?, &generated)?;
@@ -54,6 +60,51 @@ fn store_dir_setting(context: &ConfigMergeContext<'_>, file: &NatsConfigOutline)
     context.launch.flag(&["sd", "store_dir"]).or_else(|| file.get(STORE_DIR_KEYS))
 }
 
+/// Checks a server's first start with the generated file against the adopted cluster. Later changes are deliberate.
+fn check_adopted(
+    context: &ConfigMergeContext<'_>,
+    file: &NatsConfigOutline,
+    name: &str,
+) -> Result<(), ExecError> {
+    let renderer = context.renderer;
+    if !renderer.is_adopted() || context.has_data && read_previous(context.path).contains(FILE_COMMENT) {
+        return Ok(());
+    }
+    match renderer.running(SERVER_NAME) {
+        Some(running) if running != name => {
+            let cause = format!("NATS ran as {running:?}, and would give up its streams as {name:?}");
+            return Err(config_error(
+                cause,
+                "write the former name to .chronik-server-id in the data directory",
+            ));
+        }
+        None if context.has_data && !context.path.exists() => {
+            let cause = "the agent has not seen this NATS server running, so its `server_name` is unknown";
+            return Err(config_error(cause, "pass its own configuration file with -c"));
+        }
+        _ => {}
+    }
+    let differs = |what: String| {
+        let cause = format!("the adopted cluster has {what}, but this server's configuration does not");
+        Err(config_error(
+            cause,
+            "add it to a file given with -c, or for `cluster`, with --set cluster_include",
+        ))
+    };
+    for (running, key) in [("cluster_name", "cluster.name"), ("domain", "jetstream.domain")] {
+        let is_set = |value: &&str| file.get(&[key]).is_some_and(|own| own.require(value).is_ok());
+        if let Some(value) = renderer.running(running).filter(|value| !is_set(value)) {
+            return differs(format!("`{key}: {value}`"));
+        }
+    }
+    let is_set = |key: &&str| {
+        file.get(&[&key.to_lowercase()]).is_some()
+            || *key == "tls" && context.launch.flag(&["tlscert"]).is_some()
+    };
+    let mut required = renderer.running("required").into_iter().flat_map(|keys| keys.split(','));
+    required.find(|key| !is_set(key)).map_or(Ok(()), |key| differs(format!("`{key}`")))
+}
+
 fn check(
     context: &ConfigMergeContext<'_>,
     file: &NatsConfigOutline,
@@ -71,6 +122,7 @@ fn check(
     if let Some(name) = get(&["n", "name", "server_name"], &["server_name"]) {
         name.require(&expected("server_name"))?;
     }
+    check_adopted(context, file, &expected("server_name"))?;
     let routes = get(&["routes"], &["cluster.routes"]).ok_or_else(|| lost("cluster", "routes"))?;
     if !context.has_data {
         let name = get(&["cluster_name"], &["cluster.name"]).ok_or_else(|| lost("cluster", "name"))?;

@@ -40,8 +40,12 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     configure: merge_user_config::configure,
     is_always_rewritten: true,
     variables: &[
-        ("RABBITMQ_NODENAME", "rabbit@{{ host(endpoint(node, 'rabbitmq')) }}"),
+        (
+            "RABBITMQ_NODENAME",
+            "{{ running.node_prefix | default('rabbit') }}@{{ host(endpoint(node, 'rabbitmq')) }}",
+        ),
         ("RABBITMQ_USE_LONGNAME", "{{ '.' in host(endpoint(node, 'rabbitmq')) }}"),
+        ("RABBITMQ_DIST_PORT", "{{ running.dist_port | default }}"),
         ("RABBITMQ_MNESIA_BASE", "{{ data_dir | default }}"),
         ("RABBITMQ_ERLANG_COOKIE", "{{ cookie | default }}"),
     ],

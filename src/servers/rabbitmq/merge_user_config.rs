@@ -19,6 +19,7 @@ const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
 /// Makes RabbitMQ read the generated file, with the user's main file merged into it.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    check_adopted(context)?;
     if context.launch.is_in_container() {
         context.launch.env.entry(CONFIG_FILE.into()).or_insert_with(|| context.path.into());
         return Ok(());
@@ -58,6 +59,30 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     Ok(())
 }
 
+/// Refuses a node that could not connect to an adopted cluster, or would open a plain listener that it does not have.
+fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let running = |key| context.renderer.running(key);
+    let Some((names, port)) = running("node_names").zip(running("dist_port")) else { return Ok(()) };
+    let endpoint = context.evaluate("endpoint(node, 'rabbitmq')")?;
+    if endpoint.contains('.') != (names == "long") || !endpoint.ends_with(&format!(":{port}")) {
+        let host =
+            if names == "long" { "a full host name or an IP address" } else { "a host name without dots" };
+        return Err(config_error(
+            format!(
+                "the adopted cluster uses {names} node names and port {port}, but the agent announces {endpoint}"
+            ),
+            &format!("start the agent with --endpoint rabbitmq=HOST:{port}, where HOST is {host}"),
+        ));
+    }
+    if !context.has_data
+        && running("scheme") == Some("amqps")
+        && context.evaluate("scheme | default")?.is_empty()
+    {
+        return Err(config_error("the adopted cluster accepts only TLS clients", "add --set scheme=amqps"));
+    }
+    Ok(())
+}
+
 fn check_identity(context: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> Result<(), ExecError> {
     let wrapper = context.launch.wrapper();
     let keeps_environment = wrapper
@@ -75,9 +100,10 @@ fn check_identity(context: &ConfigMergeContext<'_>, variables: &RabbitMqEnv) -> 
         return Ok(());
     };
     let host = context.evaluate("host(endpoint(node, 'rabbitmq'))")?;
-    let fix = "start the agent with --endpoint rabbitmq=HOST:25672 for the node rabbit@HOST";
-    if !context.has_data && name.value != format!("rabbit@{host}") {
-        let cause = format!("{name}, but the other nodes expect this node to be named rabbit@{host}");
+    let prefix = context.renderer.running("node_prefix").unwrap_or("rabbit");
+    let fix = format!("start the agent with --endpoint rabbitmq=HOST:25672 for the node {prefix}@HOST");
+    if !context.has_data && name.value != format!("{prefix}@{host}") {
+        let cause = format!("{name}, but the other nodes expect this node to be named {prefix}@{host}");
         return Err(config_error(cause, &format!("remove the setting, or {fix}")));
     }
     // The data is in a subdirectory named after the node. Under another name, RabbitMQ starts empty.

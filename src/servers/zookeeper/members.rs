@@ -7,7 +7,9 @@ use chronik_providers::{Address, Host};
 
 use crate::{
     node::Endpoints,
-    servers::{client::url::authority, driver::ServerMember, kind::DefaultEndpoint},
+    servers::{
+        client::url::authority, driver::ServerMember, kind::DefaultEndpoint, running_settings::check_port,
+    },
 };
 
 /// The quorum port, whose address identifies a member.
@@ -82,6 +84,19 @@ impl ZooKeeperMembership {
         };
         // With port unification, the plain port also accepts TLS.
         Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
+    }
+
+    /// Checks that members can be changed, and that a joining server would find this one at the endpoints `own`.
+    pub(super) fn check_adoption(&self, own: &Endpoints, is_secure: bool) -> Result<(), String> {
+        if self.has_groups {
+            return Err(
+                "the agents cannot change a hierarchical quorum; remove the `group` and `weight` lines"
+                    .to_owned(),
+            );
+        }
+        let Some(me) = self.server(self.local_id) else { return Ok(()) };
+        me.addresses.first().map_or(Ok(()), |peer| check_port(&ELECTION, own, peer.election_port))?;
+        self.client_address(me, is_secure).map_or(Ok(()), |(_, port)| check_port(&CLIENT, own, port))
     }
 
     /// Returns the complete new member list for a non-incremental `reconfig`, with `joining` added and `leaving`

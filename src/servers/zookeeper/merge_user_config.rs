@@ -19,7 +19,13 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let generated = properties(context.path, &context.text);
     generated.get("dataDir").map_or(Ok(()), |dir| context.check_data_dir(dir))?;
     check_log_dir(context, &generated)?;
-    let Some((word, file)) = config_file_argument(context) else { return context.pass_file(None) };
+    let Some((word, file)) = config_file_argument(context) else {
+        if context.has_data && context.renderer.is_adopted() && !context.path.exists() {
+            let cause = "only this adopted server's own zoo.cfg records its members and its `dataLogDir`";
+            return Err(config_error(cause, "name that file at the end of the command"));
+        }
+        return context.pass_file(None);
+    };
     if context.is_generated(&file) || word.contains('$') || context.launch.is_in_container() {
         return Ok(());
     }
@@ -30,6 +36,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
         // With data, this is a member of a cluster that predates the agents.
         return if context.has_data && !context.renderer.is_recovering() {
+            context.is_kept = true;
             check_log_dir(context, &own)
         } else {
             Err(members.overrides_membership())

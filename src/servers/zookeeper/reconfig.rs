@@ -10,9 +10,11 @@ use crate::servers::{
 /// Name of the request, for errors.
 pub(super) const RECONFIGURE: &str = "reconfig";
 const OP_CLOSE: i32 = -11;
+const OP_SET_DATA: i32 = 5;
 const OP_RECONFIGURE: i32 = 16;
 const OP_AUTHENTICATE: i32 = 100;
 const XID_AUTHENTICATE: i32 = -4;
+const BAD_VERSION: &str = "BadVersion: the configuration has changed";
 /// Session timeout, after which the server expires a session whose connection was lost.
 const SESSION_MS: i32 = 6_000;
 
@@ -29,20 +31,46 @@ pub(super) struct Reconfiguration {
     pub(super) version: u64,
 }
 
+impl Reconfiguration {
+    fn frame(&self) -> Frame {
+        let Self { joining, leaving, members, version } = self;
+        let frame = Frame::default().int(1).int(OP_RECONFIGURE);
+        frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version)
+    }
+}
+
 /// Applies `change`; `password` is that of the user `super`.
 pub(super) async fn reconfigure(
     client: &ZooKeeperClient,
     password: Option<&str>,
     change: &Reconfiguration,
 ) -> Result<(), ServerRequestError> {
-    send_reconfig(client, password, change).await.map_err(|fault| client.fault(RECONFIGURE, fault))
+    send(client, password, change.frame()).await.map_err(|fault| client.fault(RECONFIGURE, fault))
 }
 
-async fn send_reconfig(
+/// Checks that reconfiguration is enabled and permitted, with requests that must fail on their impossible version.
+///
+/// `reconfig` checks the version before the permission to write the configuration node, and `setData` after it
+/// (`PrepRequestProcessor`).
+pub(super) async fn check_allowed(
     client: &ZooKeeperClient,
     password: Option<&str>,
-    change: &Reconfiguration,
-) -> Result<(), Fault> {
+) -> Result<(), ServerRequestError> {
+    let change = Reconfiguration { version: i64::MIN.cast_unsigned(), ..Reconfiguration::default() };
+    let write =
+        Frame::default().int(1).int(OP_SET_DATA).text(Some("/zookeeper/config")).text(None).int(i32::MIN);
+    for request in [change.frame(), write] {
+        match send(client, password, request).await {
+            Err(fault) if fault != Fault::refused(BAD_VERSION) => {
+                return Err(client.fault(RECONFIGURE, fault));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn send(client: &ZooKeeperClient, password: Option<&str>, request: Frame) -> Result<(), Fault> {
     let mut stream = client.connect().await?;
     // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
     let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
@@ -54,11 +82,7 @@ async fn send_reconfig(
             &exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?,
         )?;
     }
-    let Reconfiguration { joining, leaving, members, version } = change;
-    let frame = Frame::default().int(1).int(OP_RECONFIGURE);
-    let frame =
-        frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version);
-    let reply = exchange(&mut stream, frame).await?;
+    let reply = exchange(&mut stream, request).await?;
     // Ignore errors: the server expires the session anyway.
     exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
     check_reply_code(&reply)
@@ -122,7 +146,7 @@ fn check_reply_code(reply: &[u8]) -> Result<(), Fault> {
         -13 => refused("NewConfigNoQuorum: no majority of the new configuration follows the leader"),
         -14 => refused("ReconfigInProgress: another change is in progress"),
         -102 => denied("NoAuth"),
-        -103 => refused("BadVersion: the configuration has changed"),
+        -103 => refused(BAD_VERSION),
         -115 => denied("AuthFailed"),
         -123 => refused("ReconfigDisabled: set `reconfigEnabled=true` in zoo.cfg"),
         -124 => refused("SessionClosedRequireAuth: add x509 or digest to `enforce.auth.schemes` in zoo.cfg"),

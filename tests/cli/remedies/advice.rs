@@ -57,6 +57,23 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     let file = || Test("key_file_is_accepted_after_suggested_fixes");
     let strangers = || Test("agent_joins_once_given_gossip_key");
     vec![
+        // Adoption.
+        (
+            "; start the agent with --endpoint {name}=:{port}",
+            Test("test_adopted_cluster_keeps_its_names_and_writes"),
+        ),
+        (
+            "; give all servers the same value",
+            Test("test_nats_settings_are_checked_and_outlive_the_agents_state"),
+        ),
+        (
+            "its node id is not known yet",
+            Test("test_chronik_double_keeps_its_node_ids_and_gets_the_current_peers"),
+        ),
+        ("etcd has several peer URLs", None),
+        ("Chronik has no Raft port", None),
+        ("cannot change a hierarchical quorum", None),
+        ("lists itself at the wildcard address", None),
         // Maintenance mode.
         (
             "is not a duration between 1s and 24h",

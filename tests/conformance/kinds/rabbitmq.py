@@ -70,8 +70,12 @@ class Server(Kind):
         else:
             host.write("/etc/rabbitmq/conf.d/user.conf", "default_user = app\ndefault_pass = change-me\n")
 
+    def node_name(self, host):
+        return f"rabbit@{host.ip}"
+
     def ctl(self, host, *arguments):
-        options = f"-q --longnames --erlang-cookie {self.secret} --node rabbit@{host.ip}"
+        node = self.node_name(host)
+        options = f"-q {'--longnames' * ('.' in node)} --erlang-cookie {self.secret} --node {node}"
         return host.check(f"rabbitmqctl {options} {shlex.join(arguments)}")
 
     def channel(self, host, vhost="/"):
@@ -153,4 +157,4 @@ class Server(Kind):
     def check_replicas(self):
         replicas = self.replicas(self.cluster.hosts[0])
         for name in ["coordinator", *(name for _, name, _ in QUEUES)]:
-            assert replicas[name] == sorted(f"rabbit@{host.ip}" for host in self.cluster.hosts), replicas
+            assert replicas[name] == sorted(map(self.node_name, self.cluster.hosts)), replicas

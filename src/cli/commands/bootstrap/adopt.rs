@@ -17,9 +17,13 @@ use crate::{
         error::CliError,
         output::{Outcome, Output},
     },
+    escape::shown,
     membership::MemberStatus,
     node::{NodeId, Role},
-    servers::Kind,
+    servers::{
+        Kind,
+        running_settings::{Announcement, NODE_ID},
+    },
     string_enum::StringEnum as _,
 };
 
@@ -31,6 +35,9 @@ pub(crate) struct AdoptArgs {
     /// Node id of an agent whose server is a voter, as listed by `members`; repeatable [default: all live servers]
     #[arg(long, value_name = "ID")]
     voter: Vec<NodeId>,
+    /// Adopt even if a server's settings would keep the agents from managing or replacing it
+    #[arg(long)]
+    skip_checks: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
@@ -54,6 +61,10 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     let decision = client.peek_bootstrap().await?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
     let known = decision.cluster_id;
+    if let Some(problems) = find_problems(&selected).filter(|_| known.is_none() && !args.skip_checks) {
+        writeln!(output.err, "cannot adopt the cluster:{problems}")?;
+        return Ok(Outcome::Failed);
+    }
     let disagrees = decision.reasons.iter().any(|reason| reason.code == "server_disagrees");
     let restored = id_from_data(&myself).filter(|id| disagrees && known != Some(*id));
     match known {
@@ -81,7 +92,11 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     }
     let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
     let cluster_id = restored.or(known).unwrap_or_else(|| derive_cluster_id(&myself, &ids));
-    let voter = |id: &NodeId| VoterRequest { id: Some(id.to_string()), ..VoterRequest::default() };
+    let voter = |id: &NodeId| VoterRequest {
+        id: Some(id.to_string()),
+        ordinal: selected.iter().find(|member| member.id == *id).and_then(|member| node_id(member)),
+        ..VoterRequest::default()
+    };
     let request = EstablishedRequest {
         cluster_id: cluster_id.to_string(),
         config_index: None,
@@ -95,6 +110,37 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         response.decision
     )?;
     Ok(Outcome::Done)
+}
+
+/// Lists what must be fixed before the adoption, each problem on a new line.
+fn find_problems(selected: &[&api::Member]) -> Option<String> {
+    let (mut problems, mut first) = (Vec::new(), None);
+    let is_numbered = selected.iter().any(|member| node_id(member).is_some());
+    for member in selected {
+        let (name, Announcement { settings, problem }) = (&member.name, Announcement::of(&member.tags));
+        if let Some(problem) = problem {
+            problems.push(format!("{name}: {problem}"));
+        } else if is_numbered && node_id(member).is_none() {
+            problems.push(format!("{name}: its node id is not known yet; start its server, and try again"));
+        } else if !settings.shared.is_empty() {
+            let (other, theirs) = &*first.get_or_insert_with(|| (name, settings.shared.clone()));
+            for key in theirs.keys().chain(settings.shared.keys()).collect::<BTreeSet<_>>() {
+                let [here, there] =
+                    [&settings.shared, theirs].map(|it| it.get(key).map_or("unset", String::as_str));
+                if here != there {
+                    problems.push(format!(
+                        "{name}: `{key}` is {here}, but {there} on {other}; give all servers the same value"
+                    ));
+                }
+            }
+        }
+    }
+    problems.iter().map(|problem| format!("\n  {}", shown(problem))).reduce(|all, line| all + &line)
+}
+
+/// Returns the numeric id of a server whose cluster cannot tell which agent it belongs to.
+fn node_id(member: &api::Member) -> Option<u16> {
+    Announcement::of(&member.tags).settings.own.get(NODE_ID)?.parse().ok()
 }
 
 /// Computes the cluster id to give to an existing cluster that is being adopted. If the agent has read the server's own

@@ -288,7 +288,7 @@ impl ServerConfigArgs {
             notes,
         };
         (rules.configure)(&mut start)?;
-        if template.generates_file() && !is_kept {
+        if template.generates_file() && !start.is_kept {
             // A merged file may hold the user's secrets.
             let is_private = rules.holds_secret || start.text != text;
             start.files.push(config_file::RenderedConfigFile {

@@ -230,12 +230,34 @@ fn chronik_starts_from_merged_file() {
     ]);
 }
 
+#[test]
+fn server_that_differs_from_its_adopted_cluster_is_rejected() {
+    let nodes = |names, port, scheme| json!({"node_names": names, "dist_port": port, "scheme": scheme});
+    let (nats, rabbitmq) = ((Kind::Nats, "nats-server -c ~/own"), (Kind::RabbitMq, "rabbitmq-server"));
+    for ((kind, command), has_data, running, cause) in [
+        ((Kind::Etcd, "etcd"), false, json!({"peer_scheme": "https"}), "the adopted cluster has https"),
+        (nats, false, json!({"domain": "hub"}), "the adopted cluster has `jetstream.domain: hub`"),
+        (nats, false, json!({"required": "cluster.tls"}), "the adopted cluster has `cluster.tls`"),
+        (nats, true, json!({"server_name": "n1"}), "NATS ran as \"n1\""),
+        (nats, true, json!({}), "the agent has not seen this NATS server"),
+        (rabbitmq, false, nodes("short", "25672", "amqp"), "the adopted cluster uses short"),
+        (rabbitmq, false, nodes("long", "1", "amqp"), "the adopted cluster uses long node names and port 1"),
+        (rabbitmq, false, nodes("long", "25672", "amqps"), "the adopted cluster accepts only TLS"),
+    ] {
+        let mut host = ServerConfigFixture::new(kind);
+        (host.has_data, host.running) = (has_data, Some(running));
+        host.assert_rejects(&[(command, "jetstream { store_dir: '~/data' }", cause)]);
+    }
+}
+
 /// A test host that is the first of two founders. In commands, files and results, `~` stands for its directory, and
 /// `~/own` is the user's configuration file.
 struct ServerConfigFixture {
     kind: Kind,
     dir: PathBuf,
     has_data: bool,
+    /// The running settings, if the cluster is adopted.
+    running: Option<serde_json::Value>,
 }
 
 impl ServerConfigFixture {
@@ -243,7 +265,7 @@ impl ServerConfigFixture {
         let name = format!("chronik-exec-{}-{:?}", std::process::id(), std::thread::current().id());
         let dir = setting_origin::resolve(std::env::temp_dir()).join(name.replace(['(', ')'], ""));
         fs::create_dir_all(dir.join("data")).unwrap();
-        Self { kind, dir, has_data: false }
+        Self { kind, dir, has_data: false, running: None }
     }
 
     fn parse(&self, command: &str, own: &str) -> (ServerConfigArgs, Vec<OsString>) {
@@ -273,8 +295,12 @@ impl ServerConfigFixture {
             json!({"ordinal": ordinal, "id": name, "name": name, "endpoints": endpoints, "cluster": "main",
                 "server": {"server_id": name}, "driver": {"user": "UABC"}})
         });
-        let decision = json!({"decision": if self.has_data { "resume" } else { "bootstrap" }, "cluster_id": "c1",
+        let mut decision = json!({"decision": if self.has_data { "resume" } else { "bootstrap" }, "cluster_id": "c1",
             "me": {"founder": true, "voter": true, "ordinal": 1}, "founders": servers, "voters": servers});
+        if let Some(running) = &self.running {
+            decision["decision"] = json!(if self.has_data { "resume" } else { "join" });
+            (decision["founders"], decision["running"]) = (json!([]), running.clone());
+        }
         configuration.plan(
             &TemplateRenderer::new(decision, servers[0].clone(), configuration.set()),
             &words,

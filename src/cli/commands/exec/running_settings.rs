@@ -1,0 +1,71 @@
+//! Collects the names and settings of an adopted cluster for the templates, from what the agents announce.
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::{
+    api,
+    cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
+    servers::{
+        RunningSettings,
+        launch::{config_file, data_dir::DataDir},
+        running_settings::{Announcement, FILE_COMMENT, SERVER_NAME, Values},
+    },
+};
+
+/// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
+/// `None` for an empty one.
+pub(super) async fn collect(
+    client: &Client,
+    decision: &Value,
+    previous: Option<&[PathBuf]>,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Values, CliError> {
+    let Some(voters) = decision["voters"].as_array().filter(|_| decision["founders"][0].is_null()) else {
+        return Ok(Values::new());
+    };
+    let servers = servers(client, waiting).await?;
+    let is_voter = |server: &&api::Member| voters.iter().any(|voter| voter["id"] == server.id.to_string());
+    let shared = servers.iter().filter(is_voter).map(|voter| Announcement::of(&voter.tags).settings.shared);
+    let shared: Vec<Values> = shared.filter(|values| !values.is_empty()).collect();
+    let common = shared.iter().max_by_key(|one| shared.iter().filter(|other| other == one).count()).cloned();
+    let Some(previous) = previous else { return Ok(common.unwrap_or_default()) };
+    let mut values = common.or_else(|| read_comment(previous)).unwrap_or_default();
+    values.extend(local(&servers).own);
+    Ok(values)
+}
+
+/// Makes the name under which the server ran its id, if `exec` has never started it.
+pub(super) async fn keep_name(
+    client: &Client,
+    data: &DataDir,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<(), CliError> {
+    if data.is_named_by_operator()
+        && let Some(name) = local(&servers(client, waiting).await?).own.get(SERVER_NAME)
+    {
+        data.set_server_id(name)?;
+    }
+    Ok(())
+}
+
+async fn servers(client: &Client, waiting: &mut WaitProgress<'_, '_>) -> Result<Vec<api::Member>, CliError> {
+    let list: api::Members = waiting.retry(async || client.get_json("/v1/members?role=server").await).await?;
+    Ok(list.members)
+}
+
+fn local(servers: &[api::Member]) -> RunningSettings {
+    servers
+        .iter()
+        .find(|server| server.myself)
+        .map(|me| Announcement::of(&me.tags).settings)
+        .unwrap_or_default()
+}
+
+fn read_comment(files: &[PathBuf]) -> Option<Values> {
+    files.iter().find_map(|file| {
+        let text = config_file::read_previous(file);
+        serde_json::from_str(text.lines().find_map(|line| line.strip_prefix(FILE_COMMENT))?).ok()
+    })
+}

@@ -1,0 +1,134 @@
+//! Keeps the running settings of a server that the agents did not bootstrap, and checks that it can be adopted.
+
+use std::{
+    net::SocketAddr,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use tokio::time::timeout;
+
+use super::observe::{Poll, now};
+use crate::{
+    escape::shown,
+    node::Endpoints,
+    servers::{
+        Driver, RunningSettings, ServerPollResult,
+        launch::setting_origin::{is_loopback, split_address},
+        running_settings::Announcement,
+    },
+    snapshot::Snapshot,
+    storage::server_settings,
+};
+
+/// Interval between reads after the adoption. Only a reload changes the settings of a server that keeps running.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for a read or a check, which the next poll repeats.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit on a gossiped problem, which may quote the server.
+const MAX_PROBLEM_CHARS: usize = 500;
+
+/// The local server's announcement and its stored copy.
+#[derive(Debug)]
+pub(super) struct SettingsWatch {
+    state_dir: PathBuf,
+    announced: Announcement,
+    stored: RunningSettings,
+    read_at: Option<Instant>,
+}
+
+impl SettingsWatch {
+    pub(super) fn load(state_dir: PathBuf) -> Self {
+        let stored = server_settings::load(&state_dir);
+        let announced = Announcement { settings: stored.clone(), problem: None };
+        Self { state_dir, announced, stored, read_at: None }
+    }
+
+    /// Returns the value of the reserved tag. A bootstrapped cluster has none.
+    pub(super) fn tag(&self, snapshot: &Snapshot) -> Option<String> {
+        self.announced.to_tag().filter(|_| !is_bootstrapped(snapshot))
+    }
+
+    /// Records a failed poll, and its `problem` if the server runs but the agent cannot manage it.
+    pub(super) fn handle_failure(&mut self, problem: Option<&str>, snapshot: &Snapshot) {
+        self.read_at = None;
+        // A server that was reported all the same has only lost its agent's login, and `exec` restores that.
+        let is_unknown = snapshot.founding.cluster.is_none() && snapshot.founding.server.is_none();
+        self.set_problem(problem.filter(|_| is_unknown));
+    }
+
+    /// Reads the settings if they are due. Without a leader, the server may have been started with wrong ones.
+    pub(super) async fn handle_poll(&mut self, poll: Poll<'_>, own: &Endpoints, snapshot: &Snapshot) {
+        let Poll { driver, response } = poll;
+        if snapshot.founding.cluster.is_some() {
+            self.set_problem(None);
+            if is_bootstrapped(snapshot) || self.read_at.is_some_and(|at| now() - at < READ_INTERVAL) {
+                return;
+            }
+        } else if let Ok(checked) = timeout(READ_TIMEOUT, driver.check_adoption(response, own)).await {
+            self.set_problem(checked.err().as_deref());
+        }
+        if response.leader.is_none() {
+            return;
+        }
+        self.read_at = Some(now());
+        match timeout(READ_TIMEOUT, driver.running_settings(response)).await {
+            Ok(Ok(settings)) => self.store(settings).await,
+            result => tracing::debug!(?result, "cannot read the server's settings"),
+        }
+    }
+
+    async fn store(&mut self, settings: RunningSettings) {
+        let is_new = std::mem::replace(&mut self.announced.settings, settings.clone()) != settings;
+        if self.stored == settings {
+            return;
+        }
+        let dir = self.state_dir.clone();
+        match tokio::task::spawn_blocking(move || server_settings::save(&dir, settings)).await {
+            Ok(Ok(())) => self.stored = self.announced.settings.clone(),
+            Ok(Err(error)) if is_new => tracing::warn!(%error, "cannot save the server's settings; retrying"),
+            _ => {}
+        }
+    }
+
+    fn set_problem(&mut self, problem: Option<&str>) {
+        self.announced.problem =
+            problem.map(|it| shown(it).to_string().chars().take(MAX_PROBLEM_CHARS).collect());
+    }
+}
+
+fn is_bootstrapped(snapshot: &Snapshot) -> bool {
+    snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.founding.is_some())
+}
+
+/// Gives the responding server its agent's address, if it is queried on this host and nothing else can identify it:
+/// NATS may report a wildcard address, and Chronik only a number that no agent has assigned.
+///
+/// The wildcard addresses of other members are dropped, so that their agents' addresses are filled in.
+pub(super) fn locate(
+    driver: &dyn Driver,
+    response: &mut ServerPollResult,
+    own: &Endpoints,
+    snapshot: &Snapshot,
+) {
+    let (facts, place) = (driver.kind().facts(), driver.place());
+    let Some((_, announced)) = facts.endpoints.first().and_then(|endpoint| endpoint.of(own)) else { return };
+    let (host, port) = split_address(announced);
+    let (queried, _) = split_address(place.rsplit('/').next().unwrap_or_default());
+    let mut voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+    let has_numbers = is_bootstrapped(snapshot) || voters.any(|voter| voter.ordinal.is_some());
+    let is_wildcard = |address: &String| {
+        facts.is_named_by_exec && address.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
+    };
+    for member in &mut response.members {
+        let is_anonymous = match member.addresses.first() {
+            Some(address) => is_wildcard(address) && split_address(address).1 == port,
+            None => member.number.is_some() && !has_numbers,
+        };
+        if member.member != response.identity.member {
+            member.addresses.retain(|address| !is_wildcard(address));
+        } else if is_anonymous && (is_loopback(queried) || queried == host) {
+            member.addresses = vec![announced.to_owned()];
+        }
+    }
+}
