@@ -181,7 +181,9 @@ impl Reconciler {
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
         let late = |_| Err(self.error(Fault::Silent(POLL_TIMEOUT)));
-        let known: Vec<_> = self.handle.snapshot().founding.holders.keys().cloned().collect();
+        let before = self.handle.snapshot();
+        self.driver.observe_agents(before.founding.cluster.as_ref(), &before.membership);
+        let known: Vec<_> = before.founding.holders.keys().cloned().collect();
         let mut response =
             tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();

@@ -2,8 +2,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
     fmt, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -17,7 +18,8 @@ use super::{
 };
 use crate::{
     admission::{self, Placement},
-    bootstrap::{ClusterId, InitialConfig, ServerId},
+    bootstrap::{Cluster, ClusterId, InitialConfig, ServerId},
+    membership::Membership,
     node::Endpoints,
     string_enum::StringEnum as _,
 };
@@ -112,6 +114,20 @@ pub trait Driver: fmt::Debug + Send + Sync {
     fn lacks<'a>(&'a self, _: &'a [Endpoints], _: u64) -> StartBlockerFuture<'a> {
         Box::pin(std::future::ready(None))
     }
+
+    /// Returns the reason why `command` must not yet start a server on the data in `dir`; `None` if it may. Returns
+    /// within two seconds.
+    fn restart_blocker<'a>(
+        &'a self,
+        _dir: &'a Path,
+        _command: &'a [OsString],
+        _voters: &'a [Endpoints],
+    ) -> StartBlockerFuture<'a> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Receives the recorded voters and the agents before each poll, for servers that keep no member list themselves.
+    fn observe_agents(&self, _: Option<&Cluster>, _: &Membership) {}
 
     /// Polls the local server for its state. Returns within four seconds, and limits the size of the response.
     fn ask(&self) -> ServerPollFuture<'_>;
@@ -446,7 +462,7 @@ pub struct DataError {
 
 impl DataError {
     /// Returns a function that converts an I/O error at `path` into this error type.
-    pub(super) fn at(path: &std::path::Path) -> impl Fn(io::Error) -> Self {
+    pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self { path: path.to_owned(), problem: error.to_string() }
     }
 }

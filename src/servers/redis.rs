@@ -1,46 +1,58 @@
-//! Driver for Redis and Valkey with Sentinel. Members are identified by address. The master reports the connected
-//! replicas, and the local Sentinel also remembers those that are down.
+//! Driver for Redis and Valkey with Sentinel. Members are identified by address.
 
 mod client;
 pub(super) mod descriptor;
+mod empty_replica;
 mod merge_user_config;
 mod planned_failover;
 mod removal;
 mod replication_check;
 mod replies;
+mod restart_guard;
+mod roster;
+mod sentinel_repair;
+mod survey;
 mod write_check;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::watch;
 
 use self::{
     client::{Login, RedisClient},
     planned_failover::PlannedRedisFailover,
-    replies::{Info, Role, SentinelView, split},
+    replies::{Info, Role, SentinelState, SentinelView, split},
+    roster::{Roster, SENTINEL, SERVER},
+    survey::Survey,
 };
 use super::{
     client::{tls::TlsFiles, url::Url},
     driver::{
         CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
-        ServerRequestError, UpMembersFuture,
+        ServerRequestError, StartBlockerFuture, UpMembersFuture,
     },
-    health_check_results::{MemberHealth, Replication, WriteCheck},
-    kind::{DefaultEndpoint, Kind},
+    health_check_results::{MemberHealth, WriteCheck},
+    kind::Kind,
 };
-use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
-
-const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 };
-const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
+use crate::{
+    admission,
+    bootstrap::{Cluster, InitialConfig},
+    membership::Membership,
+    node::Endpoints,
+};
 
 /// The membership rules of Redis. There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; restart it with sentinel/sentinel.conf from the data directory";
+const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; if this persists, restart it with sentinel/sentinel.conf from the data directory";
 
 /// The local server and its Sentinel.
 #[derive(Debug)]
@@ -50,6 +62,10 @@ struct Redis {
     /// the driver is used only to render configuration templates.
     own: Option<(String, RedisClient)>,
     failover: PlannedRedisFailover,
+    roster: watch::Sender<Roster>,
+    /// The Sentinel's view that the last poll was based on.
+    view: watch::Sender<Option<SentinelView>>,
+    has_view_changed: AtomicBool,
 }
 
 impl Redis {
@@ -58,7 +74,14 @@ impl Redis {
         let server = RedisClient { url, tls };
         let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.for_address(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());
-        Self { server, own: address.zip(sentinel), failover: PlannedRedisFailover::default() }
+        Self {
+            server,
+            own: address.zip(sentinel),
+            failover: PlannedRedisFailover::default(),
+            roster: watch::Sender::default(),
+            view: watch::Sender::default(),
+            has_view_changed: AtomicBool::default(),
+        }
     }
 
     fn own(&self) -> Result<&(String, RedisClient), ServerRequestError> {
@@ -68,7 +91,12 @@ impl Redis {
 
     async fn sentinel_view(&self) -> Result<SentinelView, ServerRequestError> {
         let (_, sentinel) = self.own()?;
-        sentinel.sentinel_view().await?.ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
+        sentinel
+            .sentinel_state()
+            .await?
+            .view()
+            .cloned()
+            .ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
     }
 
     async fn info_at(&self, address: &str) -> Result<Info, ServerRequestError> {
@@ -77,8 +105,13 @@ impl Redis {
 
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         let (me, sentinel) = self.own()?;
-        let (local, monitor) = tokio::join!(self.server.info(), sentinel.sentinel_view());
-        let local = local?;
+        let (local, monitor) = tokio::join!(self.server.info(), sentinel.sentinel_state());
+        let (local, roster) = (local?, self.roster.borrow().clone());
+        if !roster.voters.is_empty()
+            && let Err(error) = empty_replica::update(&self.server, &local).await
+        {
+            tracing::debug!(%error, "cannot change the replica's priority");
+        }
         let answer =
             |leader: Option<String>, members: Vec<ServerMember>, problem: Option<&str>| ServerPollResult {
                 identity: Identity { group: String::new(), member: me.clone() },
@@ -89,36 +122,81 @@ impl Redis {
                 members,
                 troubles: problem.map(str::to_owned).into_iter().collect(),
             };
-        let alone = |problem: &str| Ok(answer(None, vec![member(me, true)], Some(problem)));
-        let monitor = match monitor {
-            Ok(Some(monitor)) => monitor,
-            Ok(None) => return alone(NOT_MONITORING),
+        let alone = |problem| Ok(answer(None, vec![member(me, true)], problem));
+        let (own, trouble) = match monitor {
+            Ok(SentinelState::Monitoring(view)) => (Some(*view), None),
+            Ok(SentinelState::Idle | SentinelState::Shared) => (None, Some(NOT_MONITORING.to_owned())),
             Err(error) if error.fault.is_inconclusive() => return Err(error),
-            Err(error) => return alone(&format!("the local Sentinel at {error}")),
+            Err(error) => (None, Some(format!("the local Sentinel at {error}"))),
         };
-        let address = &monitor.master.address;
-        if self.failover.is_pending() && address == me && !monitor.master.is_failing_over {
+        if self.failover.is_pending()
+            && own.as_ref().is_some_and(|it| it.master.address == *me && !it.master.is_failing_over)
+        {
             // Sentinel has aborted the failover.
             self.failover.unpause(&self.server).await?;
         }
+        let monitor = self.latest_view(own, &roster).await;
+        self.has_view_changed.fetch_or(self.view.send_replace(monitor.clone()) != monitor, Ordering::Relaxed);
+        let Some(monitor) = monitor else { return alone(trouble.as_deref()) };
+        let address = &monitor.master.address;
         let master = self.agreed_master(me, &local, address).await?;
         let up: BTreeSet<&String> =
             master.iter().flat_map(|info| info.streaming().chain([address])).collect();
-        let known = monitor.replicas.iter().map(|replica| &replica.address).chain([address]);
-        let all: BTreeSet<&String> = known.chain(up.iter().copied()).collect();
+        let all = roster.members(&monitor, master.as_ref());
         if !all.contains(me) {
-            return alone(
-                "the local Sentinel has not discovered this server; if this persists, check both logs",
-            );
+            return alone(Some(
+                "the master does not list this server; if this persists, check both servers' logs",
+            ));
         }
-        let members = all.into_iter().map(|it| member(it, it == me || up.contains(it))).collect();
-        let writable = master.as_ref().filter(|info| info.role == Role::Master { accepts_writes: true });
+        let members = all.iter().map(|it| {
+            let is_up = it == me || up.contains(it);
+            ServerMember {
+                has_run: (!is_up && roster.has_lost_data(it)).then_some(true),
+                ..member(it, is_up)
+            }
+        });
+        let is_writable =
+            master.as_ref().is_some_and(|info| info.role == Role::Master { accepts_writes: true });
         let problem = "no master accepts writes; start a majority of the servers, each with its Sentinel";
-        // Naming a leader makes the member list authoritative. A replica that died before Sentinel discovered it would
-        // drop out of that list without being replaced.
-        let is_settled =
-            writable.is_some_and(|info| monitor.knows_replicas_of(info)) && !monitor.master.is_failing_over;
-        Ok(answer(is_settled.then(|| address.clone()), members, writable.is_none().then_some(problem)))
+        // A new cluster or member is not ready before Sentinel has discovered it.
+        let is_discovered =
+            if roster.voters.is_empty() { all.iter().all(|it| monitor.knows(it)) } else { monitor.knows(me) };
+        let leader =
+            (is_writable && is_discovered && !monitor.master.is_failing_over).then(|| address.clone());
+        Ok(answer(leader, members.collect(), trouble.as_deref().or((!is_writable).then_some(problem))))
+    }
+
+    /// Returns `own`, the local Sentinel's view. If that Sentinel is down or isolated, returns the latest of any voter's.
+    async fn latest_view(&self, own: Option<SentinelView>, roster: &Roster) -> Option<SentinelView> {
+        if own.as_ref().is_some_and(|it| !it.master.is_down || it.peers.iter().any(|peer| !peer.is_silent)) {
+            return own;
+        }
+        let views = roster.voters.iter().map(|voter| async {
+            let sentinel = self.server.for_address(&roster.hosts.get(voter.as_str())?.sentinel).ok()?;
+            sentinel.sentinel_state().await.ok()?.view().cloned()
+        });
+        join_all(views).await.into_iter().flatten().chain(own).max_by_key(|it| it.settings.epoch)
+    }
+
+    fn polled_view(&self) -> Result<SentinelView, ServerRequestError> {
+        self.view.borrow().clone().ok_or_else(|| self.server.fault(Fault::Leaderless))
+    }
+
+    async fn survey(&self, poll: &ServerPollResult) -> Result<Survey, ServerRequestError> {
+        let roster = self.roster.borrow().clone();
+        Survey::take(&self.server, &roster, self.polled_view()?, poll).await
+    }
+
+    async fn read_placement(
+        &self,
+        poll: &ServerPollResult,
+    ) -> Result<admission::Placement, ServerRequestError> {
+        self.has_view_changed.store(false, Ordering::Relaxed);
+        let master = self.server.for_address(&self.polled_view()?.master.address)?;
+        let (survey, setting) = tokio::join!(self.survey(poll), master.setting("min-replicas-to-write"));
+        // Where `CONFIG` is disabled, `INFO` still shows whether the setting is in use.
+        let (survey, setting) = (survey?, setting.ok().and_then(|it| it.parse().ok()));
+        Ok(survey.placement(if survey.master.needs_replicas { setting.unwrap_or(1) } else { 0 }))
     }
 
     /// Returns the `INFO` of the master at `elected`, the address that Sentinel reports, if that master is up and the
@@ -153,9 +231,7 @@ impl Redis {
             if old.is_err_and(|error| !error.fault.is_inconclusive())
                 && new.is_ok_and(|info| info.is_master())
             {
-                let (host, port) = split(elected);
-                self.server.run_command(&["REPLICAOF", host, port]).await?;
-                self.server.run_command(&["CONFIG", "REWRITE"]).await?;
+                self.server.follow(elected).await?;
             }
         }
         Ok(None)
@@ -170,7 +246,11 @@ impl Redis {
     async fn recover(&self) -> Result<(), ServerRequestError> {
         let (_, sentinel) = self.own()?;
         let name = self.sentinel_view().await?.master.name;
-        if !self.server.info().await?.is_master() {
+        let local = self.server.info().await?;
+        if empty_replica::is_held(&local) {
+            empty_replica::release(&self.server).await?;
+        }
+        if !local.is_master() {
             // The reconciler calls again after the promotion.
             return planned_failover::request_failover(sentinel, &name).await;
         }
@@ -185,20 +265,25 @@ impl Redis {
 
     async fn remove(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let refused = |problem: &str| Err(self.server.fault(Fault::refused(problem)));
-        let (member, gone) = change.as_removal().map_err(|fault| self.server.fault(fault))?;
+        let (member, _) = change.as_removal().map_err(|fault| self.server.fault(fault))?;
         let (me, sentinel) = self.own()?;
-        let monitor = self.sentinel_view().await?;
+        let roster = self.roster.borrow().clone();
+        let monitor = match self.sentinel_view().await {
+            Err(_) if member != me => self.polled_view()?,
+            own => own?,
+        };
         if monitor.master.address != *me || monitor.master.is_failing_over {
             return refused("a failover is in progress");
         }
-        removal::check_others(&self.server, &monitor, member, gone).await?;
         if member == me {
             self.failover.run(&self.server, sentinel, &monitor).await?;
             return refused(
                 "the master role was transferred; the new master's agent will remove this member",
             );
         }
-        removal::remove((&self.server, sentinel), &monitor, member, gone).await
+        removal::remove(&self.server, &roster, &monitor, member).await?;
+        self.roster.send_modify(|roster| roster.remove(member));
+        Ok(())
     }
 
     fn with_timeout<'a, T: 'a>(
@@ -250,6 +335,19 @@ impl Driver for Redis {
         let login = self.server.login().map_err(|fault| self.server.fault(fault))?;
         let Some(Login { user, password }) = login else { return Ok(Vec::new()) };
         Ok(user.map(|user| ("acl_user", user)).into_iter().chain([("password", password)]).collect())
+    }
+
+    fn restart_blocker<'a>(
+        &'a self,
+        dir: &'a Path,
+        command: &'a [OsString],
+        voters: &'a [Endpoints],
+    ) -> StartBlockerFuture<'a> {
+        Box::pin(restart_guard::blocker(&self.server, dir, command, voters))
+    }
+
+    fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
+        self.roster.send_modify(|roster| roster.update(cluster, agents));
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -310,20 +408,16 @@ impl Driver for Redis {
         &'a self,
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
-        Box::pin(async {
-            Ok(match self.replication(poll).await? {
-                Replication::Complete => admission::Placement::default(),
-                Replication::Pending(detail) => admission::Placement::new(Vec::new(), Some(detail)),
-            })
-        })
+        self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(self.read_placement(poll)))
     }
 
-    fn replication<'a>(
-        &'a self,
-        _: &'a ServerPollResult,
-    ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
-        let check = async { replication_check::check(&self.server, &self.sentinel_view().await?).await };
-        self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(check))
+    fn is_placement_stale(&self) -> bool {
+        self.has_view_changed.load(Ordering::Relaxed)
+    }
+
+    fn restore_replicas<'a>(&'a self, poll: &'a ServerPollResult) -> ServerChangeFuture<'a> {
+        let repair = async { sentinel_repair::run(&self.server, self.survey(poll).await?).await };
+        self.with_timeout(CHANGE_TIMEOUT, Box::pin(repair))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

@@ -1,4 +1,4 @@
-"""Redis and Valkey: planned failover, replication state, credentials, and errors that must not look like a failure."""
+"""Redis and Valkey: failover, Sentinels, replication, credentials, and errors that must not look like a failure."""
 
 import itertools
 import re
@@ -154,6 +154,148 @@ def test_a_member_that_rejects_the_acl_user_is_not_replaced(new_cluster):
     eventually(lambda: "WRONGPASS" in str(master.api("/v1/voters").get("unknown")))
     names = {host.name for host in hosts}
     consistently(lambda: {member["name"] for member in master.api("/v1/voters")["members"]} == names, 30)
+
+
+def test_sentinels_are_corrected_and_limit_the_tolerance(new_cluster):
+    cluster, (master, a, b) = start(new_cluster)
+    call = cluster.kind.call
+    call(master, "SENTINEL", "SET", "chronik", "quorum", 3, "failover-timeout", 21000)
+    call(a, "SENTINEL", "REMOVE", "chronik")
+    eventually(lambda: [monitor(host)["quorum"] for host in cluster.hosts] == ["2"] * 3)
+    assert monitor(a)["failover-timeout"] == "21000"
+    wait_for_tolerance(cluster, 1)
+    master.kill("companion")
+    wait_for_tolerance(cluster, 0)
+    assert f"the Sentinel of {master.ip}:6379 is not running" in b.problems()["replication_pending"]["message"]
+    assert master.health() == "degraded"
+
+
+@pytest.mark.nightly
+def test_the_sentinel_of_a_replaced_host_votes_only_when_the_host_rejoins(new_cluster):
+    cluster, (master, other, old) = start(new_cluster, secure=True)
+    members = [master, other, cluster.add_spare()]
+    old.kill()
+    cluster.wait_for_voters(members)
+    old.start()
+    eventually(lambda: cluster.kind.call(old, "SENTINEL", "MASTERS") == [], errors=Server.errors)
+    eventually(lambda: [monitor(host)["num-other-sentinels"] for host in members] == ["2"] * 3)
+    cluster.wait_for_voters(members)
+    master.destroy()
+    assert_survives_the_master(cluster)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_master_can_fail_during_a_reset(new_cluster, version):
+    cluster, (master, lost, *rest) = start(new_cluster, version, size=5)
+    cluster.add_spare()
+    with cluster.kind.connect(rest[0], SENTINEL, TIMEOUT) as call:
+        call("SUBSCRIBE", "+reset-master")
+        lost.destroy()
+        # An empty command has no reply, so this returns the event.
+        call()
+        master.destroy()
+    assert_writable_with_data(cluster, rest)
+
+
+@pytest.mark.nightly
+def test_two_lost_disks_are_repaired_under_running_sentinels(new_cluster):
+    cluster, hosts = start(new_cluster, size=5)
+    for host in hosts[:2]:
+        host.kill("server")
+        eventually(lambda host=host: host.check("rm -r /var/lib/redis"))
+        host.start()
+    eventually(lambda: cluster.repairs("data_lost") == 2)
+    assert_survives_the_master(cluster)
+
+
+@pytest.mark.nightly
+def test_members_keep_their_place_at_new_addresses(new_cluster):
+    cluster, (master, replica, _) = start(new_cluster, flags="")
+    for host, address in ((replica, "10.0.0.101"), (master, "10.0.0.102")):
+        host.change_address(address)
+        cluster.wait_for_voters()
+    assert_survives_the_master(cluster)
+
+
+@pytest.mark.nightly
+def test_a_replica_without_agent_or_sentinel_is_not_a_member(new_cluster):
+    cluster, hosts = start(new_cluster)
+    extra = cluster.add_host()
+    flags = f"--replicaof {hosts[0].ip} 6379 --masterauth {cluster.kind.secret} --replica-priority 0"
+    extra.commands = {"server": f"redis-server --dir /var/lib {flags}"}
+    extra.start()
+    eventually(lambda: [monitor(host)["num-slaves"] for host in hosts] == ["3"] * 3)
+    cluster.wait_for_voters(hosts)
+    extra.kill()
+    extra.destroy()
+    hosts[1].lose_disk()
+    eventually(lambda: cluster.repairs("data_lost") > 0)
+    assert_survives_the_master(cluster)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("server_flags", ["", ' --appendonly no --save ""'], ids=["deleted", "disabled"])
+def test_a_master_without_its_append_only_file_waits_for_the_failover(new_cluster, server_flags):
+    cluster, (master, *_) = start(new_cluster, flags="", server_flags=server_flags)
+    cluster.kind.call(master, "SAVE")
+    writer = cluster.start_writer()
+    writer.verify()
+    master.kill("server")
+    master.check("rm -rf /var/lib/redis/appendonlydir")
+    master.start()
+    eventually(lambda: monitor(master)["ip"] != master.ip)
+    cluster.wait_for_voters()
+    writer.verify()
+
+
+@pytest.mark.nightly
+def test_a_replica_that_has_no_data_yet_is_not_promoted(new_cluster):
+    cluster, (master, intact, new) = start(new_cluster)
+    cluster.kind.call(master, "CONFIG", "SET", "repl-diskless-sync-delay", 3600)
+    new.lose_disk()
+    eventually(lambda: [monitor(host)["num-other-sentinels"] for host in (new, intact)] == ["2"] * 2, errors=Server.errors)
+    eventually(lambda: [monitor(host)["num-slaves"] for host in (new, intact)] == ["2"] * 2)
+    intact.kill("server")
+    master.destroy()
+    eventually(lambda: "no-good-slave" in new.log("companion") + intact.log("companion"))
+    intact.start()
+    assert_writable_with_data(cluster, [intact, new])
+
+
+def start(new_cluster, version="current", *, size=3, secure=False, flags="--replace-failed 5s", server_flags=""):
+    """Returns a cluster that holds the number -1, and its hosts with the master first."""
+    cluster = new_cluster("redis", version, secure=secure)
+    cluster.size, cluster.agent_flags = size, flags
+    for _ in range(size):
+        cluster.add_host().commands["server"] += server_flags
+    cluster.bootstrap()
+    cluster.kind.write(cluster.leader(), -1)
+    return cluster, cluster.leader_first()
+
+
+def monitor(host):
+    fields = host.cluster.kind.call(host, "SENTINEL", "MASTER", "chronik")
+    return dict(zip(fields[::2], fields[1::2], strict=True))
+
+
+def wait_for_tolerance(cluster, failures):
+    eventually(lambda: all(host.api("/v1/status")["failures_tolerated"] == failures for host in cluster.hosts))
+
+
+def assert_survives_the_master(cluster):
+    """Waits for the full tolerance, and destroys that many hosts, starting with the master."""
+    cluster.wait_for_voters()
+    eventually(cluster.kind.check_replicas, errors=Server.errors)
+    wait_for_tolerance(cluster, cluster.size // 2)
+    for host in cluster.leader_first()[: cluster.size // 2]:
+        host.destroy()
+    assert_writable_with_data(cluster, cluster.hosts)
+
+
+def assert_writable_with_data(cluster, hosts):
+    cluster.start_writer()
+    eventually(lambda: all(-1 in cluster.kind.read(host) for host in hosts), errors=Server.errors)
 
 
 def single_host(cluster, secret):

@@ -283,10 +283,12 @@ async fn wait_for_decision(
             continue;
         }
         if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
-            let blocker = if found.has_state || disk.start_refusal.is_some() {
-                disk.start_refusal
-            } else {
-                server_data.unmet_precondition(&predecessor_endpoints(&decision)).await
+            let blocker = match (disk.start_refusal, predecessor_endpoints(&decision)) {
+                (None, others) if found.has_state => {
+                    server_data.restart_blocker(&args.command, &others).await
+                }
+                (None, others) => server_data.unmet_precondition(&others).await,
+                (refusal, _) => refusal,
             };
             if let Some(blocker) = blocker {
                 waiting.set_reason(&blocker);

@@ -183,6 +183,12 @@ impl DataDir {
         }
     }
 
+    /// Asks the driver for a reason why `command` must not yet start a server that has data.
+    pub(crate) async fn restart_blocker(&self, command: &[OsString], voters: &[Endpoints]) -> Option<String> {
+        let Self::Generic { driver: Some(driver), dir, .. } = self else { return None };
+        driver.restart_blocker(dir, command, voters).await
+    }
+
     /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
     /// voter's member number (such as ZooKeeper's `myid`) to its current endpoints.
     pub(crate) fn updated_peer_configs(

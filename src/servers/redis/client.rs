@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_providers::Address;
 use tokio::time::timeout;
 
-use super::replies::{self, Info, SentinelView};
+use super::replies::{self, Info, MonitorSettings, SentinelState, SentinelView, split};
 use crate::servers::{
     admin_credential,
     client::{
@@ -50,6 +50,15 @@ impl Login {
             ))),
         }
     }
+
+    /// Returns the options with which Sentinel logs in to the servers. The password is encoded as in the templates.
+    pub(super) fn for_sentinel(&self) -> Vec<(&'static str, String)> {
+        let encode = |it: char| {
+            if " \"'\t\n\r".contains(it) { format!("%{:02X}", u32::from(it)) } else { it.to_string() }
+        };
+        let user = self.user.clone().map(|user| ("auth-user", user));
+        user.into_iter().chain([("auth-pass", self.password.chars().map(encode).collect())]).collect()
+    }
 }
 
 impl RedisClient {
@@ -75,16 +84,39 @@ impl RedisClient {
         Info::parse(&self.run_command(&["INFO"]).await?.concat()).map_err(|fault| self.fault(fault))
     }
 
-    /// Returns a Sentinel's view, or `None` unless it monitors exactly one master.
-    pub(super) async fn sentinel_view(&self) -> Result<Option<SentinelView>, ServerRequestError> {
+    /// Returns the value of a server's setting.
+    pub(super) async fn setting(&self, name: &str) -> Result<String, ServerRequestError> {
+        Ok(self.run_command(&["CONFIG", "GET", name]).await?.pop().unwrap_or_default())
+    }
+
+    /// Makes a server a replica of `master`, also after a restart.
+    pub(super) async fn follow(&self, master: &str) -> Result<(), ServerRequestError> {
+        let (host, port) = split(master);
+        self.run_pipeline(&[], &[&["REPLICAOF", host, port], &["CONFIG", "REWRITE"]]).await
+    }
+
+    pub(super) async fn sentinel_state(&self) -> Result<SentinelState, ServerRequestError> {
         self.with_connection(|mut lines| async move {
-            let masters = replies::instances(&call(&mut lines, &["SENTINEL", "MASTERS"]).await?)?;
-            let Ok([master]) = <[_; 1]>::try_from(masters) else { return Ok(None) };
+            let reply = call(&mut lines, &["SENTINEL", "MASTERS"]).await?;
+            let Ok([master]) = <[_; 1]>::try_from(replies::instances(&reply)?) else {
+                return Ok(if reply.is_empty() { SentinelState::Idle } else { SentinelState::Shared });
+            };
+            let settings = MonitorSettings::parse(&reply)?;
+            let announced_host = call(&mut lines, &["SENTINEL", "CONFIG", "GET", "announce-ip"])
+                .await?
+                .pop()
+                .unwrap_or_default();
             let replicas =
                 replies::instances(&call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?)?;
             let peers =
                 replies::instances(&call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?)?;
-            Ok(Some(SentinelView { master, replicas, peers }))
+            Ok(SentinelState::Monitoring(Box::new(SentinelView {
+                master,
+                replicas,
+                peers,
+                settings,
+                announced_host,
+            })))
         })
         .await
     }
@@ -92,6 +124,36 @@ impl RedisClient {
     /// Runs a command, which must be safe to repeat, and returns the reply with nested arrays flattened.
     pub(super) async fn run_command(&self, command: &[&str]) -> Result<Vec<String>, ServerRequestError> {
         self.with_connection(|mut lines| async move { call(&mut lines, command).await }).await
+    }
+
+    /// Runs subcommands of `SENTINEL`. They take effect even if the Sentinel has lost its disk and cannot save them.
+    pub(super) async fn configure_sentinel(&self, commands: &[&[&str]]) -> Result<(), ServerRequestError> {
+        match self.run_pipeline(&["SENTINEL"], commands).await {
+            Err(ServerRequestError { fault: Fault::Refused(text), .. })
+                if text.contains("Failed to save config") =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Sends commands that start with `prefix` in one write, so that a crash of the agent cannot separate them.
+    pub(super) async fn run_pipeline(
+        &self,
+        prefix: &[&str],
+        commands: &[&[&str]],
+    ) -> Result<(), ServerRequestError> {
+        let request = &String::from_iter(commands.iter().map(|command| encode(&[prefix, command].concat())));
+        self.with_connection(|mut lines| async move {
+            lines.send(request).await?;
+            let mut result = Ok(());
+            for _ in commands {
+                result = result.and(read_reply(&mut lines).await.map(drop));
+            }
+            result
+        })
+        .await
     }
 
     /// Queues a write in a transaction, and discards it. Redis checks whether it accepts a command when it queues it.
@@ -153,11 +215,19 @@ impl RedisClient {
     }
 }
 
-/// Sends a command as an array of bulk strings, so that arguments need no quoting, and reads the reply.
 async fn call(lines: &mut LineConnection, command: &[&str]) -> Result<Vec<String>, Fault> {
+    lines.send(&encode(command)).await?;
+    read_reply(lines).await
+}
+
+/// Encodes a command as an array of bulk strings, so that arguments need no quoting.
+fn encode(command: &[&str]) -> String {
     let arguments: Vec<String> =
         command.iter().map(|text| format!("${}\r\n{text}\r\n", text.len())).collect();
-    lines.send(&format!("*{}\r\n{}", command.len(), arguments.concat())).await?;
+    format!("*{}\r\n{}", command.len(), arguments.concat())
+}
+
+async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
     let (mut values, mut left) = (Vec::new(), 1);
     while left > 0 {
         left -= 1;

@@ -1,6 +1,11 @@
 //! Registers Redis: its `--server` address, default ports, driver and templates.
 
-use super::{Redis, SENTINEL, SERVER, client::Login, merge_user_config};
+use super::{
+    Redis,
+    client::Login,
+    merge_user_config,
+    roster::{SENTINEL, SERVER},
+};
 use crate::servers::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Descriptor, Properties},

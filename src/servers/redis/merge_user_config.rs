@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::servers::launch::{
-    config_file::glob_files,
+    config_file::{RenderedConfigFile, glob_files},
     config_merge::ConfigMergeContext,
     error::ExecError,
     setting_origin::{Setting, config_error, is_loopback},
@@ -18,6 +18,7 @@ const MAX_DEPTH: usize = 16;
 /// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was
 /// started with.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    update_announced_host(context);
     if !context.launch.names_server() || context.launch.is_in_container() {
         return Ok(());
     }
@@ -48,6 +49,20 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
     check(context, &RedisDirectives::load(context, Some(context.path), &arguments)?, &generated)?;
     context.use_copy_of(file)
+}
+
+/// Corrects `replica-announce-ip` in a file that Redis maintains, after the host's address has changed.
+fn update_announced_host(context: &mut ConfigMergeContext<'_>) {
+    const KEY: &str = "replica-announce-ip ";
+    let Ok(host) = context.evaluate("host(endpoint(node, 'redis'))") else { return };
+    let host = host.trim_matches(['[', ']']);
+    let Some(old) = context.text.lines().rfind(|line| line.starts_with(KEY)) else { return };
+    if context.is_kept && old.trim_start_matches(KEY).trim().trim_matches('"') != host {
+        let new = format!("{KEY}{host}");
+        let text =
+            context.text.lines().flat_map(|line| [if line == old { &new } else { line }, "\n"]).collect();
+        context.files.push(RenderedConfigFile::private(context.path.to_owned(), text));
+    }
 }
 
 fn merge(

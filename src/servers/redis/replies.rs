@@ -7,6 +7,10 @@ use crate::servers::{client::url, driver::Fault};
 /// Maximum lag at which a replica still counts as streaming. Replicas acknowledge every second, and the lag is in whole
 /// seconds.
 const MAX_LAG_SECONDS: u64 = 2;
+/// Time without a hello message after which a Sentinel counts as silent. It sends one every two seconds.
+const MAX_HELLO_AGE_MS: i64 = 5_000;
+/// The settings that all Sentinels of a master should share.
+const TUNING: [&str; 3] = ["down-after-milliseconds", "failover-timeout", "parallel-syncs"];
 
 /// The reply to `INFO`.
 #[derive(Debug, Clone)]
@@ -15,6 +19,16 @@ pub(super) struct Info {
     pub(super) role: Role,
     /// The replicas that are connected to this server.
     pub(super) replicas: Vec<Replica>,
+    /// A replica's `replica-priority`. Sentinel never promotes one with 0.
+    pub(super) priority: Option<u32>,
+    /// True for a replica with `replica-announced no`, which Sentinel omits from its replies.
+    pub(super) is_hidden: bool,
+    /// True for a replica that has been linked to a master since it started.
+    pub(super) has_synchronised: bool,
+    pub(super) has_keys: bool,
+    pub(super) is_loading: bool,
+    /// True if `min-replicas-to-write` is set.
+    pub(super) needs_replicas: bool,
     /// The id of the replication history that `offset` refers to.
     replication_id: String,
     offset: u64,
@@ -39,23 +53,49 @@ pub(super) struct Replica {
     pub(super) address: String,
     /// True if the replica is online and has acknowledged recently.
     pub(super) is_streaming: bool,
+    pub(super) is_synchronising: bool,
+}
+
+/// What a running Sentinel monitors.
+#[derive(Debug)]
+pub(super) enum SentinelState {
+    Idle,
+    Monitoring(Box<SentinelView>),
+    /// It monitors several masters.
+    Shared,
 }
 
 /// A Sentinel's view of the cluster, including instances that are down.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SentinelView {
     pub(super) master: Instance,
     pub(super) replicas: Vec<Instance>,
     /// The other Sentinels.
     pub(super) peers: Vec<Instance>,
+    pub(super) settings: MonitorSettings,
+    /// Its `announce-ip`; empty if that is not set.
+    pub(super) announced_host: String,
+}
+
+/// A Sentinel's configuration for one master.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct MonitorSettings {
+    /// The configuration epoch, which each failover raises.
+    pub(super) epoch: u64,
+    pub(super) quorum: usize,
+    /// Options of `SENTINEL SET`, with their values.
+    pub(super) tuning: Vec<(&'static str, String)>,
 }
 
 /// A server or Sentinel as a Sentinel reports it.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Instance {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) is_down: bool,
+    pub(super) is_disconnected: bool,
+    /// True for a Sentinel that no longer announces that it monitors this master.
+    pub(super) is_silent: bool,
     pub(super) is_failing_over: bool,
 }
 
@@ -82,6 +122,16 @@ impl Info {
         Ok(Self {
             // Valkey reports a fixed `redis_version` for old clients.
             version: fields.get("valkey_version").or_else(|_| fields.get("redis_version"))?,
+            priority: fields.optional("slave_priority")?,
+            is_hidden: fields.optional("replica_announced")? == Some(0),
+            has_synchronised: matches!(role, Role::Replica { .. })
+                && fields.optional("master_link_down_since_seconds")? != Some(-1_i64),
+            has_keys: fields
+                .0
+                .iter()
+                .any(|(name, value)| name.starts_with("db") && value.starts_with("keys=")),
+            is_loading: fields.optional("loading")? == Some(1),
+            needs_replicas: fields.0.contains_key("min_slaves_good_slaves"),
             role,
             replicas: lines.map(Replica::parse).collect::<Result<_, _>>()?,
             replication_id: fields.get("master_replid")?,
@@ -91,6 +141,14 @@ impl Info {
 
     pub(super) fn is_master(&self) -> bool {
         matches!(self.role, Role::Master { .. })
+    }
+
+    pub(super) fn follows(&self, address: &str) -> bool {
+        matches!(&self.role, Role::Replica { master, .. } if master == address)
+    }
+
+    pub(super) fn has_replica(&self, address: &str) -> bool {
+        self.replicas.iter().any(|replica| replica.address == address)
     }
 
     /// Returns true if this server has finished its initial synchronisation with `master` and is connected.
@@ -115,23 +173,46 @@ impl Replica {
         let fields = Fields(line.split(',').filter_map(|field| field.split_once('=')).collect());
         // The lag is negative after the server's clock was set back.
         let is_recent = fields.get::<i64>("lag")?.unsigned_abs() <= MAX_LAG_SECONDS;
-        let is_streaming = fields.get::<String>("state")? == "online" && is_recent;
-        Ok(Self { address: fields.address("ip", "port")?, is_streaming })
+        let is_online = fields.get::<String>("state")? == "online";
+        Ok(Self {
+            address: fields.address("ip", "port")?,
+            is_streaming: is_online && is_recent,
+            is_synchronising: !is_online,
+        })
+    }
+}
+
+impl SentinelState {
+    pub(super) fn view(&self) -> Option<&SentinelView> {
+        match self {
+            Self::Monitoring(view) => Some(view),
+            Self::Idle | Self::Shared => None,
+        }
     }
 }
 
 impl SentinelView {
-    /// Returns true if the Sentinel has discovered every streaming replica of `master`. Sentinel polls the master every
-    /// ten seconds.
-    pub(super) fn knows_replicas_of(&self, master: &Info) -> bool {
-        master.streaming().all(|address| self.replicas.iter().any(|known| known.address == *address))
+    pub(super) fn knows(&self, server: &str) -> bool {
+        self.replicas.iter().chain([&self.master]).any(|known| known.address == server)
+    }
+}
+
+impl MonitorSettings {
+    /// Parses a reply to `SENTINEL MASTERS` that has one master.
+    pub(super) fn parse(reply: &[String]) -> Result<Self, Fault> {
+        let fields = Fields(pairs(reply).collect());
+        let tuning = TUNING.into_iter().map(|key| Ok((key, fields.get::<u64>(key)?.to_string())));
+        Ok(Self {
+            epoch: fields.get("config-epoch")?,
+            quorum: fields.get("quorum")?,
+            tuning: tuning.collect::<Result<_, Fault>>()?,
+        })
     }
 }
 
 /// Parses a flattened Sentinel reply: pairs of field and value, in which `name` starts each instance.
 pub(super) fn instances(reply: &[String]) -> Result<Vec<Instance>, Fault> {
-    let pairs: Vec<(&str, &str)> =
-        reply.chunks(2).map(|pair| (pair[0].as_str(), pair.get(1).map_or("", String::as_str))).collect();
+    let pairs = Vec::from_iter(pairs(reply));
     let parse = |pairs: &[(&str, &str)]| {
         let fields = Fields(pairs.iter().copied().collect());
         let flags: String = fields.get("flags")?;
@@ -140,6 +221,8 @@ pub(super) fn instances(reply: &[String]) -> Result<Vec<Instance>, Fault> {
             name: fields.get("name")?,
             address: fields.address("ip", "port")?,
             is_down: has("s_down"),
+            is_disconnected: has("disconnected"),
+            is_silent: fields.optional("last-hello-message")? > Some(MAX_HELLO_AGE_MS),
             is_failing_over: has("failover_in_progress"),
         })
     };
@@ -152,12 +235,21 @@ pub(super) fn split(address: &str) -> (&str, &str) {
     (host.trim_matches(['[', ']']), port)
 }
 
+fn pairs(reply: &[String]) -> impl Iterator<Item = (&str, &str)> {
+    reply.chunks(2).map(|pair| (pair[0].as_str(), pair.get(1).map_or("", String::as_str)))
+}
+
 struct Fields<'a>(BTreeMap<&'a str, &'a str>);
 
 impl Fields<'_> {
     fn get<T: FromStr>(&self, name: &str) -> Result<T, Fault> {
         let value = self.0.get(name).and_then(|value| value.parse().ok());
         value.ok_or_else(|| Fault::not_understood(format!("field `{name}` is missing or invalid")))
+    }
+
+    /// Reads a field that only some roles or states have.
+    fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>, Fault> {
+        self.0.contains_key(name).then(|| self.get(name)).transpose()
     }
 
     fn address(&self, host: &str, port: &str) -> Result<String, Fault> {
