@@ -1,5 +1,6 @@
 //! Driver for Redis and Valkey with Sentinel. Members are identified by address.
 
+mod adoption;
 mod client;
 pub(super) mod descriptor;
 mod empty_replica;
@@ -41,6 +42,7 @@ use super::{
     },
     health_check_results::{MemberHealth, WriteCheck},
     kind::Kind,
+    running_settings::SettingsFuture,
 };
 use crate::{
     admission,
@@ -335,6 +337,27 @@ impl Driver for Redis {
         let login = self.server.login().map_err(|fault| self.server.fault(fault))?;
         let Some(Login { user, password }) = login else { return Ok(Vec::new()) };
         Ok(user.map(|user| ("acl_user", user)).into_iter().chain([("password", password)]).collect())
+    }
+
+    fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
+        Box::pin(async {
+            adoption::settings(&self.server, &self.own()?.1, self.sentinel_view().await?).await
+        })
+    }
+
+    fn check_adoption<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+        _: &'a Endpoints,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async {
+            if let Some(problem) = poll.troubles.first() {
+                return Err(format!(
+                    "{problem}; if Redis or Sentinel uses another address than the agent announces, set --endpoint"
+                ));
+            }
+            self.running_settings(poll).await.map(drop).map_err(|error| error.to_string())
+        })
     }
 
     fn restart_blocker<'a>(

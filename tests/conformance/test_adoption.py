@@ -63,6 +63,22 @@ def rabbitmq(host):
     return f"{start} exec rabbitmq-server"
 
 
+def redis(host):
+    kind = host.cluster.kind
+    kind.master_name, kind.has_sentinel_password = "production", False
+    text = (
+        f"protected-mode no\nsentinel monitor production 10.0.0.1 6379 2\nsentinel auth-pass production {kind.secret}\n"
+    )
+    text += "sentinel down-after-milliseconds production 4000\nsentinel failover-timeout production 15000\n"
+    host.commands["companion"] = f"redis-sentinel {host.write('/etc/own-sentinel.conf', text)}"
+    text = (
+        f"dir /var/lib/redis\nrequirepass {kind.secret}\nmasterauth {kind.secret}\ndatabases 32\nmaxmemory 50000000\n"
+    )
+    text += "replicaof 10.0.0.1 6379\n" * (host.name != "host-1")
+    host.check("mkdir -p /var/lib/redis")
+    return f"redis-server {host.write('/etc/own.conf', text)}"
+
+
 def chronik(host):
     text = f"enabled = true\nnode_id = {NUMBERS[host.name]}\ndata_dir = '/var/lib/chronik'\n"
     text += "".join(f"[[peers]]\nid = {NUMBERS[it.name]}\nraft = '{it.ip}:5001'\n" for it in host.cluster.hosts)
@@ -71,7 +87,7 @@ def chronik(host):
 
 
 # Each function configures a host by hand and returns its server's command.
-BY_HAND = {"nats": nats, "etcd": etcd, "zookeeper": zookeeper, "rabbitmq": rabbitmq, "chronik": chronik}
+BY_HAND = {it.__name__: it for it in (nats, etcd, zookeeper, rabbitmq, redis, chronik)}
 # The endpoint that the agents must be told, and the refusal without it.
 ENDPOINTS = {
     "nats": ("nats-route=:6333", "--endpoint nats-route=:6333"),
@@ -157,6 +173,10 @@ def check_settings(cluster):
         elif cluster.name == "zookeeper":
             reply = host.check("exec 3<>/dev/tcp/127.0.0.1/2181; printf conf >&3; cat <&3").split()
             assert {"tickTime=1000", "initLimit=15", "syncLimit=6"} <= set(reply), reply
+        elif cluster.name == "redis":
+            for setting in (["databases", "32"], ["maxmemory", "50000000"], ["appendonly", "no"]):
+                assert cluster.kind.call(host, "CONFIG", "GET", setting[0]) == setting
+            assert {"4000", "15000"} <= set(cluster.kind.call(host, "SENTINEL", "MASTER", "production"))
         elif cluster.name == "rabbitmq":
             assert "production" in cluster.kind.ctl(host, "eval", "rabbit_nodes:cluster_name().")
 
@@ -180,7 +200,7 @@ def test_adopted_cluster_keeps_its_names_and_writes(new_cluster, kind, replaced)
 
     # The agents restart too, so they must have stored what the servers told them.
     for host in originals:
-        keeps_file = kind == "zookeeper" or (host is third and kind != "rabbitmq")
+        keeps_file = kind in ("zookeeper", "redis") or (host is third and kind != "rabbitmq")
         host.commands["server"] = with_own_file(host) if keeps_file else host.plain_server
     reboot(cluster)
     cluster.wait_for_voters()

@@ -254,7 +254,9 @@ def test_a_replica_that_has_no_data_yet_is_not_promoted(new_cluster):
     cluster, (master, intact, new) = start(new_cluster)
     cluster.kind.call(master, "CONFIG", "SET", "repl-diskless-sync-delay", 3600)
     new.lose_disk()
-    eventually(lambda: [monitor(host)["num-other-sentinels"] for host in (new, intact)] == ["2"] * 2, errors=Server.errors)
+    eventually(
+        lambda: [monitor(host)["num-other-sentinels"] for host in (new, intact)] == ["2"] * 2, errors=Server.errors
+    )
     eventually(lambda: [monitor(host)["num-slaves"] for host in (new, intact)] == ["2"] * 2)
     intact.kill("server")
     master.destroy()

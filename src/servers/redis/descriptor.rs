@@ -36,9 +36,13 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 
 const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 };
 
+const SERVER_FILE: &str = "redis.conf";
+const SENTINEL_FILE: &str = "sentinel/sentinel.conf";
+
 const SERVER_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
-    output: Some("redis.conf"),
+    output: Some(SERVER_FILE),
     programs: &["redis-server", "valkey-server"],
+    set_defaults: |_, _, renderer| merge_user_config::detect_own_file(renderer, SERVER_FILE),
     configure: merge_user_config::configure,
     is_rewritten_on_recovery: false,
     holds_secret: true,
@@ -47,7 +51,8 @@ const SERVER_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
 
 const SENTINEL_TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     // Sentinel rewrites its file constantly. Directly in the data directory, that would look like a write by Redis.
-    output: Some("sentinel/sentinel.conf"),
+    output: Some(SENTINEL_FILE),
+    set_defaults: |_, _, renderer| merge_user_config::detect_own_file(renderer, SENTINEL_FILE),
     is_rewritten_on_recovery: false,
     holds_secret: true,
     ..BuiltInTemplate::new("sentinel", include_str!("templates/sentinel.conf"))

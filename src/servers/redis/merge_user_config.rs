@@ -3,17 +3,29 @@
 
 use std::path::Path;
 
+use super::adoption::SERVER_SETTINGS;
 use crate::servers::launch::{
     config_file::{RenderedConfigFile, glob_files},
     config_merge::ConfigMergeContext,
     error::ExecError,
     setting_origin::{Setting, config_error, is_loopback},
+    template::TemplateRenderer,
 };
 
 /// The comment line that marks a merged file. It survives `CONFIG REWRITE`, which preserves comments.
-const MERGED_MARKER: &str = "# Merged by chronik-agent from the user's file and the cluster settings.";
+pub(super) const MERGED_MARKER: &str =
+    "# Merged by chronik-agent from the user's file and the cluster settings.";
 /// The maximum include depth, which stops include cycles.
 const MAX_DEPTH: usize = 16;
+
+/// Sets the variable `has_own_file` for an adopted server that resumes without the generated file `name`.
+pub(super) fn detect_own_file(renderer: &mut TemplateRenderer, name: &str) -> Result<(), ExecError> {
+    let dir = renderer.render(name, "{% if decision == 'resume' %}{{ data_dir }}{% endif %}")?;
+    if renderer.is_adopted() && !dir.is_empty() && !Path::new(&dir).join(name).exists() {
+        renderer.set_default("has_own_file", "yes");
+    }
+    Ok(())
+}
 
 /// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was
 /// started with.
@@ -29,6 +41,17 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
     let generated = RedisDirectives::load(context, Some(context.path), &[])?;
     let own = RedisDirectives::load(context, named.map(Path::new), &arguments)?;
+    if generated.all.is_empty() && context.renderer.is_adopted() {
+        if named.is_none_or(|file| context.is_generated(file)) {
+            let cause =
+                format!("{} does not hold this adopted server's replication role", context.path.display());
+            return Err(config_error(
+                cause,
+                "pass the server's own redis.conf as the first argument to Redis",
+            ));
+        }
+        return check(context, &own, &generated);
+    }
     if own.includes_generated {
         return check(context, &own, &generated);
     }
@@ -74,6 +97,8 @@ fn merge(
     // Ignore the defaults of the stock redis.conf, which are not a deliberate choice by the user.
     let stock = [("dir", "./"), ("port", "6379")];
     own.all.retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
+    // Sentinel has written the master of that time into an adopted server's file.
+    own.all.retain(|(key, _)| key != "replicaof" || !context.renderer.is_adopted());
     check(context, &own, generated)?;
     let is_remote =
         |bind: &Setting| bind.value.split(' ').any(|host| !is_loopback(host.trim_start_matches('-')));
@@ -84,6 +109,7 @@ fn merge(
             // The user's value is the stricter one.
             Some(own) if key == "bind" && is_remote(own) => continue,
             Some(own) if key == "min-replicas-to-write" && own.value != "0" => continue,
+            Some(_) if SERVER_SETTINGS.contains(&key) && context.renderer.running(key).is_some() => continue,
             Some(own) if key == "bind" && generated.get("masterauth").is_none() => {
                 let cause = format!(
                     "{own}, so replicas cannot connect, and `exec` does not open Redis to other hosts \

@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 
-use super::{client::RedisClient, replies::Info, roster::SERVER};
+use super::{client::RedisClient, merge_user_config::MERGED_MARKER, replies::Info, roster::SERVER};
 use crate::{
     node::Endpoints,
     servers::{
@@ -47,7 +47,9 @@ pub(super) async fn blocker(
 fn is_volatile_master(dir: &Path, command: &[OsString]) -> bool {
     let line = Vec::from_iter(command.iter().map(|word| word.to_string_lossy())).join(" ");
     let named = line.split(' ').map(PathBuf::from).filter(|it| it.extension().is_some_and(|it| it == "conf"));
-    let files = named.chain([dir.join("redis.conf")]).map(|file| read_previous(&file));
+    let generated = read_previous(&dir.join("redis.conf"));
+    let is_merged = generated.contains(MERGED_MARKER);
+    let files = named.filter(|_| !is_merged).map(|file| read_previous(&file)).chain([generated]);
     let text = Vec::from_iter(files.chain([line.replace(" --", "\n")])).join("\n").to_lowercase();
     let last = |key: &str| {
         let mut directives = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));

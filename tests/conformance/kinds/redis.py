@@ -27,6 +27,8 @@ def read_reply(stream: BinaryIO) -> Any:
 class Server(Kind):
     data_dir = "/var/lib/redis"
     recovery = "running"
+    master_name = "chronik"
+    has_sentinel_password = True
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
@@ -62,7 +64,8 @@ class Server(Kind):
                 connection.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words))
                 return read_reply(stream)
 
-            call("AUTH", *self.secret.splitlines())
+            if port == SERVER or self.has_sentinel_password:
+                call("AUTH", *self.secret.splitlines())
             yield call
 
     def call(self, host: Host, *command: object) -> Any:
@@ -86,5 +89,6 @@ class Server(Kind):
         for host in self.cluster.hosts:
             assert host.ip in masters or roles[host.ip][1:4] == [masters[0], SERVER, "connected"], roles
             for listing, excluded in (("REPLICAS", masters[0]), ("SENTINELS", host.ip)):
-                known = [fields[fields.index("ip") + 1] for fields in self.call(host, "SENTINEL", listing, "chronik")]
+                instances = self.call(host, "SENTINEL", listing, self.master_name)
+                known = [fields[fields.index("ip") + 1] for fields in instances]
                 assert sorted(known) == sorted(set(roles) - {excluded}), f"{host}: {listing} {known}"
