@@ -45,7 +45,10 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
             "{{ running.node_prefix | default('rabbit') }}@{{ host(endpoint(node, 'rabbitmq')) }}",
         ),
         ("RABBITMQ_USE_LONGNAME", "{{ '.' in host(endpoint(node, 'rabbitmq')) }}"),
-        ("RABBITMQ_DIST_PORT", "{{ running.dist_port | default }}"),
+        (
+            "RABBITMQ_DIST_PORT",
+            "{{ port(endpoint(node, 'rabbitmq')) if running.dist_port is defined else '' }}",
+        ),
         ("RABBITMQ_MNESIA_BASE", "{{ data_dir | default }}"),
         ("RABBITMQ_ERLANG_COOKIE", "{{ cookie | default }}"),
     ],

@@ -59,9 +59,9 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     Ok(())
 }
 
-/// Refuses a node that could not connect to an adopted cluster, or would open a plain listener that it does not have.
+/// Refuses a new node that could not connect to an adopted cluster, or would add a plain listener to it.
 fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let running = |key| context.renderer.running(key);
+    let running = |key| context.renderer.running(key).filter(|_| !context.has_data);
     let Some((names, port)) = running("node_names").zip(running("dist_port")) else { return Ok(()) };
     let endpoint = context.evaluate("endpoint(node, 'rabbitmq')")?;
     if endpoint.contains('.') != (names == "long") || !endpoint.ends_with(&format!(":{port}")) {
@@ -74,10 +74,7 @@ fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
             &format!("start the agent with --endpoint rabbitmq=HOST:{port}, where HOST is {host}"),
         ));
     }
-    if !context.has_data
-        && running("scheme") == Some("amqps")
-        && context.evaluate("scheme | default")?.is_empty()
-    {
+    if running("scheme") == Some("amqps") && context.evaluate("scheme | default")?.is_empty() {
         return Err(config_error("the adopted cluster accepts only TLS clients", "add --set scheme=amqps"));
     }
     Ok(())

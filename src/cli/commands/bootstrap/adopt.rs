@@ -59,7 +59,10 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     }
     let names: Vec<String> = selected.iter().map(|member| member.name.to_string()).collect();
     let decision = client.peek_bootstrap().await?;
-    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    let mut myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    if let Some(driver) = myself.driver.as_mut().filter(|driver| driver.group.is_none()) {
+        driver.group = announced_cluster_name(&selected);
+    }
     let known = decision.cluster_id;
     if let Some(problems) = find_problems(&selected).filter(|_| known.is_none() && !args.skip_checks) {
         writeln!(output.err, "cannot adopt the cluster:{problems}")?;
@@ -136,6 +139,11 @@ fn find_problems(selected: &[&api::Member]) -> Option<String> {
         }
     }
     problems.iter().map(|problem| format!("\n  {}", shown(problem))).reduce(|all, line| all + &line)
+}
+
+/// Returns the name that other servers report for their cluster, from which its id must be derived.
+fn announced_cluster_name(selected: &[&api::Member]) -> Option<String> {
+    selected.iter().find_map(|member| Announcement::of(&member.tags).settings.shared.remove("cluster_name"))
 }
 
 /// Returns the numeric id of a server whose cluster cannot tell which agent it belongs to.
