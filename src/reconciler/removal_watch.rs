@@ -65,6 +65,9 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             let recorded = handle.shared.borrow().history.keeps_out(snapshot.about.id);
             if recorded.map_or(seems_requested, |keeps_out| keeps_out && !removal_record::exists(config)) {
                 removal_record::write(config);
+            } else if recorded == Some(false) && removal_record::exists(config) {
+                // The intent arrived after the removal, and corrects the guess.
+                removal_record::clear(config);
             }
         }
     }

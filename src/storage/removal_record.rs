@@ -40,7 +40,7 @@ pub(crate) fn is_in_effect(config: &Config) -> bool {
     }
 }
 
-/// Deletes the record, once the server is a member again.
+/// Deletes the record, once the server is a member again or its removal turns out to have been automatic.
 pub(crate) fn clear(config: &Config) {
     if let Err(error) = fs::remove_file(path(config)) {
         tracing::debug!(%error, "cannot delete the file that marks the local server as removed from its cluster");

@@ -76,6 +76,29 @@ def test_cluster_follows_the_desired_size(new_cluster, record_property, kind):
     record_property("writes lost", f"0 of {writer.verify()}")
 
 
+def test_server_rejoins_if_it_learns_late_that_its_removal_was_automatic(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = f"--config {CONFIG} --replace-failed 10s"
+    for _ in range(3):
+        cluster.add_host().write(CONFIG, "voters = 3\n")
+    first, second, _ = hosts = cluster.bootstrap()
+
+    def resize(size):
+        for host in hosts:
+            host.write(CONFIG, f"voters = {size}\n")
+            host.check("chronik-agent config reload")
+
+    resize(1)
+    eventually(lambda: all(host.services["server"].process.poll() == 0 for host in hosts[1:]))
+    resize(3)
+    # What an agent records if it misses the intent, and notices its removal only after --voters was raised again.
+    second.write(second.api("/v1/info")["config"]["state_dir"] + "/removed.json", "3", 0o600)
+    for host in hosts[1:]:
+        host.stop("server")
+        host.start()
+    wait_for(first, hosts)
+
+
 def test_shrinking_below_three_voters_waits_and_warns(new_cluster):
     cluster = new_cluster("etcd")
     cluster.agent_flags = "--voters 3"
