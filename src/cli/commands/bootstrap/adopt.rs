@@ -95,15 +95,10 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
     }
     let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
     let cluster_id = restored.or(known).unwrap_or_else(|| derive_cluster_id(&myself, &ids));
-    let voter = |id: &NodeId| VoterRequest {
-        id: Some(id.to_string()),
-        ordinal: selected.iter().find(|member| member.id == *id).and_then(|member| node_id(member)),
-        ..VoterRequest::default()
-    };
     let request = EstablishedRequest {
         cluster_id: cluster_id.to_string(),
         config_index: None,
-        voters: ids.iter().map(voter).collect(),
+        voters: ids.iter().map(|id| voter(*id, &selected)).collect(),
         adopt: true,
     };
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
@@ -113,6 +108,11 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         response.decision
     )?;
     Ok(Outcome::Done)
+}
+
+fn voter(id: NodeId, selected: &[&api::Member]) -> VoterRequest {
+    let ordinal = selected.iter().find(|member| member.id == id).and_then(|member| node_id(member));
+    VoterRequest { id: Some(id.to_string()), ordinal, ..VoterRequest::default() }
 }
 
 /// Lists what must be fixed before the adoption, each problem on a new line.
