@@ -235,10 +235,11 @@ def test_a_replica_without_agent_or_sentinel_is_not_a_member(new_cluster):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("server_flags", ["", ' --appendonly no --save ""'], ids=["deleted", "disabled"])
-def test_a_master_without_its_append_only_file_waits_for_the_failover(new_cluster, server_flags):
-    cluster, (master, *_) = start(new_cluster, flags="", server_flags=server_flags)
-    cluster.kind.call(master, "SAVE")
+@pytest.mark.parametrize(("appendonly", "has_snapshot"), [("yes", True), ("no", True), ("no", False)])
+def test_a_master_without_its_append_only_file_waits_for_the_failover(new_cluster, appendonly, has_snapshot):
+    cluster, (master, *_) = start(new_cluster, flags="", server_flags=f' --appendonly {appendonly} --save ""')
+    if has_snapshot:
+        cluster.kind.call(master, "SAVE")
     writer = cluster.start_writer()
     writer.verify()
     master.kill("server")

@@ -283,12 +283,9 @@ async fn wait_for_decision(
             continue;
         }
         if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
-            let blocker = match (disk.start_refusal, predecessor_endpoints(&decision)) {
-                (None, others) if found.has_state => {
-                    server_data.restart_blocker(&args.command, &others).await
-                }
-                (None, others) => server_data.unmet_precondition(&others).await,
-                (refusal, _) => refusal,
+            let blocker = match disk.start_refusal {
+                None => driver_blocker(server_data, found.has_state, &decision, args).await,
+                refusal => refusal,
             };
             if let Some(blocker) = blocker {
                 waiting.set_reason(&blocker);
@@ -352,6 +349,26 @@ fn endpoints_by_ordinal(decision: &Value, node: &Value) -> BTreeMap<u16, Endpoin
 /// Returns true if the bootstrap decision allows the server to start.
 fn allows_start(decision: &Value) -> bool {
     matches!(decision["decision"].as_str(), Some("bootstrap" | "resume" | "join"))
+}
+
+/// Returns the driver's reason to delay a start that `decision` allows.
+async fn driver_blocker(
+    data: &DataDir,
+    has_state: bool,
+    decision: &Value,
+    args: &ExecArgs,
+) -> Option<String> {
+    if !has_state {
+        let unmet = data.unmet_precondition(&predecessor_endpoints(decision)).await;
+        // A founder that keeps its data in memory looks as if its first start had failed.
+        let may_have_run = decision["decision"] == "bootstrap" && decision["established"] == true;
+        if unmet.is_some() || !may_have_run {
+            return unmet;
+        }
+    }
+    let voters = ["voters", "founders"].iter().find_map(|field| decision[*field].as_array())?;
+    let voters = voters.iter().filter_map(|voter| Endpoints::deserialize(&voter["endpoints"]).ok());
+    data.restart_blocker(&args.command, &Vec::from_iter(voters)).await
 }
 
 /// Returns the endpoints of the servers that should already be running when the local server starts. In a new cluster,

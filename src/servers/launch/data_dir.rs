@@ -183,7 +183,7 @@ impl DataDir {
         }
     }
 
-    /// Asks the driver for a reason why `command` must not yet start a server that has data.
+    /// Asks the driver for a reason why `command` must not yet start a server that may have run before.
     pub(crate) async fn restart_blocker(&self, command: &[OsString], voters: &[Endpoints]) -> Option<String> {
         let Self::Generic { driver: Some(driver), dir, .. } = self else { return None };
         driver.restart_blocker(dir, command, voters).await

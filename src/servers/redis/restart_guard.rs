@@ -50,7 +50,10 @@ fn is_volatile_master(dir: &Path, command: &[OsString]) -> bool {
     let generated = read_previous(&dir.join("redis.conf"));
     let is_merged = generated.contains(MERGED_MARKER);
     let files = named.filter(|_| !is_merged).map(|file| read_previous(&file)).chain([generated]);
-    let text = Vec::from_iter(files.chain([line.replace(" --", "\n")])).join("\n").to_lowercase();
+    let files = Vec::from_iter(files);
+    // A founder that starts late has no file yet.
+    let is_configured = files.iter().any(|it| !it.is_empty());
+    let text = Vec::from_iter(files.into_iter().chain([line.replace(" --", "\n")])).join("\n").to_lowercase();
     let last = |key: &str| {
         let mut directives = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
         directives.rfind(|(name, _)| *name == key).map(|(_, value)| value.trim().trim_matches(['"', '\'']))
@@ -61,5 +64,7 @@ fn is_volatile_master(dir: &Path, command: &[OsString]) -> bool {
     let has_log = [name, "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
         .iter()
         .any(|it| !glob_files(&format!("{dir}/{it}")).is_empty());
-    last("replicaof").or(last("slaveof")).is_none() && !(has_log && last("appendonly") == Some("yes"))
+    is_configured
+        && last("replicaof").or(last("slaveof")).is_none()
+        && !(has_log && last("appendonly") == Some("yes"))
 }
