@@ -54,7 +54,7 @@ use crate::{
 /// The membership rules of Redis. There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const CAPABILITIES: admission::ReconfigCapabilities =
     admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; if this persists, restart it with sentinel/sentinel.conf from the data directory";
+const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; start the master's agent, which assigns an idle one, or remove the other masters";
 
 /// The local server and its Sentinel.
 #[derive(Debug)]

@@ -168,6 +168,8 @@ def test_sentinels_are_corrected_and_limit_the_tolerance(new_cluster):
     wait_for_tolerance(cluster, 0)
     assert f"the Sentinel of {master.ip}:6379 is not running" in b.problems()["replication_pending"]["message"]
     assert master.health() == "degraded"
+    master.start()
+    wait_for_tolerance(cluster, 1)
 
 
 @pytest.mark.nightly
