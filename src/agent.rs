@@ -20,6 +20,7 @@ mod pending_replies;
 mod per_source_cpu_limit;
 mod persist;
 mod publish_snapshots;
+mod quarantine;
 mod reload;
 mod reserved_tags;
 mod seed_polling;
@@ -34,6 +35,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use futures_util::FutureExt as _;
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
@@ -44,10 +46,11 @@ use zeroize::Zeroizing;
 pub use self::{error::AgentError, event_loop::AgentExit};
 use self::{
     event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
+    quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
 };
 use crate::{
-    bootstrap::{BootstrapRecord, NodeRecord, SeedGate},
+    bootstrap::{BootstrapRecord, NodeRecord, Reason, SeedGate},
     config::{Config, sources::Sources},
     gossip::{self, Gossip, Peer, Settings},
     handle::{Command, Handle, live_config::LiveConfig},
@@ -98,7 +101,7 @@ pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)
         match Box::pin(run_until_restart(configuration.clone(), &mut reloader, log, &mut signals)).await? {
             AgentExit::Left => return Ok(()),
             AgentExit::StartOver => tracing::info!("starting over as a new node"),
-            AgentExit::Moved => tracing::info!("restarting at this host's new address"),
+            AgentExit::Moved => tracing::info!("restarting with a new address or identity"),
         }
     }
 }
@@ -171,10 +174,12 @@ pub struct Agent {
     updates: mpsc::Sender<crate::retry_join::Update>,
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
+    clearance: Clearance,
 }
 
 impl Agent {
-    /// Binds all sockets and loads the state, so that startup errors are detected before any packet is sent.
+    /// Binds all sockets and loads the state, so that startup errors are detected before the node joins. If the state
+    /// belongs to another host, this first searches for its original, which takes a few seconds.
     ///
     /// # Errors
     /// Returns the first problem found, with its flag, value and a suggested fix.
@@ -188,31 +193,31 @@ impl Agent {
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
-        let interfaces = advertise::interfaces()?;
-        let bound = advertise::bound_for(config.bind, &interfaces);
-        let Sockets { datagrams, tcp, addr } = sockets::bind(bound).await?;
-        let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
+        let (Sockets { datagrams, tcp, addr }, advertised, clearance) = bind_gossip(&config, &state).await?;
+        let quarantine = clearance.quarantine();
         let started = clock();
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = core_settings::metadata(&config, advertised.addr);
         state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
-        let StartupState { node, previous_epoch, fault } = load_startup_state(&state, started)?;
+        let StartupState { node, previous_epoch, cached, fault } =
+            load_startup_state(&state, &config, &clearance, started)?;
         let settings = Settings {
-            cluster: config.cluster.clone(),
+            cluster: quarantine.map_or_else(|| config.cluster.clone(), |it| it.cluster_name(&config)),
             timing: core_settings::timing(&config),
             key: node.founding.key.clone(),
             addr: advertised.addr,
             epoch: node.epoch,
             former: previous_epoch,
             metadata,
-            cached: state.peers(),
+            cached,
             encryption: key_reload::load_at_startup(&config, addr, &mut system_rng())?,
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
-        let driver = core_settings::driver(&config, &settings);
-        let bootstrap =
+        let driver = core_settings::driver(&config, &settings).filter(|_| quarantine.is_none());
+        let mut bootstrap =
             core_settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
+        bootstrap.admission = clearance.restrict(config.admission);
         let gossip = Gossip::new(settings, started.instant)?;
         let me = *gossip.me();
         let bootstrap_rng = StdRng::from_rng(&mut rng);
@@ -251,6 +256,7 @@ impl Agent {
             updates,
             changed_keys,
             handle,
+            clearance,
         })
     }
 
@@ -293,16 +299,16 @@ impl Agent {
             transport::accept(self.streams, self.requests, quotas).await;
             FinishedTask::Other("stream")
         });
-        tasks.spawn(watch_environment(self.handle.clone(), self.configuration.clone()));
+        // The hooks of a copy would act on the original's behalf.
+        if self.clearance.quarantine().is_none() {
+            let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
+            tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
+        }
+        tasks.spawn(watch_environment(self.handle.clone(), self.configuration.clone(), self.clearance));
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
             FinishedTask::Other("retry-join")
-        });
-        let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
-        tasks.spawn(async move {
-            hooks.await;
-            FinishedTask::Other("reactions")
         });
         tasks.spawn(monitor_servers(reconciler, self.handle.clone()));
         if let Some((path, keyring)) = key_file {
@@ -336,6 +342,23 @@ impl Agent {
     }
 }
 
+/// Binds the gossip sockets, and decides whether the stored identity may be used at their address.
+async fn bind_gossip(
+    config: &Config,
+    state: &StateDir,
+) -> Result<(Sockets, Advertised, Clearance), AgentError> {
+    let interfaces = advertise::interfaces()?;
+    let bound = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
+    let (addr, rng) = (bound.addr, StdRng::from_rng(&mut system_rng()));
+    let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
+    let arrival = Arrival::read(state, config, (advertised.addr, &interfaces), clock().unix_ms())?;
+    // During the search, a node that had this address before would take an open port for its own original.
+    let kept = (!arrival.is_displaced()).then_some(bound);
+    let clearance = Box::pin(arrival.clear(state, config, rng)).await?;
+    let bound = if let Some(kept) = kept { kept } else { sockets::bind(addr).await? };
+    Ok((bound, advertised, clearance))
+}
+
 async fn bind_listeners(config: &Config) -> Result<Vec<http::Listener>, http::BindError> {
     let mut listeners = http::bind(&config.http).await?;
     if let Some(addr) = config.draft.metrics {
@@ -359,16 +382,15 @@ fn prepare_machine(
     machine: &mut Machine,
     config: &Config,
     addr: SocketAddr,
-    fault: Option<StateError>,
+    fault: Option<Reason>,
     started: Clock,
 ) {
     machine.note_unheard_providers(!config.retry_join.is_empty());
     if config.seed_gate == SeedGate::Strict && addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         machine.await_both_families();
     }
-    if let Some(error) = fault {
-        log_unusable_state(&error);
-        machine.handle_fault(error.reason(), started.instant);
+    if let Some(fault) = fault {
+        machine.handle_fault(fault, started.instant);
     }
     history_store::restore(machine, &config.state_dir, started.instant);
 }
@@ -393,12 +415,15 @@ struct StartupState {
     node: NodeRecord,
     /// The start timestamp of the agent's previous run, if one was recorded.
     previous_epoch: Option<Epoch>,
-    /// The error that made the state on disk unusable, if any. A node with such an error does not vote in bootstrap.
-    fault: Option<StateError>,
+    /// The members' addresses from the previous run.
+    cached: Vec<SocketAddr>,
+    /// The reason why the state on disk is not used, if any. The node then does not vote in bootstrap.
+    fault: Option<Reason>,
 }
 
-/// Runs the watchers of the server's removal, the history, the StatefulSet and the cloud. None of them stops the agent by ending.
-async fn watch_environment(handle: Handle, configuration: LiveConfig) -> FinishedTask {
+/// Runs the watchers of a quarantine, the server's removal, the history, the StatefulSet and the cloud. None of them stops the agent by ending.
+async fn watch_environment(handle: Handle, configuration: LiveConfig, clearance: Clearance) -> FinishedTask {
+    let quarantine = clearance.watch(handle.clone(), configuration.clone());
     let removals = removal_watch::watch(handle.clone(), configuration.clone());
     let replicas = statefulset::watch(configuration.now().config.draft.statefulset.clone(), handle.clone());
     #[cfg(feature = "aws")]
@@ -407,7 +432,7 @@ async fn watch_environment(handle: Handle, configuration: LiveConfig) -> Finishe
     let notices = std::future::ready(());
     let history = history_store::watch(handle.clone(), configuration.now().config.state_dir.clone());
     let terminations = termination_watch::watch(handle, configuration);
-    match tokio::join!(removals, replicas, notices, history, terminations).0 {}
+    match tokio::join!(removals, replicas, notices, history, terminations, quarantine).0 {}
 }
 
 /// Creates the `Handle` through which other tasks query and control `event_loop`. Also connects it to the data that is
@@ -428,34 +453,50 @@ fn connect_handle(
     handle
 }
 
-/// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable,
-/// it is left untouched and the node runs under a temporary id.
-fn load_startup_state(state: &StateDir, started: Clock) -> Result<StartupState, StateError> {
+/// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable or
+/// may be a copy, it is left untouched and the node runs under a temporary id.
+fn load_startup_state(
+    state: &StateDir,
+    config: &Config,
+    clearance: &Clearance,
+    started: Clock,
+) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
-    let known = match state.node() {
-        Ok(known) => known,
-        Err(error) => {
-            let temporary =
-                NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
-            return Ok(StartupState { node: temporary, previous_epoch: None, fault: Some(error) });
+    let temporary = |fault, cached| {
+        let node =
+            NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
+        Ok(StartupState { node, previous_epoch: None, cached, fault: Some(fault) })
+    };
+    let (known, location, is_copy) = match (clearance, state.node()) {
+        (Clearance::Free { record, is_copy }, Ok(known)) => (known, record, *is_copy),
+        (Clearance::Free { .. }, Err(error)) => {
+            log_unusable_state(&error);
+            return temporary(error.reason(), state.peers());
+        }
+        (Clearance::Held(quarantine), _) => {
+            let reason = quarantine.reason(config);
+            tracing::warn!("{reason}");
+            return temporary(reason, Vec::new());
         }
     };
     let previous_epoch = known.as_ref().map(|known| known.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
-    let locations = state.locations();
     let mut record = known.map(|known| known.founding);
-    if let Some(renewed) =
-        record.as_ref().filter(|_| locations.has_moved()).and_then(|it| it.afresh(new_key()))
-    {
+    if let Some(renewed) = record.as_ref().filter(|_| is_copy).and_then(|it| it.afresh(new_key())) {
         // Copies of one state directory, for example from a machine image, would otherwise share a node id.
         tracing::info!("the state directory was copied, so this agent starts as a new node with a new id");
         record = Some(renewed);
+        if !config.retry_join.is_empty() {
+            // The original's peers would connect this agent's seeds to the original's cluster.
+            state.keep_peers(&[])?;
+        }
     }
     let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
     let node = NodeRecord { epoch, founding: record };
     state.keep_node(&node)?;
-    state.record_location(locations);
-    Ok(StartupState { node, previous_epoch, fault: None })
+    state.record_location(state.locations());
+    quarantine::settle(location, &config.state_dir);
+    Ok(StartupState { node, previous_epoch, cached: state.peers(), fault: None })
 }
 
 /// Logs the startup message and returns the facts that stay fixed for this run.

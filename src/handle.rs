@@ -29,6 +29,7 @@ use crate::{
     node::{NodeId, PersonName},
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{LostVoters, MemberVersions, ShownVerdict, Snapshot},
+    storage::location::request::{CloneRequest, CloneTask},
     termination::Terminations,
     wire::{KeyChange, Keyring, MemberKeys},
 };
@@ -196,6 +197,14 @@ pub struct JoinOutcome {
     pub error: Option<String>,
 }
 
+/// The connection to the task that holds back a possible copy.
+#[derive(Debug, Clone)]
+pub(crate) struct QuarantineLink {
+    /// The operator's requests, each with the channel for its refusal.
+    pub(crate) requests: mpsc::Sender<(CloneRequest, oneshot::Sender<Result<(), String>>)>,
+    pub(crate) task: Option<CloneTask>,
+}
+
 /// A cheaply cloneable handle for querying and controlling a running agent.
 #[derive(Debug, Clone)]
 pub struct Handle {
@@ -220,6 +229,7 @@ pub struct Handle {
     pub(crate) terminations: watch::Sender<Terminations>,
     /// The reports of `exec`, and the termination notice.
     pub(crate) host: watch::Sender<host_facts::HostHistory>,
+    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
 }
 
 impl Handle {
@@ -238,6 +248,7 @@ impl Handle {
             replicas: Default::default(),
             terminations: Default::default(),
             host: Default::default(),
+            quarantine: Default::default(),
         }
     }
 

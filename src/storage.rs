@@ -2,6 +2,7 @@
 
 pub mod api_token;
 pub mod key_file;
+pub(crate) mod location;
 pub(crate) mod membership_history;
 pub(crate) mod removal_record;
 pub(crate) mod server_settings;

@@ -71,7 +71,7 @@ pub enum AgentExit {
     Left,
     /// The node's state was reset. Bind again to start as a new node.
     StartOver,
-    /// The host's address changed. Bind again to continue as the same node at the new address.
+    /// The host's address changed, or the verdict on state that may be a copy did. Bind again to continue.
     Moved,
 }
 
@@ -447,7 +447,8 @@ impl EventLoop {
         self.machine.refresh_contact();
         let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();
         self.publisher.publish(&self.machine, (quotas, self.persister.writes), self.leaving.deadline, now);
-        if !leaving {
+        // The members of a temporary identity must not replace those of the stored one.
+        if !leaving && self.machine.fault().is_none() {
             self.peer_cache.save_if_changed(self.machine.membership(), self.about.id, now);
         }
     }

@@ -13,7 +13,7 @@ use super::{
     status::{ClusterStatus, Health, Progress, ProviderStatus, StatusView, VoterStatus},
 };
 use crate::{
-    bootstrap::{Decision, Reason},
+    bootstrap::{Decision, Reason, WaitCause},
     membership::MemberStatus,
     quorum::QuorumStatus,
     snapshot::Snapshot,
@@ -28,7 +28,7 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
     let problems = problems::find(observations, phase, &voters);
     let health = match phase {
         Phase::Forming => Health::Forming,
-        Phase::NoQuorum | Phase::NotWritable | Phase::Conflict => Health::Unavailable,
+        Phase::NoQuorum | Phase::NotWritable | Phase::Conflict | Phase::Quarantine => Health::Unavailable,
         _ if problems.iter().any(|problem| problem.degrades) => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate => Health::Healthy,
     };
@@ -42,7 +42,7 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
                 !snapshot.quorum.stale && available(&voters) < snapshot.quorum.required && !voters.is_empty();
             (is_lost || verdict.is_some_and(|verdict| !verdict.is_writable)).then_some(false)
         }
-        Phase::DiscoveryOnly | Phase::Forming | Phase::Conflict => None,
+        Phase::DiscoveryOnly | Phase::Forming | Phase::Conflict | Phase::Quarantine => None,
     };
     let author = verdict.and_then(|verdict| snapshot.membership.members.get(&verdict.author));
     let members = || snapshot.membership.members.values();
@@ -97,6 +97,7 @@ fn summary(snapshot: &Snapshot, phase: Phase, voters: &[VoterStatus], tolerated:
         Phase::NoQuorum if snapshot.quorum.stale => format!("No quorum is visible from this host: {count}."),
         Phase::NoQuorum if voters.is_empty() || alive >= required => "Quorum cannot be confirmed.".to_owned(),
         Phase::NoQuorum => format!("Quorum is lost: {count}, and the cluster needs {required}."),
+        Phase::Quarantine => "This host is kept away from the cluster that its state came from.".to_owned(),
         Phase::Conflict => "Split brain or a duplicate node id must be resolved.".to_owned(),
     }
 }
@@ -130,7 +131,7 @@ fn failure_domains(
 fn partial_reason(observations: Observations<'_>, phase: Phase) -> Option<&'static str> {
     let Snapshot { quorum, membership, .. } = observations.snapshot;
     match observations.verdict() {
-        _ if matches!(phase, Phase::DiscoveryOnly | Phase::Forming) => None,
+        _ if matches!(phase, Phase::DiscoveryOnly | Phase::Forming | Phase::Quarantine) => None,
         _ if quorum.stale => Some("this agent has no recent contact with the others"),
         Some(verdict) => verdict.assess(membership).is_partial.then_some("not every voter could be checked"),
         None => Some("no agent has reported whether writes commit and the voters keep up"),
@@ -144,6 +145,9 @@ fn phase(observations: Observations<'_>, voters: &[VoterStatus]) -> Phase {
     let has_leader =
         is_writable == Some(true) || observations.server_view().is_some_and(|seen| seen.leader.is_some());
     match quorum.status {
+        _ if bootstrap.fault.as_ref().is_some_and(|it| WaitCause::is_quarantine(it.cause())) => {
+            Phase::Quarantine
+        }
         QuorumStatus::Conflict => Phase::Conflict,
         _ if bootstrap.cluster.is_none() && is_discovery_only(observations.snapshot) => Phase::DiscoveryOnly,
         QuorumStatus::Forming => Phase::Forming,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::os::mounts::DirLocation;
+use crate::{os::mounts::DirLocation, storage::location::request::CloneTask};
 
 /// The request of `PUT /v1/server/disk`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -47,6 +47,8 @@ pub(crate) struct DiskVerdict {
     pub(crate) has_start_failed: bool,
     /// True if the agent is set up to rebuild this server from the other members.
     pub(crate) allows_rebuild: bool,
+    /// The work that `POST /v1/clone` has left for the launcher, if any.
+    pub(crate) clone: Option<CloneTask>,
 }
 
 impl DiskVerdict {

@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub mod check;
+pub(crate) mod clone;
 pub mod completions_and_man;
 pub mod config_and_tags;
 pub(crate) mod copy_binary;
@@ -27,7 +28,7 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::{copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, status::StatusArgs};
+use self::{clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, status::StatusArgs};
 use super::{
     error::CliError,
     flag_compat, help,
@@ -163,6 +164,7 @@ pub struct AnyCommand(CommandKind);
 enum CommandKind {
     Status(StatusArgs),
     Maintenance(MaintenanceArgs),
+    Clone(CloneArgs),
     CopyBinary(CopyBinaryArgs),
     Other(Box<Command>),
 }
@@ -172,6 +174,7 @@ pub(super) fn program() -> clap::Command {
     Cli::command()
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
+        .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
         .subcommand(CopyBinaryArgs::augment_args(clap::Command::new("copy-binary")))
 }
 
@@ -212,6 +215,7 @@ impl Invocation {
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
             }
+            Some(("clone", matches)) => CommandKind::Clone(CloneArgs::from_arg_matches(matches)?),
             Some(("copy-binary", matches)) => {
                 CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
             }
@@ -235,6 +239,9 @@ impl AnyCommand {
             CommandKind::Status(args) => status::run(&args, output).await,
             CommandKind::Maintenance(args) => {
                 Ok(Completion { outcome: maintenance::run(&args, output).await?, degraded: false })
+            }
+            CommandKind::Clone(args) => {
+                Ok(Completion { outcome: clone::run(&args, output).await?, degraded: false })
             }
             CommandKind::CopyBinary(args) => {
                 Ok(Completion { outcome: copy_binary::run(&args, output)?, degraded: false })

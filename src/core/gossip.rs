@@ -14,6 +14,7 @@ mod inter_component_action;
 mod join;
 mod keyring_rpc;
 mod leave;
+mod member_query;
 mod members;
 mod net;
 mod output;
@@ -42,6 +43,7 @@ pub use self::{
         peer::{Peer, PeerError},
         signed_record::{GenerationProof, ReadRecord, Record, Stamp, UnverifiedProof},
     },
+    member_query::{MemberQuery, QueryAnswer, RemoteMembers},
     net::dial_queue::DialStats,
     output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Transmit},
     settings::Settings,

@@ -1,6 +1,7 @@
 //! The request handlers, one module for each group of routes.
 
 pub(crate) mod bootstrap;
+pub(crate) mod clone;
 pub(crate) mod config;
 pub(crate) mod discovery;
 pub(crate) mod events;

@@ -16,6 +16,7 @@ use hyper::{Request, StatusCode, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 
 use super::{
+    endpoints::clone,
     listener::{ApiConnectionInfo, ListenerExposure},
     response::{problem::Problem, unread_memory_budget},
     routes,
@@ -39,6 +40,8 @@ impl ApiMiddleware {
         let began = (!is_long_poll).then(now);
         let response = if let Some(refusal) = self.check_access(&request, info) {
             refusal
+        } else if let Some(problem) = clone::refusal(&self.api, &request) {
+            problem.into_response()
         } else {
             let Ok(response) = self.routes.call(request).await;
             unread_memory_budget::charge_quota(response, &self.api.shared.unread_quota)

@@ -15,8 +15,9 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, config, discovery, events, info, join_leave, keys, local_server, maintenance, members,
-        metrics, notices, old_data, quorum, reachability, rtt, server_disk, statefulset, status, ui, voters,
+        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, maintenance,
+        members, metrics, notices, old_data, quorum, reachability, rtt, server_disk, statefulset, status, ui,
+        voters,
     },
     openapi::{self, Route},
     response::{
@@ -25,7 +26,7 @@ use super::{
     },
     state::Api,
 };
-use crate::api;
+use crate::{api, storage::location::request::CloneRequest};
 
 /// Creates a `GET` route, which also serves `HEAD`.
 fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
@@ -231,6 +232,13 @@ fn local_server_routes() -> Vec<Route> {
             statefulset::get,
         )
         .response_body::<api::statefulset::StatefulSetStatus>(),
+        post(
+            "/v1/clone",
+            "decide what becomes of state that may be a copy: `detach`, `rejoin` or `resume`",
+            clone::post,
+        )
+        .request_body::<CloneRequest>()
+        .response_body::<api::bootstrap::BootstrapResponse>(),
     ]
 }
 

@@ -5,6 +5,12 @@ pub(crate) fn is_in_pod() -> bool {
     std::env::var_os("KUBERNETES_SERVICE_HOST").is_some_and(|host| !host.is_empty())
 }
 
+/// Returns the namespace of this pod, if it has a service account.
+pub(crate) fn namespace() -> Option<String> {
+    let file = is_in_pod().then_some("/var/run/secrets/kubernetes.io/serviceaccount/namespace")?;
+    Some(std::fs::read_to_string(file).ok()?.trim().to_owned())
+}
+
 /// Returns the advice for agents that are down, if this process runs in a pod. `pods` is a comma-separated list.
 pub(crate) fn advice_for_stopped_pods(pods: &str) -> Option<String> {
     let first = pods.split(',').next().unwrap_or(pods);

@@ -1,11 +1,11 @@
 //! Defines the descriptor, which tells the rest of the agent everything that is specific to one kind of server.
 
-use std::{ffi::OsString, net::SocketAddr, path::Path};
+use std::{ffi::OsString, io, net::SocketAddr, path::Path};
 
 use super::{
     admin_credential,
     client::{tls::TlsFiles, url::Url},
-    driver::Driver,
+    driver::{Driver, ServerDataDirs},
     error::Fault,
     kind::ServerKindProperties,
     launch::built_in_template::BuiltInTemplate,
@@ -38,6 +38,8 @@ pub(crate) struct Properties {
     pub(crate) is_status_optional: bool,
     /// How to make a cluster from a learner's data, if `voters recover` cannot.
     pub(crate) learner_restore: Option<&'static str>,
+    /// How `clone detach` gives copied data a new identity; `None` if the server has no tool for that.
+    pub(crate) detach: Option<Detach>,
     /// The templates that `exec` renders if the user gives no `--template`.
     pub(crate) templates: &'static [BuiltInTemplate],
     /// How `demo --server` runs this server; `None` if it cannot.
@@ -58,10 +60,21 @@ impl Properties {
             check_secret: |path| admin_credential::read(path).map(drop),
             is_status_optional: false,
             learner_restore: None,
+            detach: None,
             templates: &[],
             demo: None,
         }
     }
+}
+
+/// The steps that make a new cluster of one member from copied data. The copy is moved aside between them, and each can be
+/// repeated after a crash.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Detach {
+    /// Writes the new data beside the copy, given the agent's endpoints and the server's command.
+    pub(crate) prepare: fn(&ServerDataDirs, &Endpoints, &[OsString]) -> io::Result<()>,
+    /// Moves the new data into place.
+    pub(crate) install: fn(&ServerDataDirs) -> io::Result<()>,
 }
 
 /// The functions that handle the address in `--server KIND=ADDRESS`.

@@ -3,6 +3,7 @@
 mod authenticated_client;
 mod cluster_id;
 pub(super) mod descriptor;
+mod detach;
 mod grpc;
 mod local_member;
 mod merge_user_config;

@@ -4,7 +4,7 @@
 //! synced and renamed over the old one, and then the directory is synced. After a crash, either the old or the new
 //! record exists, intact.
 
-mod copy_detection;
+pub(crate) mod copy_detection;
 mod error;
 mod file_format;
 #[cfg(any(test, fuzzing))]

@@ -208,7 +208,13 @@ impl DocumentedHost {
         if self.groups.is_empty() {
             let companion = |line: &String| {
                 let mut command = Command::new("sh");
-                logged(command.args(["-c", line]).process_group(0));
+                let wait = format!(
+                    "{} clone wait {}",
+                    agent_command().get_program().display(),
+                    self.agent.http_flag()
+                );
+                let line = line.replace("chronik-agent clone wait", &wait);
+                logged(command.args(["-c", &line]).process_group(0));
                 command.spawn().unwrap()
             };
             self.groups = self.companions.iter().map(companion).collect();

@@ -17,7 +17,8 @@ def encode(text: str) -> str:
 
 
 class Etcd:
-    def __init__(self) -> None:
+    def __init__(self, prefix: str = "test") -> None:
+        self.prefix = prefix
         self.tls: ssl.SSLContext | None = None
 
     def call(self, address: str, path: str, body: dict[str, Any], timeout: float = 5) -> dict[str, Any]:
@@ -35,11 +36,12 @@ class Etcd:
         return json.loads(text)
 
     def write(self, address: str, key: str) -> None:
-        self.call(address, "kv/put", {"key": encode(f"test/{key}")}, WRITE_TIMEOUT)
+        self.call(address, "kv/put", {"key": encode(f"{self.prefix}/{key}")}, WRITE_TIMEOUT)
 
     def keys(self, address: str) -> set[str]:
-        found = self.call(address, "kv/range", {"key": encode("test/"), "range_end": encode("test0")})
-        return {base64.b64decode(entry["key"]).decode().removeprefix("test/") for entry in found.get("kvs", [])}
+        start, end = f"{self.prefix}/", f"{self.prefix}0"
+        found = self.call(address, "kv/range", {"key": encode(start), "range_end": encode(end)})
+        return {base64.b64decode(entry["key"]).decode().removeprefix(start) for entry in found.get("kvs", [])}
 
     def members(self, address: str) -> list[dict[str, Any]]:
         return self.call(address, "cluster/member/list", {})["members"]

@@ -1,4 +1,5 @@
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +20,7 @@ def node() -> Node:
 
 
 def namespace_of(request: pytest.FixtureRequest) -> str:
-    return request.node.name.removeprefix("test_").replace("_", "-")[:63].strip("-")
+    return re.sub(r"[\W_]", "-", request.node.name.removeprefix("test_"))[:63].strip("-")
 
 
 @pytest.fixture

@@ -43,6 +43,8 @@ pub(super) enum Phase {
     NotWritable,
     NoQuorum,
     Conflict,
+    /// This agent's state may be a copy.
+    Quarantine,
 }
 
 /// Returns all problems: those of the whole cluster, then of the voters, of the local node and of discovery.
@@ -55,7 +57,7 @@ pub(super) fn find(
     let mut problems = Vec::new();
     match phase {
         Phase::DiscoveryOnly => problems.extend(gossip_problem(snapshot)),
-        Phase::Conflict => {}
+        Phase::Conflict | Phase::Quarantine => {}
         Phase::NoQuorum if snapshot.quorum.stale => {
             problems.push(isolated(snapshot, voters));
             let lost = voters.iter().filter(|voter| voter.server == ServerStatus::DataLost);

@@ -1,6 +1,7 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
 //! process with that command.
 
+mod copied_data;
 mod disk_report;
 mod old_data;
 mod running_settings;
@@ -21,6 +22,7 @@ use clap::Args;
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::clone;
 use crate::{
     api::{self, bootstrap::ServerRequest, server_disk::LaunchStage},
     cli::{
@@ -128,6 +130,9 @@ async fn start_without_decision(
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<CommandOrOutcome, CliError> {
+    if let unmet @ Outcome::TimedOut = clone::wait(client, None, waiting).await? {
+        return Ok(Err(unmet));
+    }
     let limit = waiting.remaining();
     let waited = args.what.wait(client, &DecisionRequester::Launcher(None), limit, waiting).await?;
     if let Some(unmet) = outcome_if_unmet(&waited, waiting)? {
@@ -266,6 +271,11 @@ async fn wait_for_decision(
             return Ok(None);
         }
         running_settings::keep_name(client, server_data, waiting).await?;
+        if let Some(task) = &disk.clone
+            && copied_data::advance(client, task, (dirs, server_data, info), args.server(), waiting).await?
+        {
+            return Ok(None);
+        }
         found = server_data.inspect()?;
         let decision = report_server_state(client, &found, false, waiting).await?;
         if !found.has_state || !old_data::is_old(&decision) {

@@ -2,11 +2,11 @@
 
 use std::{ffi::OsString, path::Path};
 
-use super::{Etcd, PEER, merge_user_config};
+use super::{Etcd, PEER, detach, merge_user_config};
 use crate::servers::{
     admin_credential,
     client::{http::Client, url::Url},
-    descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Properties},
+    descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Detach, Properties},
     error::Fault,
     kind::{DefaultEndpoint, LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::BuiltInTemplate,
@@ -21,6 +21,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
              OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \
              --initial-advertise-peer-urls PEER_URL` as etcd's user and with the same --wal-dir",
         ),
+        detach: Some(Detach { prepare: detach::prepare, install: detach::install }),
         templates: &[TEMPLATE],
         demo: Some(DEMO),
         ..Properties::new("etcd", "etcd 3.4 or later", FACTS)

@@ -52,6 +52,12 @@ struct Rename {
 }
 
 impl DataEntries {
+    /// Makes the generated configuration files move with the data, and takes them out of the `needed` paths.
+    pub(crate) fn include_configuration(&mut self, needed: &mut Vec<PathBuf>) {
+        needed.retain(|path| !fs::canonicalize(path).is_ok_and(|path| self.copied.contains(&path)));
+        self.moved.extend(self.copied.drain(..).map(|file| (self.dir.clone(), file)));
+    }
+
     /// Moves the data aside, and returns the directories that now hold it. `needed` lists paths that must stay usable.
     ///
     /// # Errors

@@ -18,10 +18,14 @@ pub(super) struct DirFingerprint {
 impl DirFingerprint {
     /// Returns the location fingerprint of a local directory.
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
-        let machine = fs::read("/etc/machine-id").ok().filter(|id| !id.trim_ascii().is_empty());
-        let digest = |id: Vec<u8>| checksum(&[b"chronik-agent home 1 ", id.trim_ascii()].concat());
-        Ok(Self { machine: machine.map(digest), directory: fs::metadata(dir)?.ino() })
+        Ok(Self { machine: machine_digest(), directory: fs::metadata(dir)?.ino() })
     }
+}
+
+/// Returns a hash of this machine's id, if it has one.
+pub(crate) fn machine_digest() -> Option<String> {
+    let id = fs::read("/etc/machine-id").ok().filter(|id| !id.trim_ascii().is_empty())?;
+    Some(checksum(&[b"chronik-agent home 1 ", id.trim_ascii()].concat()))
 }
 
 /// The current and the recorded location of a state directory.
@@ -34,6 +38,10 @@ pub(crate) struct DirLocations {
 }
 
 impl DirLocations {
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.recorded.is_some()
+    }
+
     /// Returns true if the directory is known to be a copy, or to come from another machine.
     pub(crate) fn has_moved(&self) -> bool {
         matches!((&self.recorded, &self.current), (Some(recorded), Ok(current)) if recorded != current)

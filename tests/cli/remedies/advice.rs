@@ -87,6 +87,19 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             "or delete the copies that you do not need",
             Test("each_move_waits_twice_as_long_and_keeps_earlier_copies"),
         ),
+        // Copied disks.
+        (
+            "so the copy may lack acknowledged writes",
+            Test("test_copy_with_the_seeds_of_its_original_stays_a_copy_until_it_rejoins"),
+        ),
+        (
+            "the agent can rewrite that only for",
+            Test("test_copy_with_the_seeds_of_its_original_stays_a_copy_until_it_rejoins"),
+        ),
+        (
+            "give the copies their own",
+            Test("test_copy_with_the_seeds_of_its_original_stays_a_copy_until_it_rejoins"),
+        ),
         // Individual flags.
         ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
         ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),

@@ -118,7 +118,7 @@ pub(super) fn check_movable(
     data.entries(&args.configuration.generated_files(dir))?.check(&needed_paths(info, args), now())
 }
 
-fn now() -> SystemTime {
+pub(super) fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(data_dir::unix_ms())
 }
 
@@ -130,7 +130,7 @@ fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: ServerArgs<'_>
 }
 
 /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
-fn needed_paths(info: &api::Info, args: ServerArgs<'_>) -> Vec<PathBuf> {
+pub(super) fn needed_paths(info: &api::Info, args: ServerArgs<'_>) -> Vec<PathBuf> {
     let config = &info.config;
     let agent = [
         &config.encrypt_key_file,

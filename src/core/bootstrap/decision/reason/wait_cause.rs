@@ -48,6 +48,18 @@ impl WaitCause {
         sentence: "a recovery from quorum loss, requested before this agent restarted, is on hold because a majority \
                    of the voters may be running again",
     };
+    /// The state is a copy of another node's.
+    pub const STATE_COPIED: Self = Self {
+        code: "state_copied",
+        degrades: true,
+        sentence: "this agent's state is a copy of {}, so no server is started",
+    };
+    /// The state has woken up in another place, and may have been moved or copied.
+    pub const STATE_DISPLACED: Self = Self {
+        code: "state_displaced",
+        degrades: true,
+        sentence: "this agent's state may be a copy, because it belongs to {}",
+    };
 
     /// Every cause.
     pub const ALL: &'static [Self] = &[
@@ -57,6 +69,8 @@ impl WaitCause {
         Self::ROLLBACK_CHECK,
         Self::SNAPSHOT_RESTORED,
         Self::RECOVERY_ON_HOLD,
+        Self::STATE_COPIED,
+        Self::STATE_DISPLACED,
     ];
 
     /// Returns the cause from which `reason` was made, if any.
@@ -66,7 +80,13 @@ impl WaitCause {
         Self::ALL.iter().copied().find(|cause| why.starts_with(opening(cause)))
     }
 
-    pub(crate) fn reason(self, details: &str, remedy: &str) -> Reason {
+    /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.
+    pub fn is_quarantine(code: &str) -> bool {
+        [Self::STATE_COPIED.code, Self::STATE_DISPLACED.code].contains(&code)
+    }
+
+    /// Returns the reason with this cause.
+    pub fn reason(self, details: &str, remedy: &str) -> Reason {
         Reason::NotAdmitted { why: self.sentence.replace("{}", details), remedy: remedy.to_owned() }
     }
 }

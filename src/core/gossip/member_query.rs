@@ -1,0 +1,126 @@
+//! Reads other agents' member lists without joining them.
+//!
+//! The request is a state exchange whose sender has no signed record. Every protocol 2 agent discards such a state,
+//! and still replies with its own.
+
+use std::{net::SocketAddr, time::Instant};
+
+use super::{
+    encoding::{
+        cbor,
+        tcp_messages::{Reply, Request, SharedState, SideStrength},
+    },
+    identity::{
+        peer::Peer,
+        signed_record::{Record, RecordVerifier},
+    },
+    inter_component_action::DialPurpose,
+    net::packet_io::{DialContent, Link},
+    output::{Dial, DialError, ExchangeId},
+    swim::member::SwimStatus,
+};
+use crate::{
+    node::{ClusterName, Epoch, NodeId, NodeName},
+    wire::{Encryption, Gate, Wire},
+};
+
+/// A client for member lists. Call [`Self::ask`], then pass the result of each [`Self::poll_dial`] to
+/// [`Self::handle_reply`] until no dial is left.
+#[derive(Debug)]
+pub struct MemberQuery {
+    link: Link,
+    sender: Peer,
+}
+
+/// What was found at an address.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum QueryAnswer {
+    /// An agent with the same cluster name and gossip key.
+    Members(RemoteMembers),
+    /// An agent with another cluster name.
+    OtherCluster,
+    /// A process that accepts the connection but sends no list, such as an agent with another gossip key.
+    Unidentified,
+    /// The connection failed.
+    Silent,
+}
+
+/// Another agent's member list.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RemoteMembers {
+    /// The agent that answered.
+    pub agent: Peer,
+    /// That agent's name.
+    pub name: Option<NodeName>,
+    /// Its members, each with true if it is alive. An isolated agent cannot tell, so none of its members are.
+    pub members: Vec<(Peer, bool)>,
+}
+
+impl MemberQuery {
+    /// Creates a client at `addr`. `id` must not belong to any node.
+    pub fn new(cluster: ClusterName, encryption: Option<Encryption>, id: NodeId, addr: SocketAddr) -> Self {
+        // The secret protects only datagrams, and none are exchanged.
+        Self { link: Link::new(Wire::new(cluster, encryption), 0), sender: Peer::new(id, addr, Epoch(1), 0) }
+    }
+
+    /// Returns the filter for large replies.
+    pub fn gate(&self) -> Gate {
+        self.link.wire().gate()
+    }
+
+    /// Queues a request to `to`.
+    pub fn ask(&mut self, to: SocketAddr) {
+        self.link.queue_request(to, DialPurpose::Exchange, DialContent::State);
+    }
+
+    /// Returns the next connection to open.
+    pub fn poll_dial(&mut self) -> Option<Dial> {
+        let (waiting, content) = self.link.next_dial()?;
+        if let DialContent::Retry(again) = content {
+            return Some(self.link.open_retry(&waiting, again));
+        }
+        let state = SharedState {
+            sender: self.sender,
+            members: Vec::new(),
+            left: Vec::new(),
+            records: Vec::new(),
+            strength: SideStrength::default(),
+            absences: Vec::new(),
+            is_partial: false,
+        };
+        Some(self.link.open_stream(&waiting, cbor::write(&Request::Exchange(state.encode()))))
+    }
+
+    /// Handles the result of a dial. Returns `None` if the request is being retried.
+    pub fn handle_reply(
+        &mut self,
+        exchange: ExchangeId,
+        reply: Result<&mut [u8], DialError>,
+        now: Instant,
+    ) -> Option<(SocketAddr, QueryAnswer)> {
+        let ended = self.link.end(exchange, reply, now)?;
+        let answer = match ended.response.ok().and_then(|opened| self.decode(&opened.payload)) {
+            Some(members) => QueryAnswer::Members(members),
+            None if ended.is_other_cluster => QueryAnswer::OtherCluster,
+            None if matches!(ended.failure, None | Some(DialError::Closed)) => QueryAnswer::Unidentified,
+            None => QueryAnswer::Silent,
+        };
+        Some((ended.to, answer))
+    }
+
+    fn decode(&self, payload: &[u8]) -> Option<RemoteMembers> {
+        let Reply::State(state) = cbor::read(payload).ok()? else { return None };
+        let verifier = RecordVerifier::new(self.link.wire().cluster().clone(), Record::read);
+        let state = SharedState::decode(state, |_| true, |_| false, self.sender.id, &verifier).ok()?;
+        let own = state.records.iter().find(|record| record.owner() == state.sender.id);
+        let has_contact = state.strength.recent_contacts > 1;
+        let members = state.members.iter().map(|it| (it.peer, has_contact && it.status == SwimStatus::Alive));
+        Some(RemoteMembers {
+            agent: state.sender,
+            name: own.map(|record| record.metadata().name.clone()),
+            members: members.collect(),
+        })
+    }
+}

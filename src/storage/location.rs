@@ -1,0 +1,229 @@
+//! Records where a node's identity belongs, and what is known about it if it has woken up elsewhere.
+
+#[cfg(test)]
+mod model_check;
+pub(crate) mod request;
+pub(crate) mod rule;
+
+use std::{
+    fmt, fs, io,
+    net::{IpAddr, SocketAddr},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+
+use self::rule::Findings;
+use super::state_dir::copy_detection;
+use crate::{
+    bootstrap::{BootstrapRecord, ClusterId, ServerId},
+    config::Config,
+    node::{Endpoints, NodeName},
+    os::{atomic_file, kubernetes},
+};
+
+const FILE: &str = "location.json";
+const MODE: u32 = 0o600;
+const VERSION: u32 = 1;
+/// The files that tie a state directory to a node and its cluster, without their extension.
+const IDENTITY_FILES: [&str; 6] = ["node", "peers", "membership", "recovery", "removed", "server-settings"];
+
+/// The content of `location.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocationRecord {
+    version: u32,
+    pub(crate) home: Location,
+    pub(crate) findings: Findings,
+    pub(crate) step: Option<Step>,
+}
+
+/// The place in which an agent runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Location {
+    /// A hash of the machine id.
+    machine: Option<String>,
+    /// The kernel's boot id, and the state directory's device and inode.
+    directory: Option<(String, u64, u64)>,
+    pub(crate) name: NodeName,
+    pub(crate) addr: SocketAddr,
+    /// True if `addr` is on an interface. It tells a clone from its original even if `--advertise` was copied.
+    has_addr: bool,
+    pub(crate) endpoints: Endpoints,
+    namespace: Option<String>,
+    statefulset: Option<String>,
+}
+
+/// The next step in turning a copy into a new node. Each can be repeated after a crash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Step {
+    /// `exec` makes a new cluster from the data of this server.
+    Detach(ServerId),
+    /// `exec` moves the data aside.
+    MoveAside,
+    /// The agent moves its own files aside.
+    Renew { adopt: Option<ClusterId> },
+    /// The new node adopts this cluster or learns of one, and must not bootstrap another.
+    Join { adopt: Option<ClusterId> },
+}
+
+impl LocationRecord {
+    pub(crate) fn new(home: Location, step: Option<Step>) -> Self {
+        Self { version: VERSION, home, findings: Findings::default(), step }
+    }
+
+    /// Returns `None` if there is no record.
+    pub(crate) fn read(state_dir: &Path) -> io::Result<Option<Self>> {
+        let record: Self = match fs::read(state_dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        match record.version {
+            VERSION => Ok(Some(record)),
+            other => Err(io::Error::other(format!("it has the unknown version {other}"))),
+        }
+    }
+
+    /// Stores the record durably, if it has changed.
+    pub(crate) fn write(&self, state_dir: &Path) -> io::Result<()> {
+        if Self::read(state_dir).is_ok_and(|stored| stored.as_ref() == Some(self)) {
+            return Ok(());
+        }
+        atomic_file::replace(&state_dir.join(FILE), &serde_json::to_vec(self)?, MODE)
+    }
+
+    /// Returns true if the state may be used at `here` without a search for its original.
+    pub(crate) fn belongs_at(&self, here: &Location) -> bool {
+        let home = &self.home;
+        // The lock keeps a second agent out of the very same directory.
+        let is_same_directory = home.directory.is_some() && home.directory == here.directory;
+        let is_same_host =
+            (&home.machine, home.addr, home.has_addr) == (&here.machine, here.addr, here.has_addr);
+        (is_same_directory || is_same_host)
+            && !home.is_other_workload(here)
+            && self.findings == Findings::default()
+            && !self.awaits_exec()
+    }
+
+    pub(crate) fn awaits_exec(&self) -> bool {
+        matches!(self.step, Some(Step::Detach(_) | Step::MoveAside))
+    }
+}
+
+impl Location {
+    /// Returns the location of this agent, whose host has the addresses `own_ips`.
+    pub(crate) fn current(
+        config: &Config,
+        addr: SocketAddr,
+        endpoints: Endpoints,
+        own_ips: &[IpAddr],
+    ) -> Self {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        let directory = boot.zip(fs::metadata(&config.state_dir).ok());
+        Self {
+            machine: copy_detection::machine_digest(),
+            directory: directory.map(|(boot, dir)| (boot.trim().to_owned(), dir.dev(), dir.ino())),
+            name: config.node_name.clone(),
+            addr,
+            has_addr: own_ips.contains(&addr.ip()),
+            endpoints,
+            namespace: kubernetes::namespace(),
+            statefulset: config.draft.statefulset.clone(),
+        }
+    }
+
+    /// Infers the home of state without a record from the node's entry in the newest voter list. Returns `None` if
+    /// there is no entry, or if it shares an endpoint with `here`.
+    pub(crate) fn infer(state: &BootstrapRecord, here: &Self) -> Option<Self> {
+        let me = state.node_id();
+        let founder = state.knowledge.foundings.values().find_map(|it| it.founder(me));
+        let lists = state.knowledge.reports.values().filter_map(|report| report.group.as_ref());
+        let newest = lists.max_by_key(|list| (list.generation.number, list.index.value))?;
+        let voter = newest.voters.iter().find(|voter| voter.id == Some(me))?;
+        let (name, endpoints) =
+            (voter.name.as_ref().map_or(&here.name, |name| &name.0).clone(), voter.endpoints.clone());
+        if endpoints.is_empty() || endpoints.iter().any(|(name, it)| here.endpoints.get(name) == Some(it)) {
+            return None;
+        }
+        let mut addr = founder.map_or(here.addr, |founder| founder.addr);
+        if let Some(endpoint) = endpoints.values().find_map(|it| it.parse::<SocketAddr>().ok()) {
+            addr.set_ip(endpoint.ip());
+        }
+        // A pod's name is POD.SERVICE.NAMESPACE.svc.
+        let namespace =
+            endpoints.values().find_map(|it| Some(it.split_once(".svc")?.0.split('.').nth(2)?.to_owned()));
+        Some(Self { directory: None, name, addr, endpoints, namespace, ..here.clone() })
+    }
+
+    pub(crate) fn is_other_workload(&self, other: &Self) -> bool {
+        let differ = |a: &Option<String>, b: &Option<String>| a.is_some() && b.is_some() && a != b;
+        differ(&self.namespace, &other.namespace) || differ(&self.statefulset, &other.statefulset)
+    }
+
+    /// Returns true if both are the same pod, of which Kubernetes runs one instance at a time.
+    pub(crate) fn is_same_pod(&self, other: &Self) -> bool {
+        self.namespace.is_some()
+            && other.namespace.is_some()
+            && self.name == other.name
+            && !self.is_other_workload(other)
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(f, "pod {} in namespace {namespace}", self.name),
+            None => write!(f, "{} at {}", self.name, self.addr),
+        }
+    }
+}
+
+/// Renames the files of the copied identity to `NAME.copy-UNIX_MS.json`.
+pub(crate) fn move_identity_aside(state_dir: &Path, unix_ms: u64) -> io::Result<()> {
+    for name in IDENTITY_FILES {
+        let file = state_dir.join(format!("{name}.json"));
+        if file.try_exists()? {
+            fs::rename(file, state_dir.join(format!("{name}.copy-{unix_ms}.json")))?;
+        }
+    }
+    atomic_file::sync_dir(state_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fixture() -> LocationRecord {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/location-1");
+        let record = LocationRecord::read(&dir).unwrap().unwrap();
+        assert_eq!(serde_json::to_vec(&record).unwrap(), fs::read(dir.join(FILE)).unwrap());
+        record
+    }
+
+    #[test]
+    fn copy_in_a_record_of_version_1_stays_a_copy_even_at_home() {
+        let record = fixture();
+        assert!(record.findings.saw_original && !record.belongs_at(&record.home));
+    }
+
+    #[test]
+    fn state_belongs_to_its_directory_or_host_within_its_workload() {
+        let text = |text: &str| Some(text.to_owned());
+        let home = Location { namespace: text("a"), statefulset: text("a"), ..fixture().home };
+        let (addr, rebooted) =
+            ("10.9.9.9:7946".parse().unwrap(), Location { directory: None, ..home.clone() });
+        for (here, belongs) in [
+            (rebooted.clone(), true),
+            (Location { addr, ..home.clone() }, true),
+            (Location { statefulset: None, ..rebooted.clone() }, true),
+            (Location { addr, ..rebooted.clone() }, false),
+            (Location { machine: text("b"), ..rebooted.clone() }, false),
+            (Location { has_addr: false, ..rebooted.clone() }, false),
+            (Location { namespace: text("b"), ..home.clone() }, false),
+            (Location { statefulset: text("b"), ..home.clone() }, false),
+        ] {
+            assert_eq!(LocationRecord::new(home.clone(), None).belongs_at(&here), belongs, "{here:?}");
+        }
+    }
+}
