@@ -43,20 +43,25 @@ pub(super) struct Schedule {
     recent_repairs: VecDeque<Instant>,
 }
 
+/// Returns the cause whose timer counts. A server with a hung disk answers at some times and not at others.
+fn timer_of(cause: RepairCause) -> RepairCause {
+    if cause == RepairCause::Stalled { RepairCause::ServerDown } else { cause }
+}
+
 impl Schedule {
     /// Updates the timers. Each cause has its own, so a host that returns from a long reboot has time to start its server.
     pub(super) fn observe(&mut self, policy: PolicyEvaluator<'_>) {
         let PolicyEvaluator { observation, now, .. } = policy;
         let faults = observation
             .voters()
-            .filter_map(|(id, it)| Some((Some(id.clone()), RepairRules { policy }.cause(id, it)?)));
+            .filter_map(|(id, it)| Some((Some(id.clone()), timer_of(RepairRules { policy }.cause(id, it)?))));
         let layout = LayoutRules { policy }.candidate().and_then(|it| Some((None, it.cause()?)));
         let current: Vec<_> = faults.chain(layout).collect();
         self.causes.retain(|key, (_, seen)| {
             let age = now.saturating_duration_since(*seen);
             // Neither a missed status report nor a server that runs briefly in a crash loop restarts the timer.
             let may_persist = match key {
-                (Some(_), RepairCause::ServerDown | RepairCause::Stalled) => true,
+                (Some(_), RepairCause::ServerDown) => true,
                 (Some(id), _) => observation.list.members.get(id).is_some_and(|voter| !voter.is_up()),
                 (None, _) => policy.first_down(None).is_none(),
             };
@@ -74,7 +79,10 @@ impl Schedule {
     /// Returns the times of a proposed change, or `None` if it is never due.
     pub(super) fn time(&self, policy: &PolicyEvaluator<'_>, candidate: Candidate) -> Option<Scheduled> {
         let is_layout = candidate.cause().is_some_and(RepairCause::is_layout_change);
-        let key = candidate.removes.as_ref().map(|(it, cause)| ((!is_layout).then(|| it.id.clone()), *cause));
+        let key = candidate
+            .removes
+            .as_ref()
+            .map(|(it, cause)| ((!is_layout).then(|| it.id.clone()), timer_of(*cause)));
         let since = key.and_then(|key| self.causes.get(&key)).map_or(policy.now, |(since, _)| *since);
         let long = policy.observation.settings.replace_failed;
         let timeout = match candidate.wait {

@@ -45,6 +45,8 @@ struct MemberProgress {
     /// The applied index, and the times of its first and latest report.
     applied: Option<(u64, Instant, Instant)>,
     has_advanced: bool,
+    /// The index at which the member stalled, until it is current again.
+    stalled_at: Option<u64>,
     current_since: Option<Instant>,
     unstable_since: Option<Instant>,
     acknowledged_since: Option<Instant>,
@@ -78,7 +80,7 @@ impl Progress {
                 keep(it.unacknowledged_since, evidence.acknowledging.get(id) == Some(&false));
             it.acknowledged_since =
                 keep(it.acknowledged_since, evidence.acknowledging.get(id) == Some(&true));
-            it.state = Some(self.judge((id, member), &it, answers, inputs, evidence));
+            it.set_state(self.judge((id, member), &it, answers, inputs, evidence));
             it.current_since =
                 keep(it.current_since, it.state == Some(MemberState::Current) && it.applied.is_some());
             it.unstable_since = keep(it.unstable_since, !it.is_stable(now) && !evidence.reports.is_empty());
@@ -208,6 +210,24 @@ impl MemberProgress {
                 *before = applied.map(|index| (index, now, now));
             }
         }
+    }
+
+    /// Only progress ends a stall. A missed report would otherwise restart the wait for the repair.
+    fn set_state(&mut self, state: MemberState) {
+        let index = self.applied.map(|(index, ..)| index);
+        let is_unchanged = self
+            .stalled_at
+            .is_some_and(|at| index.map_or(self.unacknowledged_since.is_some(), |it| it == at));
+        (self.state, self.stalled_at) = match state {
+            MemberState::Current => (Some(state), None),
+            MemberState::Stalled => (Some(state), index.or(self.stalled_at)),
+            MemberState::Behind | MemberState::Unverified if is_unchanged => {
+                (Some(MemberState::Stalled), self.stalled_at)
+            }
+            MemberState::Behind | MemberState::Unverified | MemberState::Down | MemberState::Unknown => {
+                (Some(state), self.stalled_at)
+            }
+        };
     }
 
     fn is_stable(&self, now: Instant) -> bool {

@@ -70,6 +70,11 @@ pub(super) fn answer(
     let successor = intent::unfinished(inputs).find(|(id, _)| !is_departure && Some(id) == replaces.as_ref());
     let replacement = replacement(&plan).or(successor.map(|(_, it)| it.name.clone()));
     let newcomer = replacement.as_ref().filter(|_| is_removal).and_then(|name| live_agent(name, observation));
+    // The command continues as `voters add`, or it would go on to replace the server that it has just added.
+    let newcomer = match &next {
+        OperatorRequest::Add(node) if request.operation == ChangeOperation::Replace => Some(node.to_string()),
+        OperatorRequest::Add(_) | OperatorRequest::Remove(_) | OperatorRequest::Replace(_) => newcomer,
+    };
     if !request.execute {
         let lost = decider.data_given_up(&plan.step.change, observation);
         let text = lost.map_or_else(|| plan.to_string(), |data| format!("{plan}\nThis may lose {data}."));
@@ -209,6 +214,11 @@ fn resolve_request(
         (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
             let text = format!("{node} is not in the cluster configuration");
             Err(ChangeResult { verdict: ChangeResultKind::Done, text, newcomer: None })
+        }
+        (ChangeOperation::Replace, [], [_]) if observation.voters().count() >= observation.max_voters() => {
+            refuse(format!(
+                "{node} is not a member, and the cluster has all its voters, so there is nothing to replace"
+            ))
         }
         // For a replacement, the old member has already been removed, so only adding remains.
         (ChangeOperation::Add | ChangeOperation::Replace, _, [(id, _)]) => Ok(OperatorRequest::Add(**id)),

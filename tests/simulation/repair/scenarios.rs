@@ -120,6 +120,25 @@ fn status_notices_hung_disk_in_idle_cluster() {
 }
 
 #[test]
+fn voter_with_hung_disk_is_replaced_although_it_answers_only_at_times() {
+    check(&Setup::etcd(3, 1), |run| {
+        run.inject(FaultKind::HungDisk, 1, FOREVER);
+        run.run_for(20 * SECOND);
+        run.inject(FaultKind::ProbesBlocked, 1, 35 * SECOND);
+        run.inject(FaultKind::AgentPause, 1, 4 * SECOND);
+        reaches(run, &[0, 2, 3], 65 * SECOND)
+    });
+}
+
+#[test]
+fn request_to_replace_a_waiting_host_adds_no_voter() {
+    check(&Setup { kind: ServerKind::WithoutLearners, ..Setup::etcd(3, 2) }, |run| {
+        run.inject(FaultKind::Request(ChangeOperation::Replace), 3, SECOND);
+        keeps_voters(run, 20 * SECOND)
+    });
+}
+
+#[test]
 fn running_voter_stays_while_another_lags() {
     check_needs(Safeguard::CurrentCopies, &Setup::etcd(3, 0), |run| {
         run.inject(FaultKind::SlowDisk(7), 1, FOREVER);
