@@ -21,8 +21,10 @@ use crate::{
 const VERDICT_AGE: Duration = Duration::from_secs(7);
 /// Time for which the leader must be without an agent before another takes over. It outlasts a restart.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
-/// Minimum interval between attempts to move the leadership.
+/// Minimum interval between attempts to move the leadership. It doubles with each attempt in a row, because two agents
+/// that cannot reach each other would take the leadership in turns.
 const MOVE_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_MOVE_INTERVAL: Duration = Duration::from_secs(240);
 /// Interval at which observers get an unchanged verdict.
 const OBSERVER_INTERVAL: Duration = Duration::from_secs(40);
 /// Agents without a server are told a few at a time, so that they do not delay the responses that a decision needs: at
@@ -38,6 +40,7 @@ pub(super) struct Coordination {
     /// The leader, and the time since which it has had no working agent.
     unmanaged: Option<(ServerId, Instant)>,
     moved_at: Option<Instant>,
+    move_interval: Duration,
     surveyed_at: BTreeMap<NodeId, Instant>,
     /// The time of the latest change to the verdict or the history.
     pub(super) news_at: Option<Instant>,
@@ -139,8 +142,13 @@ impl Coordination {
     /// Returns true, at a limited rate, if this agent should move the leadership.
     pub(super) fn take_move(&mut self, inputs: &Inputs<'_>) -> bool {
         let is_due = self.takeover(inputs) == Some(Takeover::MoveLeadership)
-            && self.moved_at.is_none_or(|at| inputs.now >= at + MOVE_INTERVAL);
-        self.moved_at = is_due.then_some(inputs.now).or(self.moved_at);
+            && self.moved_at.is_none_or(|at| inputs.now >= at + self.move_interval);
+        if is_due {
+            let is_repeat =
+                self.moved_at.replace(inputs.now).is_some_and(|at| inputs.now < at + 3 * self.move_interval);
+            self.move_interval =
+                if is_repeat { MAX_MOVE_INTERVAL.min(2 * self.move_interval) } else { MOVE_INTERVAL };
+        }
         is_due
     }
 
