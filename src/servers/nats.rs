@@ -22,7 +22,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{sync::watch, time::timeout};
 
 use self::{
     connection::{Connection, JSZ, REQUEST_TIMEOUT, Reply},
@@ -75,12 +75,16 @@ struct Nats {
     dialer: Dialer,
     /// The NATS user that the agent logs in as; `None` if the driver is only used offline, as in `exec`.
     user: Option<User>,
-    placement: Mutex<PlacementReader>,
+    placement: watch::Sender<PlacementReader>,
 }
 
 impl Nats {
     fn new(url: Url, tls: TlsFiles, key: Option<&NodeKey>) -> Self {
-        Self { dialer: Dialer::new(url, tls), user: key.map(User::derive_from), placement: Mutex::default() }
+        Self {
+            dialer: Dialer::new(url, tls),
+            user: key.map(User::derive_from),
+            placement: watch::Sender::default(),
+        }
     }
 
     /// Applies a timeout to `operation`, and adds the server's address to its error.
@@ -149,7 +153,7 @@ impl Nats {
         let running = members_not_down(&members);
         if running.contains(member) {
             evacuate(&mut server, member, &running).await?;
-        } else if self.placement.lock().await.has_reported(member) {
+        } else if self.placement.borrow().has_reported(member) {
             return Err(Fault::refused("the server has just stopped, so its streams must be checked again"));
         }
         command(&mut server, REMOVE, &json!({"peer": "", "peer_id": member_id(member)})).await
@@ -311,8 +315,14 @@ impl Driver for Nats {
         &'a self,
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Placement, ServerRequestError>> {
-        let read = async { self.placement.lock().await.read(&self.dialer, self.user.as_ref(), poll).await };
-        self.with_timeout(SERVER_POLL_TIMEOUT, read)
+        Box::pin(async {
+            let mut reader = self.placement.send_replace(PlacementReader::default());
+            let read = self
+                .with_timeout(SERVER_POLL_TIMEOUT, reader.read(&self.dialer, self.user.as_ref(), poll))
+                .await;
+            self.placement.send_replace(reader);
+            read
+        })
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

@@ -17,8 +17,8 @@ use crate::servers::driver::Fault;
 /// Default read limit per connection: twice the size of a detailed list of a hundred servers.
 const MAX_BYTES: u64 = 512 << 10;
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// A connection to a server.
 pub(crate) struct LineConnection {

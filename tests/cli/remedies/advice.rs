@@ -57,6 +57,15 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     let file = || Test("key_file_is_accepted_after_suggested_fixes");
     let strangers = || Test("agent_joins_once_given_gossip_key");
     vec![
+        // Old data.
+        (
+            "cannot tell whether this server has been removed",
+            Test("test_nats_server_that_was_removed_unawares_keeps_its_files"),
+        ),
+        (
+            "which has been replaced and would erase it",
+            Test("test_nats_is_not_started_on_a_volume_that_returns_after_the_repair"),
+        ),
         // Adoption.
         (
             "; start the agent with --endpoint {name}=:{port}",
