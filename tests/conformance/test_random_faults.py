@@ -146,10 +146,12 @@ def test_overlapping_faults(new_cluster, record_property, kind, seed):
     logs = [host.log("agent") for host in cluster.all_hosts]
     record_property("repairs", sum(log.count("automatic repair") for log in logs))
     # The claim must hold without any further repair.
-    for host in [*(host for host in cluster.hosts if host not in voters), *voters[:tolerated]]:
+    for host in set(cluster.hosts) - set(voters):
+        host.kill("agent")
+    for host in voters[:tolerated]:
         host.destroy()
     writer.wait_for_progress()
-    lost |= lost_writes(cluster, writer, cluster.hosts)
+    lost |= lost_writes(cluster, writer, voters[tolerated:])
     record_property("writes", len(writer.acknowledged))
     record_property("lost", len(lost))
 
