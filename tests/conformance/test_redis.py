@@ -321,3 +321,23 @@ def wait_for_state(host, state, error=""):
         assert voters["state"] == state and error in host.troubles(), voters
 
     eventually(check)
+
+
+@pytest.mark.nightly
+def test_master_without_its_log_waits_for_restarted_replicas(new_cluster):
+    cluster = new_cluster("redis")
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    master, *replicas = cluster.leader_first()
+    writer.verify()
+    for host in cluster.hosts:
+        host.stop("companion", "server")
+    master.check(
+        "rm -r /var/lib/redis/appendonlydir && rm -f /var/lib/redis/dump.rdb && touch /var/lib/redis/temp-1.rdb"
+    )
+    master.start()
+    eventually(lambda: "has no append-only file" in master.log("server"))
+    for host in replicas:
+        host.start()
+    cluster.wait_for_voters()
+    writer.verify()
