@@ -96,13 +96,16 @@ def converge(cluster, owner):
         names = {voter["name"] for voter in status["voters"]}
         voters = [host for host in cluster.hosts if host.name in names]
         assert status["health"] == "healthy" and len(voters) == cluster.size, leader.run("chronik-agent status").text
+        assert status["failures_tolerated"] >= 1, status
         return sorted(voters, key=lambda host: host is not leader), status["failures_tolerated"]
 
     return eventually(check)
 
 
 def lost_writes(cluster, writer, hosts):
-    """Returns the acknowledged writes that stay unreadable through all of `hosts`."""
+    """Stops the writer, and returns the acknowledged writes that stay unreadable through all of `hosts`."""
+    writer.stopped.set()
+    writer.thread.join()
     missing = set(writer.acknowledged)
 
     def check():
@@ -139,10 +142,8 @@ def test_overlapping_faults(new_cluster, record_property, kind, seed):
         kept = set(range(UNREPLICATED_WRITES))
         eventually(lambda: cluster.kind.read_unreplicated(owner) >= kept, errors=cluster.kind.errors)
         record_property("unreplicated", len(kept))
-    lost = lost_writes(cluster, writer, converge(cluster, owner)[0])
 
     voters, tolerated = converge(cluster, owner)
-    assert tolerated >= 1
     logs = [host.log("agent") for host in cluster.all_hosts]
     record_property("repairs", sum(log.count("automatic repair") for log in logs))
     # The claim must hold without any further repair.
@@ -151,7 +152,7 @@ def test_overlapping_faults(new_cluster, record_property, kind, seed):
     for host in voters[:tolerated]:
         host.destroy()
     writer.wait_for_progress()
-    lost |= lost_writes(cluster, writer, voters[tolerated:])
+    lost = lost_writes(cluster, writer, voters[tolerated:])
     record_property("writes", len(writer.acknowledged))
     record_property("lost", len(lost))
 

@@ -171,8 +171,10 @@ impl Progress {
         let Some((applied, unchanged_since, _)) = it.applied else {
             let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == WriteCheck::Committed;
             // A server acknowledges before it has caught up, so an agent that can query it must report an index first.
+            // That includes one that was last heard saying that its server was not up yet.
             let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
-            let is_queried = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up.is_some());
+            let is_queried = agent
+                .is_some_and(|it| it.founding.server_up.is_some_and(|is_up| it.status.is_active() || !is_up));
             let is_settled = it.state == Some(MemberState::Current)
                 || !is_queried && it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
             return match acknowledges.or(member.is_up) {

@@ -60,7 +60,7 @@ pub(crate) struct Oracle {
 enum Fact {
     Healthy,
     Writable,
-    /// Writes fail, or depend on a slow disk.
+    /// Writes fail, or depend on a slow disk or on a member that is catching up.
     Unavailable,
     Tolerates(usize),
     Works(MemberId),
@@ -74,11 +74,12 @@ impl Deployment {
         let (members, working) = (self.raft.configuration(), self.working_voters());
         let voters = self.raft.voters().count();
         let is_prompt = |id, host| self.raft.works(id, host) && self.raft.servers[host].write_delay.is_zero();
+        let can_commit = |id, host| is_prompt(id, host) && !self.raft.is_catching_up(host);
         let is_writable = self.raft.leader.is_some() && !self.raft.is_out_of_space;
         let mut record = |fact, holds: bool| holds.then(|| self.oracle.held_at.insert(fact, self.now));
         record(Fact::Healthy, is_writable && working.len() == voters && voters >= self.setup.voters);
         record(Fact::Writable, is_writable);
-        record(Fact::Unavailable, !is_writable || !raft::is_majority(members, is_prompt));
+        record(Fact::Unavailable, !is_writable || !raft::is_majority(members, can_commit));
         for failures in 1..working.len().saturating_sub(voters / 2) {
             record(Fact::Tolerates(failures), is_writable);
         }

@@ -389,6 +389,13 @@ impl Raft {
         self.leader.is_some_and(|leader| self.reaches(leader, id, host)) && self.answers(host)
     }
 
+    /// Returns true if a write that needs this member must wait for more than a tick.
+    pub(super) fn is_catching_up(&self, host: HostIndex) -> bool {
+        self.leader.is_some_and(|leader| {
+            self.data(host).last_index() + CATCH_UP_RATE < self.data(leader).last_index()
+        })
+    }
+
     /// Returns true if the server responds to clients.
     pub(super) fn answers(&self, host: HostIndex) -> bool {
         self.servers[host].process.as_ref().is_some_and(|process| process.is_serving)
