@@ -4,7 +4,7 @@ use crate::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
     membership::Member,
     node::{EndpointName, NodeId},
-    servers::{Kind, Leader, ServerMember, ServerPollResult},
+    servers::{Kind, Leader, ServerMember, ServerPollResult, launch::template::sanitize_name},
     snapshot::Snapshot,
 };
 
@@ -106,7 +106,8 @@ impl VoterMap {
 ///
 /// 1. the agent that reported the member's data, or that was assigned its member number;
 /// 2. the agent that announces the member's address;
-/// 3. for a member known only by its id, the only agent in the accepted voter list that matches no other member.
+/// 3. for a member known only by its id, an agent in the accepted voter list that matches no other member: the one that
+///    it had at the last poll or is named after, or else the only one.
 pub(super) fn agent<'a>(
     kind: Kind,
     response: &ServerPollResult,
@@ -120,15 +121,26 @@ pub(super) fn agent<'a>(
                 && member.number.is_none()
                 && known_agent(kind, response, member, snapshot).is_none()
         };
-        response.members.iter().filter(is_nameless).eq([member]).then_some(())?;
+        is_nameless(&member).then_some(())?;
         let listed = &snapshot.founding.cluster.as_ref()?.voters;
         let has_other_member = |id: &NodeId| {
             response.members.iter().any(|member| {
                 known_agent(kind, response, member, snapshot).is_some_and(|agent| agent.id == *id)
             })
         };
-        let mut left = listed.iter().filter_map(|voter| voter.id).filter(|id| !has_other_member(id));
-        let id = left.next().filter(|_| left.next().is_none())?;
+        let left: Vec<_> =
+            listed.iter().filter_map(|voter| voter.id).filter(|id| !has_other_member(id)).collect();
+        let is_its_agent = |id: &&NodeId| {
+            let mut polled = snapshot.server.iter().flat_map(|server| &server.members);
+            let named_after = member.member.rsplit_once('-').filter(|_| kind.facts().is_named_by_exec);
+            let agent = snapshot.membership.members.get(id);
+            polled.any(|it| it.member == member.member && it.id == Some(**id))
+                || named_after
+                    .zip(agent)
+                    .is_some_and(|((name, _), agent)| sanitize_name(agent.name.as_str()) == name)
+        };
+        let is_only = left.len() == 1 && response.members.iter().filter(is_nameless).count() == 1;
+        let id = *left.iter().find(|id| is_only || is_its_agent(id))?;
         snapshot.membership.members.get(&id)
     })
 }

@@ -101,6 +101,48 @@ def test_nats_stream_keeps_its_two_stopped_replicas(new_cluster):
     writer.verify()
 
 
+@NIGHTLY
+def test_nats_rebuilds_two_lost_disks_of_five(new_cluster):
+    cluster = new_cluster("nats")
+    cluster.size = 5
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    for host in cluster.leader_first()[:2]:
+        host.lose_disk()
+    eventually(lambda: cluster.repairs("data_lost") == 2)
+    cluster.wait_for_voters()
+    writer.verify()
+
+
+@NIGHTLY
+def test_nats_server_without_a_leader_does_not_speak_for_the_cluster(new_cluster):
+    cluster = new_cluster("nats")
+    cluster.bootstrap()
+    *kept, removed = cluster.leader_first()
+    kept.append(cluster.add_spare())
+    kept[0].check(f"chronik-agent voters replace {removed} --yes")
+    cluster.wait_for_voters(kept)
+    restart_agents([removed])
+    consistently(lambda: all(host.health() != "unavailable" for host in kept), 20)
+
+
+@NIGHTLY
+def test_nats_only_copy_is_restored_from_a_snapshot(new_cluster):
+    cluster = new_cluster("nats")
+    cluster.bootstrap()
+    owner = cluster.kind.write_unreplicated(len(NUMBERS))
+    owner.stop("server")
+    owner.check("cp -a /var/lib/nats /var/lib/snapshot")
+    eventually(lambda: not owner.votes())
+    eventually(owner.start().votes)
+    owner.stop("server")
+    owner.check("rm -r /var/lib/nats && mv /var/lib/snapshot /var/lib/nats")
+    eventually(lambda: "the old data stays" in owner.start().log("server"))
+    owner.check("rm /var/lib/nats/.chronik-server-starts")
+    cluster.wait_for_voters()
+    eventually(lambda: cluster.kind.read_unreplicated(owner) == NUMBERS, errors=cluster.kind.errors)
+
+
 def has_messages(host):
     return bool(host.check("find /var/lib/nats -path '*/ONE/*' -name '*.blk' -size +0"))
 

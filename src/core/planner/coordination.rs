@@ -118,11 +118,16 @@ impl Coordination {
         let rank = |node: NodeId, it: LocalServer| (!it.reaches_quorum, !it.is_leader, node);
         let voters =
             server.members.values().filter(|member| member.is_voter).filter_map(|member| member.node);
+        // A server without a leader may list only itself, even after its removal.
+        let recorded = || inputs.cluster.voters.iter().filter_map(|voter| voter.id);
+        let is_removed = !inputs.has_leader() && recorded().next().is_some() && !inputs.cluster.has_voter(me);
         let mut rivals = voters
+            .chain(recorded().filter(|_| !inputs.has_leader()))
             .filter(|node| *node != me)
             .filter_map(|node| Some(rank(node, evidence.reports.get(&node)?.host()?.server?)));
         self.is_reporter = inputs.is_voter()
             && !is_led
+            && !is_removed
             && (own.is_leader && own.reaches_quorum || rivals.all(|rival| rank(me, own) < rival));
         // An agent of an earlier release reports nothing about its host, but does manage its server.
         let report = leaders_agent.and_then(|node| evidence.reports.get(&node));

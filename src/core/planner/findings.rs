@@ -64,9 +64,16 @@ impl Findings<'_> {
         verdict
             .findings
             .extend(outage.into_iter().chain(members.iter().filter_map(|(id, it)| self.member(id, it))));
-        verdict
-            .findings
-            .extend([self.unmanaged_leader(), self.size(), self.layout(), shared_host].into_iter().flatten());
+        verdict.findings.extend(
+            [
+                self.unmanaged_leader(),
+                self.size().filter(|_| inputs.has_leader()),
+                self.layout(),
+                shared_host,
+            ]
+            .into_iter()
+            .flatten(),
+        );
         verdict.findings.extend(self.observation.voters().filter_map(|(id, it)| self.obstacle(id, it)));
         verdict.findings.extend(data.findings(by_voters));
         verdict
