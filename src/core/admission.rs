@@ -82,6 +82,7 @@ mod server_numbering;
 mod succession;
 mod voter_count;
 mod wait_reason;
+mod write_check;
 
 #[cfg(test)]
 mod fixture;
@@ -111,6 +112,7 @@ pub use safeguards::{Hold, Safeguards};
 pub use server_numbering::PersistedOrdinals;
 pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;
+pub use write_check::WriteCheck;
 
 pub(crate) use self::{
     candidate::Timeout,

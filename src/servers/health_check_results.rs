@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-#[doc(inline)]
-pub use chronik_core::planner::WriteCheck;
+pub use chronik_core::admission::WriteCheck;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use crate::admission::WriteCheck;
 use crate::{
     admission::{Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
@@ -150,26 +151,6 @@ pub struct Evidence {
     pub placement: Placement<ServerId>,
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
-}
-
-/// Whether the cluster accepts writes through the local server.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum WriteCheck {
-    /// The driver cannot tell: the server offers no such check, or the agent could not log in.
-    #[default]
-    Unknown,
-    /// The server accepted a request that takes the path of a write, and reports nothing that blocks writes.
-    Committed,
-    /// The server could not get a request confirmed by a quorum in time.
-    TimedOut,
-    /// The server rejects or blocks writes, even if it has a quorum.
-    Refused {
-        /// The cause, for example `etcd has a NOSPACE alarm`.
-        problem: String,
-        /// What the operator should do.
-        fix: String,
-    },
 }
 
 /// An operator's request for a membership change.

@@ -336,7 +336,7 @@ reasons! {
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
-        "if the old {voter} still has its data, start it; otherwise it is replaced automatically, or \
+        "if the old {voter} still has its data, start it; otherwise it is replaced automatically if that is safe, or \
          immediately with `chronik-agent voters replace {voter}`";
 
     /// A joining server must wait because a voter is down.
