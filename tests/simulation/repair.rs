@@ -75,7 +75,7 @@ fn random_faults_are_repaired_without_harm() {
 
 #[test]
 fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
-    for seed in [251, 282, 1191] {
+    for seed in [251, 282, 1191, 1380] {
         assert!(run_case(seed, random_case(seed), false).is_some());
     }
 }

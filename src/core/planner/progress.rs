@@ -170,13 +170,9 @@ impl Progress {
         }
         let Some((applied, unchanged_since, _)) = it.applied else {
             let leads = inputs.server.leader.as_ref() == Some(id) && evidence.writes == WriteCheck::Committed;
-            // A server acknowledges before it has caught up, so an agent that can query it must report an index first.
-            // That includes one that was last heard saying that its server was not up yet.
-            let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
-            let is_queried = agent
-                .is_some_and(|it| it.founding.server_up.is_some_and(|is_up| it.status.is_active() || !is_up));
             let is_settled = it.state == Some(MemberState::Current)
-                || !is_queried && it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
+                || !owes_index(member, inputs)
+                    && it.acknowledged_since.is_none_or(|at| age(at) >= STABLE_PERIOD);
             return match acknowledges.or(member.is_up) {
                 _ if it.unacknowledged_since.is_some_and(|at| age(at) > STALL_TIME) => MemberState::Stalled,
                 Some(true) if member.is_voter && is_settled => MemberState::Current,
@@ -235,6 +231,15 @@ impl MemberProgress {
     fn is_stable(&self, now: Instant) -> bool {
         self.current_since.is_some_and(|since| now >= since + STABLE_PERIOD)
     }
+}
+
+/// Returns true if an agent can query the member's server, or last said that it is not up. A server acknowledges before
+/// it has caught up, so that agent must report an index first. A reinstalled host's agent is known only by its address.
+fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
+    let agent = member.node.and_then(|node| inputs.agents.members.get(&node));
+    let mut not_up = inputs.agents.active().filter(|it| it.founding.server_up == Some(false));
+    agent.is_some_and(|it| it.founding.server_up.is_some_and(|is_up| it.status.is_active() || !is_up))
+        || not_up.any(|it| inputs.address_of(it.id).is_some_and(|address| member.addresses.contains(address)))
 }
 
 fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
