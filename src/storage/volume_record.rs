@@ -22,6 +22,8 @@ use crate::os::{
 pub(crate) const FILE: &str = "volumes.json";
 const MODE: u32 = 0o600;
 const VERSION: u32 = 1;
+/// The version of a record that also lists servers.
+const VERSION_WITH_SERVERS: u32 = 2;
 const MAX_SUPERSEDED: usize = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +31,10 @@ struct VolumeRecord {
     version: u32,
     dirs: BTreeMap<String, Volume>,
     /// The server that started last, if it is of a kind that erases old data.
+    #[serde(skip_serializing_if = "Option::is_none")]
     server_id: Option<String>,
     /// The earlier ones in whose place an empty server was started, oldest first.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     superseded: Vec<String>,
 }
 
@@ -80,6 +83,7 @@ pub(crate) fn write(
     let known = read(&file)?;
     let mut record = VolumeRecord { dirs: volumes.collect(), ..known.clone() };
     if let Some((id, has_data)) = server {
+        record.version = VERSION_WITH_SERVERS;
         record.superseded.retain(|old| *old != id);
         record.superseded.extend(record.server_id.replace(id.clone()).filter(|old| *old != id && !has_data));
         record.superseded.drain(..record.superseded.len().saturating_sub(MAX_SUPERSEDED));
@@ -96,7 +100,7 @@ fn read(file: &Path) -> io::Result<VolumeRecord> {
         bytes => serde_json::from_slice(&bytes?)?,
     };
     match record.version {
-        VERSION => Ok(record),
+        VERSION | VERSION_WITH_SERVERS => Ok(record),
         other => Err(io::Error::other(format!("it has the unknown version {other}"))),
     }
 }
@@ -130,6 +134,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn record_of_version_2_opens_and_each_version_keeps_its_format() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
+        let fixture = golden.join("volumes-2");
+        assert!(is_superseded(&fixture, "host-1-old") && !is_superseded(&fixture, "host-1-new"));
+        for file in ["volumes-1", "volumes-2"].map(|dir| golden.join(dir).join(FILE)) {
+            assert_eq!(serde_json::to_vec(&read(&file).unwrap()).unwrap(), fs::read(file).unwrap());
+        }
+    }
+
+    #[test]
     fn record_of_version_1_opens() {
         let fixture =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/volumes-1");
@@ -137,7 +151,6 @@ mod tests {
             let location = mounts::locate_in(table, Path::new("/var/lib/etcd")).unwrap();
             find_missing(&fixture, &[("/var/lib/etcd".to_owned(), location)].into()).is_some()
         };
-        assert!(is_superseded(&fixture, "host-1-old") && !is_superseded(&fixture, "host-1-new"));
         assert!(is_missing("1 0 8:1 / /"));
         assert!(!is_missing("1 0 8:1 / /\n2 1 8:2 / /var/lib/etcd"));
     }
