@@ -78,12 +78,12 @@ impl Roster {
             (it.is_streaming || it.is_synchronising) && self.hosts.contains_key(&it.address)
                 || it.is_streaming && self.unmanaged_sentinel(&it.address, view).is_some_and(|it| !it.is_down)
         });
-        let strangers = self.voters.iter().filter(|voter| {
+        let unknown_voters = self.voters.iter().filter(|voter| {
             self.hosts.get(*voter).is_some_and(|host| host.is_running)
                 && known().chain(connected().map(|it| &it.address)).all(|it| it != *voter)
         });
         // A master that is unaware of most running voters leads another cluster, which its list must reveal.
-        let is_separate = master.is_some() && strangers.count() > self.voters.len() / 2;
+        let is_separate = master.is_some() && unknown_voters.count() > self.voters.len() / 2;
         let mut members: BTreeSet<String> = if self.voters.is_empty() || is_separate {
             known().cloned().collect()
         } else {
