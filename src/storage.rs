@@ -7,4 +7,5 @@ pub(crate) mod membership_history;
 pub(crate) mod removal_record;
 pub(crate) mod server_settings;
 pub mod state_dir;
+mod versioned_json;
 pub(crate) mod volume_record;

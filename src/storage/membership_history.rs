@@ -1,16 +1,15 @@
 //! Stores the history of membership changes, so that an operator's intent survives a restart of every agent. It is a
 //! file of its own, which earlier versions ignore.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use chronik_core::planner::History;
 use serde::{Deserialize, Serialize};
 
-use crate::os::atomic_file;
+use super::versioned_json;
 
 const FILE: &str = "membership.json";
 const VERSION: u32 = 1;
-const MODE: u32 = 0o600;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -21,11 +20,9 @@ struct Stored {
 /// Reads the stored history. An unusable file is only logged, because the other agents have copies.
 pub(crate) fn load(state_dir: &Path) -> History {
     let path = state_dir.join(FILE);
-    let error = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-        Ok(Stored { version: VERSION, history }) => return history,
-        Ok(Stored { version, .. }) => format!("unknown version {version}"),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return History::default(),
-        Err(error) => error.to_string(),
+    let error = match versioned_json::read(&path, VERSION, |it: &Stored| it.version) {
+        Ok(stored) => return stored.map(|it| it.history).unwrap_or_default(),
+        Err(error) => error,
     };
     tracing::warn!(path = %path.display(), error, "cannot read the history of membership changes; taking it from the other agents");
     History::default()
@@ -33,12 +30,13 @@ pub(crate) fn load(state_dir: &Path) -> History {
 
 /// Replaces the stored history.
 pub(crate) fn save(state_dir: &Path, history: History) -> io::Result<()> {
-    let bytes = serde_json::to_vec_pretty(&Stored { version: VERSION, history })?;
-    atomic_file::replace(&state_dir.join(FILE), &bytes, MODE).map_err(io::Error::other)
+    versioned_json::write(&state_dir.join(FILE), &Stored { version: VERSION, history })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

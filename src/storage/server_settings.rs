@@ -1,15 +1,15 @@
 //! Stores the running settings of an adopted server, so that they survive a restart of every host. It is a file of its
 //! own, which earlier versions ignore.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{os::atomic_file, servers::RunningSettings};
+use super::versioned_json;
+use crate::servers::RunningSettings;
 
 const FILE: &str = "server-settings.json";
 const VERSION: u32 = 1;
-const MODE: u32 = 0o600;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -20,11 +20,9 @@ struct Stored {
 /// Reads the stored settings. An unusable file is only logged, because the running server reports them again.
 pub(crate) fn load(state_dir: &Path) -> RunningSettings {
     let path = state_dir.join(FILE);
-    let error = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-        Ok(Stored { version: VERSION, settings }) => return settings,
-        Ok(Stored { version, .. }) => format!("unknown version {version}"),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return RunningSettings::default(),
-        Err(error) => error.to_string(),
+    let error = match versioned_json::read(&path, VERSION, |it: &Stored| it.version) {
+        Ok(stored) => return stored.map(|it| it.settings).unwrap_or_default(),
+        Err(error) => error,
     };
     tracing::warn!(path = %path.display(), error, "cannot read the server's stored settings");
     RunningSettings::default()
@@ -32,12 +30,13 @@ pub(crate) fn load(state_dir: &Path) -> RunningSettings {
 
 /// Replaces the stored settings.
 pub(crate) fn save(state_dir: &Path, settings: RunningSettings) -> io::Result<()> {
-    let bytes = serde_json::to_vec_pretty(&Stored { version: VERSION, settings })?;
-    atomic_file::replace(&state_dir.join(FILE), &bytes, MODE).map_err(io::Error::other)
+    versioned_json::write(&state_dir.join(FILE), &Stored { version: VERSION, settings })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
