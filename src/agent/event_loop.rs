@@ -317,7 +317,11 @@ impl EventLoop {
                 drop(reservation);
             }
             WakeReason::Update(update) => {
+                // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
                 self.publisher.update_provider(update);
+                while let Ok(update) = self.inputs.provider_updates.try_recv() {
+                    self.publisher.update_provider(update);
+                }
                 self.apply_provider_results(now);
             }
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
@@ -360,7 +364,7 @@ impl EventLoop {
         if let Ok(message) = self.inputs.planner.try_recv() {
             self.rpc_router.handle_planner_message(message, &mut self.machine, now);
         }
-        while let Ok(update) = self.inputs.provider_updates.try_recv() {
+        if let Ok(update) = self.inputs.provider_updates.try_recv() {
             self.handle_wake(WakeReason::Update(update), now);
         }
         while now.elapsed() < INPUT_TIME_PER_ITERATION
