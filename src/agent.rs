@@ -61,7 +61,7 @@ use crate::{
         sockets::{self, Sockets},
         transport,
     },
-    node::{Endpoints, Epoch},
+    node::Epoch,
     os::{
         fd_limit,
         log::{Log, subscriber::Levels},
@@ -69,7 +69,9 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{QueuedChangeRequest, Reconciler, data_loss, planner_link::PlannerLink, removal_watch},
+    reconciler::{
+        LocalServer, QueuedChangeRequest, Reconciler, data_loss, planner_link::PlannerLink, removal_watch,
+    },
     retry_join::ProviderPoller,
     servers::{Driver, Recovery},
     signing::NodeKey,
@@ -165,8 +167,7 @@ pub struct Agent {
     event_loop: Box<EventLoop>,
     /// The seed providers, and the RNG for providers created by a later reload.
     pollers: (Vec<ProviderPoller>, StdRng),
-    /// The local server's driver, and the server endpoints that the agent announces.
-    driver: Option<(Box<dyn Driver>, Endpoints)>,
+    server: Option<LocalServer>,
     reconciler_channels: (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
     listeners: Vec<http::Listener>,
     streams: tokio::net::TcpListener,
@@ -214,16 +215,16 @@ impl Agent {
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
-        let driver = core_settings::driver(&config, &settings).filter(|_| quarantine.is_none());
-        let mut bootstrap =
-            core_settings::bootstrap_config(&config, &settings, driver.as_ref().map(|(driver, _)| &**driver));
+        let server = core_settings::local_server(&config, &settings).filter(|_| quarantine.is_none());
+        let driver = server.as_ref().map(|server| &*server.driver);
+        let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = Gossip::new(settings, started.instant)?;
         let me = *gossip.me();
         let bootstrap_rng = StdRng::from_rng(&mut rng);
         let mut machine = Machine::new(gossip, bootstrap, node, bootstrap_rng, started.instant);
         prepare_machine(&mut machine, &config, addr, fault, started);
-        restore_recovery(&mut machine, &state, driver.as_ref().map(|(driver, _)| &**driver), started);
+        restore_recovery(&mut machine, &state, driver, started);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
         let about = log_startup(&config, &me, addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
@@ -243,12 +244,12 @@ impl Agent {
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
         let (event_loop, snapshots) =
             EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
-        let handle = connect_handle(&event_loop, snapshots, commands);
+        let handle = connect_handle(&event_loop, snapshots, commands, server.as_ref());
         Ok(Self {
             configuration,
             event_loop: Box::new(event_loop),
             pollers: (sources, rng),
-            driver,
+            server,
             reconciler_channels: (change_requests, PlannerLink(link)),
             listeners,
             streams: tcp,
@@ -284,8 +285,8 @@ impl Agent {
         let (configuration, handle, requests) =
             (self.configuration.clone(), self.handle.clone(), self.reconciler_channels);
         let reconciler = self
-            .driver
-            .map(|driver| Reconciler::new(driver, configuration.clone(), handle.clone(), requests));
+            .server
+            .map(|server| Reconciler::new(server, configuration.clone(), handle.clone(), requests));
         tasks.spawn(async move {
             let mut api_stop_rx = api_stop_rx;
             let stop = async move {
@@ -441,8 +442,10 @@ fn connect_handle(
     event_loop: &EventLoop,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
+    server: Option<&LocalServer>,
 ) -> Handle {
     let mut handle = Handle::new(snapshots, commands);
+    handle.status_link = server.and_then(|server| server.link.clone());
     handle.server_health = event_loop.server_health();
     handle.versions = event_loop.versions();
     handle.shared = event_loop.shared();

@@ -216,6 +216,8 @@ pub struct Handle {
     /// The members' agent versions, updated before each membership change is published.
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     pub(crate) verdict: watch::Sender<ShownVerdict>,
+    /// Set with `--server api`.
+    pub(crate) status_link: Option<crate::servers::StatusLink>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
     /// The planners' verdict and history. The event loop publishes a snapshot after either has changed.
     pub(crate) shared: watch::Sender<SharedState>,
@@ -241,6 +243,7 @@ impl Handle {
             server_health: Default::default(),
             versions: Default::default(),
             verdict: Default::default(),
+            status_link: None,
             data_loss: Default::default(),
             shared: Default::default(),
             repairs: Default::default(),

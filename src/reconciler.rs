@@ -41,8 +41,8 @@ use crate::{
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::{ClusterName, Endpoints},
     servers::{
-        ClusterMatch, Driver, Fault, LocalServerState, PolledServerStatus, ServerHealth, ServerPollResult,
-        ServerRequestError,
+        ClusterMatch, Driver, Fault, Kind, LocalServerState, PolledServerStatus, ServerFlag, ServerHealth,
+        ServerPollResult, ServerRequestError, StatusLink,
     },
     snapshot::Snapshot,
     string_enum::StringEnum as _,
@@ -62,6 +62,16 @@ const UNRESPONSIVE_THRESHOLD: u32 = 3;
 /// a problem. The delay gives gossip time to deliver a change that another agent already knows.
 const MISMATCH_THRESHOLD: u32 = 2;
 
+/// The connection to the local server.
+#[derive(Debug)]
+pub(crate) struct LocalServer {
+    pub(crate) driver: Box<dyn Driver>,
+    /// The server's endpoints, as announced by this agent.
+    pub(crate) endpoints: Endpoints,
+    /// Set with `--server api`.
+    pub(crate) link: Option<StatusLink>,
+}
+
 /// The task that polls the local server and manages its cluster's membership.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
@@ -76,6 +86,7 @@ pub(crate) struct Reconciler {
     /// Number of consecutive failed polls.
     failures: u32,
     port: PortWatch,
+    poll_timeout: Duration,
     /// Number of consecutive polls in which the voter list read from the server differed from the voter list in the
     /// agent's cluster state.
     mismatches: u32,
@@ -98,23 +109,30 @@ struct ReportedVoterList {
 }
 
 impl Reconciler {
-    /// Creates a reconciler that polls through `driver`. `own` is the local server's endpoints.
     pub(crate) fn new(
-        (driver, own): (Box<dyn Driver>, Endpoints),
+        LocalServer { driver, endpoints: own, link: reports }: LocalServer,
         configuration: LiveConfig,
         handle: Handle,
         (requests, link): (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
     ) -> Self {
-        let server = format!("{}={}", driver.kind().word(), driver.place());
         let driver: Arc<dyn Driver> = driver.into();
         let config = configuration.now().config.clone();
+        let server = if reports.is_some() {
+            ServerFlag::API.to_owned()
+        } else {
+            format!("{}={}", driver.kind().word(), driver.place())
+        };
+        // A poll runs up to two hooks.
+        let hooks =
+            if driver.kind() == Kind::Hooks { 2 * config.draft.server_timeout() } else { Duration::ZERO };
         let settings = SettingsWatch::load(config.state_dir.clone());
         handle.server_health.send_modify(|health| health.settings = settings.tag(&handle.snapshot()));
         Self {
             applier: ChangeApplier::new(driver.clone(), own.clone(), configuration, handle.clone(), link),
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
-            port: PortWatch::new(&driver.place()),
+            port: PortWatch::new(&driver.place(), reports),
+            poll_timeout: POLL_TIMEOUT + hooks,
             driver,
             own_endpoints: own,
             cluster_name: config.cluster.clone(),
@@ -180,12 +198,13 @@ impl Reconciler {
     }
 
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let late = |_| Err(self.error(Fault::Silent(POLL_TIMEOUT)));
+        let late = |_| Err(self.error(Fault::Silent(self.poll_timeout)));
         let before = self.handle.snapshot();
         self.driver.observe_agents(before.founding.cluster.as_ref(), &before.membership);
         let known: Vec<_> = before.founding.holders.keys().cloned().collect();
-        let mut response =
-            tokio::time::timeout(POLL_TIMEOUT, self.driver.ask_among(&known)).await.unwrap_or_else(late)?;
+        let mut response = tokio::time::timeout(self.poll_timeout, self.driver.ask_among(&known))
+            .await
+            .unwrap_or_else(late)?;
         let snapshot = self.handle.snapshot();
         self.driver.recognise(&mut response, &mut snapshot.founding.holders.keys());
         adoption::locate(&*self.driver, &mut response, &self.own_endpoints, &snapshot);
@@ -204,15 +223,16 @@ impl Reconciler {
             Err(error) if error.fault.is_inconclusive() => {
                 self.report_locked_out_server(&snapshot).await?;
                 let problem = format!(
-                    "{} at {error}; the server's state is unknown until this is fixed",
-                    self.driver.kind().word()
+                    "{}; the server's state is unknown until this is fixed",
+                    self.driver.explain(&error)
                 );
                 self.handle_failed_poll(LocalServerState::Unknown, problem, true).await
             }
             Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {
                 // The usual advice, to start the server, would be wrong. A notice has logged the fix.
-                let problem =
-                    format!("{} is not running, because its data is lost", self.driver.kind().word());
+                let kind = self.driver.kind();
+                let name = if kind == Kind::Hooks { "the local server" } else { kind.word() };
+                let problem = format!("{name} is not running, because its data is lost");
                 self.handle_failed_poll(LocalServerState::Down, problem, false).await
             }
             Err(error) => {
@@ -221,12 +241,8 @@ impl Reconciler {
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
                 let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
                 let should_warn = is_expected || !matches!(error.fault, Fault::Unreachable(_));
-                self.handle_failed_poll(
-                    LocalServerState::Down,
-                    format!("{} at {error}", self.driver.kind().word()),
-                    should_warn,
-                )
-                .await
+                self.handle_failed_poll(LocalServerState::Down, self.driver.explain(&error), should_warn)
+                    .await
             }
         }
     }
@@ -345,11 +361,11 @@ impl Reconciler {
         let leader = response.leader.as_ref().map(|member| list.leader(member, &response, snapshot));
         let seen = PolledServerStatus {
             answers: true,
+            applied: self.driver.applied(&response).or(response.index),
             version: response.version.or_else(|| self.status.version.clone()),
             group: Some(response.identity.group),
             leader,
             voters: response.members.iter().filter(|member| member.votes).count(),
-            applied: response.index,
             members: members.listed,
             waits: members.waits,
             troubles: problems,
@@ -436,7 +452,7 @@ impl Reconciler {
                 "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
             )));
         }
-        let response = self.query_server().await.map_err(|error| waits(format!("{kind} at {error}")))?;
+        let response = self.query_server().await.map_err(|error| waits(self.driver.explain(&error)))?;
         let snapshot = self.handle.snapshot();
         if let Some((_, problem)) = self.verifier(&response, &snapshot).rejection() {
             return Err(refused(problem));
@@ -447,8 +463,8 @@ impl Reconciler {
         match (cluster_match, cluster) {
             (ClusterMatch::Same(_), Some(cluster)) => Ok((response, cluster)),
             _ => Err(refused(format!(
-                "cannot verify that {kind} at {} is in this agent's cluster: see `chronik-agent self`",
-                self.driver.place()
+                "cannot verify that {} is in this agent's cluster: see `chronik-agent self`",
+                self.driver.label()
             ))),
         }
     }

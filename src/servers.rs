@@ -39,13 +39,20 @@ pub use self::{
     },
     error::{Fault, ServerRequestError},
     health_check_results::{LocalServerState, MemberHealth, Replication, WriteCheck},
+    hooks::{
+        contract::{ReportedMember, ServerStatus, ServerStep, StepAction},
+        status_link::StatusRefused,
+    },
     kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
     running_settings::RunningSettings,
     server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
 };
 pub(crate) use self::{
-    health_check_results::ServerHealth, preflight::check_files, subprocess::run as run_program,
+    health_check_results::ServerHealth,
+    hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, status_link::StatusLink},
+    preflight::check_files,
+    subprocess::run as run_program,
 };
 
 pub use crate::compat::servers::*;

@@ -8,8 +8,8 @@ use crate::{
     gossip::{Settings, Timing},
     machine::zone_of,
     membership::{BootstrapSummary, Metadata, datacenter},
-    node::Endpoints,
-    servers::Driver,
+    reconciler::LocalServer,
+    servers::{Driver, ServerFlag, StatusLink, hooks_driver},
 };
 
 pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
@@ -59,13 +59,15 @@ pub(super) fn bootstrap_config(
     }
 }
 
-/// Returns the local server's driver and the endpoints that the agent announces for it, if `--server` is set.
-pub(super) fn driver(config: &Config, settings: &Settings) -> Option<(Box<dyn Driver>, Endpoints)> {
-    let own = &settings.metadata.endpoints;
-    config
-        .server
-        .as_ref()
-        .map(|server| (server.driver(own, &config.server_tls, Some(&settings.key)), own.clone()))
+/// Returns the connection to the local server, if `--server` is set.
+pub(super) fn local_server(config: &Config, settings: &Settings) -> Option<LocalServer> {
+    let (server, own, link) = (config.server.as_ref()?, &settings.metadata.endpoints, StatusLink::default());
+    let driver = if let ServerFlag::Hooks(dir) = server {
+        hooks_driver(dir, own, link.clone(), config.draft.server_timeout())
+    } else {
+        server.driver(own, &config.server_tls, Some(&settings.key))
+    };
+    Some(LocalServer { driver, endpoints: own.clone(), link: server.is_api().then_some(link) })
 }
 
 pub(super) fn timing(config: &Config) -> Timing {

@@ -15,7 +15,7 @@ pub use crate::compat::api_bootstrap::*;
 
 /// Defines the response for one type of reason, because the public [`Reason`] cannot gain fields.
 macro_rules! bootstrap_response {
-    ($visibility:vis $name:ident, $reason:ty) => {
+    ($visibility:vis $name:ident, $reason:ty $(, $($extra:tt)*)?) => {
         /// The bootstrap decision for the local server. Returned by `GET /v1/bootstrap`, `PUT /v1/server` and `PUT
         /// /v1/bootstrap/established`.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -66,12 +66,21 @@ macro_rules! bootstrap_response {
             $visibility words: OperatorDirectives,
             /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
             $visibility reasons: Vec<$reason>,
+            $($($extra)*)?
         }
     };
 }
 
 bootstrap_response!(pub Bootstrap, Reason);
-bootstrap_response!(pub(crate) BootstrapResponse, ReasonWithCause);
+bootstrap_response!(pub(crate) BootstrapResponse, ReasonWithCause,
+    /// The local server's own addresses. Present only in response to `PUT /v1/server`, with `--server api`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) endpoints: Option<Endpoints>,
+    /// True if the cluster works without the server's old data. The server should rename its data directory, and ask
+    /// again as a new server. Present only in response to `PUT /v1/server`, with `--server api`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) move_data_aside: bool,
+);
 
 impl Bootstrap {
     /// Returns the messages of all reasons, joined by semicolons.

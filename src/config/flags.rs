@@ -127,10 +127,11 @@ pub const FLAGS: &[Flag] = &[
     },
     Flag {
         name: "server",
-        arity: FlagArity::One("KIND[=URL]|hooks=DIR"),
+        arity: FlagArity::One("KIND[=URL]|hooks=DIR|api"),
         help: "Kind and URL of the local server. The kinds are {server_kinds}; `hooks` runs programs in a directory. \
-               The agent then publishes the server's endpoints and polls it for its members",
-        default: Some("none: the server must report its state through the HTTP API"),
+               The agent then publishes the server's endpoints and polls it for its members. With `api`, the server \
+               reports them itself",
+        default: Some("none: the agents decide how the server starts, but do not repair its cluster"),
         set: |draft, given| given.store_optional(&mut draft.server, str::parse),
         show: |draft| to_strings(&draft.server),
     },
@@ -165,6 +166,14 @@ pub const FLAGS: &[Flag] = &[
         default: None,
         set: |draft, given| given.store_optional(&mut draft.server_tls.secret, parse_value::file_name),
         show: |draft| to_strings(draft.server_tls.secret.iter().map(|path| path.display())),
+    },
+    Flag {
+        name: "server-timeout",
+        arity: FlagArity::One("DURATION"),
+        help: "Time limit for one hook of --server hooks=DIR, or for one step of --server api",
+        default: Some("10s"),
+        set: |draft, given| given.store_optional(&mut draft.server_timeout, parse_value::server_timeout),
+        show: |draft| to_strings(Some(humantime::format_duration(draft.server_timeout()))),
     },
     Flag {
         name: "voters",
@@ -364,7 +373,7 @@ pub fn words(name: &str) -> Vec<&'static str> {
         "log-format" => all::<LogFormat>(),
         "log-level" => vec!["error", "warn", "info", "debug", "trace", "off"],
         "seed-gate" => vec!["patient", "strict"],
-        "server" => all::<Kind>(),
+        "server" => [all::<Kind>(), vec![crate::servers::ServerFlag::API]].concat(),
         "on" => all::<EventKind>(),
         "join-only" | "require-encryption" => vec!["true", "false"],
         _ => vec![],
@@ -461,6 +470,7 @@ mod tests {
         ("server-cert-file", &["/cert"]),
         ("server-key-file", &["/key"]),
         ("server-secret-file", &["/secret"]),
+        ("server-timeout", &["30s"]),
         ("voters", &["5"]),
         ("statefulset", &["etcd"]),
         ("aws-lifecycle-hook", &["chronik-agent"]),

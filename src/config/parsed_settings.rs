@@ -5,6 +5,7 @@ use std::{
     num::NonZeroU16,
     ops::{Deref, DerefMut},
     path::PathBuf,
+    time::Duration,
 };
 
 use chronik_providers::Spec;
@@ -21,7 +22,7 @@ use crate::{
     admission::VoterCount,
     bootstrap::{ClusterId, NamedFounders, SeedGate},
     node::{ClusterName, NodeName, Role, Tags},
-    servers::{ServerFlag, TlsFiles},
+    servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles},
 };
 
 /// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
@@ -139,6 +140,7 @@ impl Default for ConfigBuilder {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ParsedFlags {
     builder: ConfigBuilder,
+    pub(super) server_timeout: Option<Duration>,
     /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
     pub(crate) statefulset: Option<String>,
     /// `--aws-lifecycle-hook`: the Auto Scaling hook to complete once the server has left its cluster.
@@ -152,6 +154,11 @@ pub(crate) struct ParsedFlags {
 }
 
 impl ParsedFlags {
+    /// Returns `--server-timeout`.
+    pub(crate) fn server_timeout(&self) -> Duration {
+        self.server_timeout.unwrap_or(DEFAULT_SERVER_TIMEOUT)
+    }
+
     /// Returns all values of `--on`.
     pub(crate) fn hooks(&self) -> Vec<AnyEventHook> {
         self.reactions.iter().map(AnyEventHook::of).chain(self.other_hooks.iter().cloned()).collect()

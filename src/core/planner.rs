@@ -213,7 +213,7 @@ impl Planner {
         self.decider.facts =
             self.mutate(Observer { inputs, evidence, progress: &self.progress }.facts(&observation));
         let mut schedule = self.decider.schedule(&observation, inputs.now);
-        schedule.retain(|_| server.abilities.changes.is_some());
+        schedule.retain(|it| is_supported(&it.candidate.change, &server.abilities));
         let (next, due) = (
             schedule.iter().find(|it| it.candidate.removes.is_some()),
             schedule.first().filter(|it| it.due <= inputs.now),
@@ -442,6 +442,11 @@ impl Planner {
             Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
         }
     }
+}
+
+fn is_supported(change: &Change, abilities: &Abilities) -> bool {
+    abilities.changes.is_some()
+        && (abilities.can_move_voter || !matches!(change, Change::UpdateAddress { .. }))
 }
 
 fn is_imminent(schedule: &[Scheduled], now: Instant) -> bool {

@@ -1,16 +1,35 @@
-//! Implements the `Handle` methods for membership RPCs and configuration changes.
+//! Implements the `Handle` methods for status reports, membership RPCs and configuration changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Command, ConfigureCommand, Handle, MembershipRpcCommand, Stopped};
+use super::{Command, ConfigureCommand, Handle, HandleError, MembershipRpcCommand, Stopped};
 use crate::{
+    bootstrap::Reason,
     gossip::MetadataTooLarge,
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResponse},
     node::{Endpoints, NodeId, Tags},
+    servers::{ServerStatus, ServerStep, StatusRefused},
     snapshot::ProviderReport,
 };
 
 impl Handle {
+    /// Reports the running server's view of its cluster, and returns its next step, if any, within three seconds. Call
+    /// it again as soon as the step is done. Dropping the future tells the agent that the server has stopped.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or lacks `--server api`, or if the report is invalid.
+    pub async fn report_status(
+        &self,
+        status: ServerStatus,
+    ) -> Result<Option<ServerStep>, HandleError<StatusRefused>> {
+        let link = self.status_link.as_ref().ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
+        let is_removed = matches!(self.snapshot().founding.decision.reasons(), [Reason::RemovedVoter { .. }]);
+        tokio::select! {
+            step = link.report(status, is_removed) => step.map_err(HandleError::Refused),
+            () = self.commands.closed() => Err(Stopped.into()),
+        }
+    }
+
     /// Announces new endpoints and tags to the other nodes.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;
 pub(crate) mod server_disk;
+pub(super) mod server_status;
 pub(crate) mod statefulset;
 pub(crate) mod status;
 pub(crate) mod ui;

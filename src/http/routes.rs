@@ -16,8 +16,8 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, maintenance,
-        members, metrics, notices, old_data, quorum, reachability, rtt, server_disk, statefulset, status, ui,
-        voters,
+        members, metrics, notices, old_data, quorum, reachability, rtt, server_disk, server_status,
+        statefulset, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -213,6 +213,9 @@ fn local_server_routes() -> Vec<Route> {
         .query_params(&["launcher", "configured_cluster"])
         .request_body::<api::bootstrap::ServerRequest>()
         .response_body::<api::bootstrap::BootstrapResponse>(),
+        put("/v1/server/status", "report the running server's members, leader and progress, and get its next step; requires --server api", server_status::put)
+        .request_body::<crate::servers::ServerStatus>()
+        .response_body::<server_status::ServerStatusResponse>(),
         put(
             "/v1/server/disk",
             "tell the agent about the server's disk, and learn whether a volume is missing; sent by `exec`",

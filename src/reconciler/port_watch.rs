@@ -2,12 +2,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::os::listening_socket::is_listening;
+use crate::{os::listening_socket::is_listening, servers::StatusLink};
 
 /// Interval between checks. With gossip, the whole cluster then learns of a crash within a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Watches the port at which the driver polls the server.
+/// Watches the port at which the driver polls the server, or the connection on which the server reports.
 ///
 /// It has no effect until the port was seen open after a successful poll. A server in another network namespace or on
 /// another host, or a kernel without the query, therefore leaves the detection to the polls.
@@ -16,14 +16,15 @@ pub(super) struct PortWatch {
     /// `HOST:PORT`, until the first successful poll.
     unresolved: Option<String>,
     addr: Option<SocketAddr>,
+    reports: Option<StatusLink>,
     is_open: bool,
 }
 
 impl PortWatch {
     /// Creates a watch for a driver's address, which is a URL or `HOST:PORT`.
-    pub(super) fn new(place: &str) -> Self {
+    pub(super) fn new(place: &str, reports: Option<StatusLink>) -> Self {
         let authority = place.split_once("://").map_or(place, |(_, rest)| rest);
-        Self { unresolved: Some(authority.to_owned()), addr: None, is_open: false }
+        Self { unresolved: Some(authority.to_owned()), addr: None, reports, is_open: false }
     }
 
     /// Records that the server has just answered a poll.
@@ -37,12 +38,13 @@ impl PortWatch {
 
     /// Returns true if the server had its port open and has closed it.
     pub(super) fn is_closed(&self) -> bool {
-        self.addr.is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
+        self.reports.as_ref().is_some_and(StatusLink::is_closed)
+            || self.addr.is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
     }
 
     /// Completes when the port closes or opens again.
     pub(super) async fn changed(&mut self) {
-        if self.addr.is_none() {
+        if self.addr.is_none() && self.reports.is_none() {
             return std::future::pending().await;
         }
         loop {

@@ -6,7 +6,6 @@ use crate::{
     node::Endpoints,
     servers::{ClusterMatch, Driver, LocalServerState, ServerMember, ServerPollResult},
     snapshot::Snapshot,
-    string_enum::StringEnum as _,
 };
 
 const WRONG_CLUSTER_FIX: &str = "stop it, move its data directory aside and start it with `chronik-agent exec`, \
@@ -31,16 +30,16 @@ impl Verifier<'_> {
 
     /// Describes the problem if the server's cluster id is not the expected one, or cannot be verified.
     pub(super) fn cluster_mismatch(&self) -> Option<String> {
-        let (kind, place) = (self.driver.kind().word(), self.driver.place());
+        let server = self.driver.label();
         let expected = self.snapshot.founding.cluster.as_ref()?.id;
         match self.cluster_match() {
             ClusterMatch::Same(_) => None,
             ClusterMatch::Open => Some(format!(
-                "cannot verify that {kind} at {place} is in cluster {expected}; start it with `chronik-agent exec`, or report \
+                "cannot verify that {server} is in cluster {expected}; start it with `chronik-agent exec`, or report \
                  it with `chronik-agent bootstrap complete`"
             )),
             ClusterMatch::Other(_) => Some(format!(
-                "{kind} at {place} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
+                "{server} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
                  {WRONG_CLUSTER_FIX}",
                 self.response.identity.group
             )),
@@ -73,10 +72,9 @@ impl Verifier<'_> {
         let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
         (missing.len() > cluster.voters.len() / 2).then(|| {
             format!(
-                "{} at {} is in the wrong cluster: it should be in {}, but does not list the running voters {}; if \
+                "{} is in the wrong cluster: it should be in {}, but does not list the running voters {}; if \
                  this persists, {WRONG_CLUSTER_FIX}",
-                driver.kind().word(),
-                driver.place(),
+                driver.label(),
                 cluster.id,
                 missing.join(", ")
             )
@@ -88,7 +86,7 @@ impl Verifier<'_> {
     /// server and an error message.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
         let Self { response, snapshot, .. } = *self;
-        let (kind, url) = (self.driver.kind(), self.driver.place());
+        let (kind, server) = (self.driver.kind(), self.driver.label());
         let about = &snapshot.about;
         let holder =
             response.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
@@ -108,9 +106,8 @@ impl Verifier<'_> {
         }
         let problem = match other {
             None if addresses.is_empty() => format!(
-                "{} at {url} is member {}, which no agent knows: start it with the member number that its agent has, \
+                "{server} is member {}, which no agent knows: start it with the member number that its agent has, \
                  or point --server at this agent's local server",
-                kind.word(),
                 response.identity.member
             ),
             None if addresses[0]
@@ -118,21 +115,18 @@ impl Verifier<'_> {
                 .is_ok_and(|addr: std::net::SocketAddr| addr.ip().is_unspecified()) =>
             {
                 format!(
-                    "{} at {url} lists itself at the wildcard address {}: make it advertise the address and port of this \
+                    "{server} lists itself at the wildcard address {}: make it advertise the address and port of this \
                  agent's --endpoint",
-                    kind.word(),
                     addresses[0]
                 )
             }
             Some(other) => format!(
-                "{} at {url} is the local server of agent {}: point --server at this agent's local server",
-                kind.word(),
+                "{server} is the local server of agent {}: point --server at this agent's local server",
                 other.name
             ),
             None => format!(
-                "{} at {url} has the peer address {}, which this agent does not announce: announce it with \
+                "{server} has the peer address {}, which this agent does not announce: announce it with \
                  --endpoint, or point --server at this agent's local server",
-                kind.word(),
                 addresses[0]
             ),
         };

@@ -1,5 +1,7 @@
 //! Maps the voters in the server's cluster configuration to their agents.
 
+mod reused_id;
+
 use crate::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
     membership::Member,
@@ -158,6 +160,9 @@ fn known_agent<'a>(
     if let Some(id) = agent_by_ordinal(member, snapshot) {
         return members.get(&id);
     }
+    if kind == Kind::Hooks && agent_by_data(kind, response, member, snapshot).is_some() {
+        return None;
+    }
     if member.is_up != Some(true) && agent_by_name(kind, response, member, snapshot).is_some() {
         // The member's agent has been forgotten. Another server at its address would have another name.
         return None;
@@ -186,7 +191,12 @@ fn agent_by_data(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied()
+    let holder = response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied();
+    if kind != Kind::Hooks || member.number.is_some() {
+        return holder;
+    }
+    let is_alive = |id: &NodeId| snapshot.membership.members.get(id).is_some_and(|it| it.status.is_active());
+    reused_id::owner(holder.map(|id| (id, is_alive(&id))), agent_by_recorded_address(member, snapshot))
 }
 
 /// Returns the agent that holds this member's data, if the member is named after that data and not after its address.

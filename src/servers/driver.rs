@@ -32,6 +32,16 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Returns where the server is queried: a URL, or the hooks directory.
     fn place(&self) -> String;
 
+    /// Names the local server in messages.
+    fn label(&self) -> String {
+        format!("{} at {}", self.kind().word(), self.place())
+    }
+
+    /// Describes a failed request to the local server, with its fix.
+    fn explain(&self, error: &ServerRequestError) -> String {
+        format!("{} at {error}", self.kind().word())
+    }
+
     /// Reads the server's identity from a data directory, without modifying it. Returns `None` if the server itself
     /// would consider the directory to have no data.
     ///
@@ -193,7 +203,17 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
 
-    /// Returns true if [`ServerPollResult::index`] is a position in one shared log, so that a working member always
+    /// Returns the local server's progress at the time of `poll`, which is the last one.
+    fn applied(&self, poll: &ServerPollResult) -> Option<u64> {
+        poll.index
+    }
+
+    /// Returns true if the server can work although a poll names no leader.
+    fn is_leader_optional(&self) -> bool {
+        false
+    }
+
+    /// Returns true if [`Self::applied`] is a position in one shared log, so that a working member always
     /// reaches the leader's value within seconds.
     fn has_comparable_index(&self) -> bool {
         false
@@ -265,6 +285,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// leader, even if two agents act at once.
     fn forwards_changes(&self) -> bool {
         false
+    }
+
+    /// Returns true if [`MemberChange::Move`] works for a voter. If not, a voter that has moved is replaced.
+    fn can_move_voter(&self) -> bool {
+        true
     }
 
     /// Returns true if [`MemberChange::Move`] works for a learner. If not, the learner must be removed and added again.

@@ -1,184 +1,144 @@
-//! Supports any other server through user-supplied hook programs. The `members` program in the hooks directory queries
-//! the server and prints the result as JSON.
+//! Supports any other server through one contract. With `--server hooks=DIR`, the agent runs programs that speak for
+//! the server. With `--server api`, the server calls the agent.
 
+pub(super) mod contract;
 pub(super) mod descriptor;
+mod programs;
+pub(super) mod status_link;
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use tokio::sync::watch;
+
+use self::{
+    contract::{ReportedMember, ServerStatus, ServerStep, StepAction},
+    programs::Programs,
+    status_link::StatusLink,
 };
-
-use chronik_providers::text;
-use rustix::fs::{Access, access};
-use serde::{Deserialize, Serialize};
-use tokio::process::Command;
-
 use super::{
     driver::{
-        DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT, ServerChangeFuture,
-        ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult, ServerRequestError,
+        DataError, Driver, Fault, Identity, MemberChange, ServerChangeFuture, ServerDataDirs,
+        ServerPollFuture, ServerPollResult, ServerRequestError,
     },
     kind::Kind,
-    subprocess,
 };
-use crate::{admission, bootstrap::InitialConfig, node::Endpoints};
+use crate::{
+    admission::ReconfigCapabilities,
+    bootstrap::{Cluster, InitialConfig},
+    membership::Membership,
+    node::Endpoints,
+};
 
-const MEMBERS: &str = "members";
-const ADMIT: &str = "admit";
-const REMOVE: &str = "remove";
-/// The membership changes available through hooks. Learners are not supported, because no hook promotes a member.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
-/// Timeout for one hook program. The rest of the poll timeout is reserved for terminating it.
-const HOOK_TIMEOUT: Duration = SERVER_POLL_TIMEOUT.saturating_sub(Duration::from_millis(500));
-/// Maximum size of a hook's output. A list of a hundred members with long names takes a tenth of this.
-const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// The default of `--server-timeout`.
+pub(crate) const DEFAULT_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The driver that runs the hook programs for the local server.
+/// The driver for a server that follows the contract.
 #[derive(Debug)]
 struct Hooks {
-    dir: PathBuf,
-    own: Endpoints,
+    transport: Transport,
+    /// The last report, for which the next step is planned.
+    status: watch::Sender<ServerStatus>,
+    /// The founders, until the cluster has formed.
+    forming: watch::Sender<Option<InitialConfig>>,
+    /// The endpoints of the servers whose agents report them as up.
+    running: watch::Sender<BTreeSet<String>>,
 }
 
-/// The JSON document that each hook receives on standard input.
-#[derive(Debug, Default, Serialize)]
-struct ServerHookInput<'a> {
-    endpoints: BTreeMap<&'a str, &'a str>,
-    /// For `remove`: the member to remove.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    member: Option<&'a str>,
-    /// For `admit`: the joining server's human-readable name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    name: Option<&'a str>,
-    /// For `admit`: the joining server's peer address.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    address: Option<&'a str>,
-    /// For `admit`: the joining server's numeric id, if members have them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    number: Option<u16>,
+#[derive(Debug)]
+enum Transport {
+    Programs(Programs),
+    Api(StatusLink, Duration),
 }
 
-/// The JSON document that the `members` hook prints on standard output.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct MembersHookOutput {
-    /// The cluster id, if the server was configured with it. If empty, the server is assumed to be in the agent's
-    /// cluster.
-    #[serde(default)]
-    group: String,
-    /// This server's own member id.
-    member: String,
-    #[serde(default)]
-    version: Option<String>,
-    #[serde(default)]
-    leader: Option<String>,
-    #[serde(default)]
-    index: Option<u64>,
-    members: Vec<MembersHookEntry>,
-    #[serde(default)]
-    troubles: Vec<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct MembersHookEntry {
-    member: String,
-    #[serde(default)]
-    name: String,
-    address: String,
-    #[serde(default = "votes")]
-    votes: bool,
-    /// The member's numeric id, for servers that need small integer ids.
-    #[serde(default)]
-    number: Option<u16>,
-    /// Whether the member is up; `None` if the server does not say.
-    #[serde(default)]
-    up: Option<bool>,
-}
-
-fn votes() -> bool {
-    true
-}
-
-/// Checks that `members` is executable, and also the optional programs that exist.
-fn check(dir: &Path) -> Result<(), String> {
-    let optional = [ADMIT, REMOVE].map(|program| dir.join(program)).into_iter().filter(|path| path.exists());
-    for path in [dir.join(MEMBERS)].into_iter().chain(optional) {
-        let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
-        let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
-        executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
-    }
-    Ok(())
+/// Creates the driver for the hooks in `dir`, or for `link` if `dir` is empty. The agent announces `own`.
+pub(crate) fn hooks_driver(
+    dir: &Path,
+    own: &Endpoints,
+    link: StatusLink,
+    timeout: Duration,
+) -> Box<dyn Driver> {
+    let transport = if dir.as_os_str().is_empty() {
+        Transport::Api(link, timeout)
+    } else {
+        Transport::Programs(Programs::new(dir, own, timeout))
+    };
+    let (status, forming, running) = Default::default();
+    Box::new(Hooks { transport, status, forming, running })
 }
 
 impl Hooks {
-    /// Creates a driver for the hooks in `dir`, for an agent that advertises `own`.
-    fn new(dir: PathBuf, own: &Endpoints) -> Self {
-        Self { dir, own: own.clone() }
-    }
-
-    async fn members(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let output = self.run(MEMBERS, ServerHookInput::default()).await?;
-        let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
-        let found: MembersHookOutput =
-            parsed.map_err(|error| self.fault(MEMBERS, Fault::NotUnderstood(error.to_string())))?;
-        let member = |listed: MembersHookEntry| ServerMember {
-            member: listed.member,
-            name: listed.name,
-            addresses: vec![listed.address],
-            votes: listed.votes,
-            number: listed.number,
-            has_run: None,
-            is_up: listed.up,
-        };
-        Ok(ServerPollResult {
-            identity: Identity { group: found.group, member: found.member },
-            version: found.version,
-            leader: found.leader,
-            index: found.index,
-            list_version: None,
-            members: found.members.into_iter().map(member).collect(),
-            troubles: found.troubles,
-        })
-    }
-
-    async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
-        match change {
-            MemberChange::Admit { name, address, number, .. } => {
-                let request = ServerHookInput {
-                    name: Some(name),
-                    address: Some(address),
-                    number: *number,
-                    ..ServerHookInput::default()
-                };
-                self.run(ADMIT, request).await.map(|_| ())
-            }
-            MemberChange::Remove { member, .. } => {
-                let request = ServerHookInput { member: Some(member), ..ServerHookInput::default() };
-                self.run(REMOVE, request).await.map(|_| ())
-            }
-            MemberChange::Promote { .. } | MemberChange::Swap { .. } | MemberChange::Move { .. } => {
-                let problem = "hooks cannot promote a member or change its address".to_owned();
-                Err(self.fault("", Fault::Program(problem)))
+    fn supports(&self, action: StepAction) -> bool {
+        match &self.transport {
+            Transport::Programs(programs) => programs.supports(action),
+            Transport::Api(..) => {
+                matches!(action, StepAction::Add | StepAction::Remove)
+                    || self.status.borrow().supports.contains(&action)
             }
         }
     }
 
-    async fn run(&self, program: &str, request: ServerHookInput<'_>) -> Result<Vec<u8>, ServerRequestError> {
-        let endpoints = self.own.iter().map(|(name, address)| (name.as_str(), address.as_str())).collect();
-        let input = serde_json::to_vec(&ServerHookInput { endpoints, ..request })
-            .expect("strings and numbers always serialise");
-        let result =
-            subprocess::run(Command::new(self.dir.join(program)), &input, HOOK_TIMEOUT, MAX_OUTPUT_BYTES)
-                .await;
-        result.map_err(|failure| self.fault(program, failure.into()))
+    async fn poll(&self) -> Result<ServerPollResult, ServerRequestError> {
+        let status = match &self.transport {
+            Transport::Programs(programs) => programs.status().await?,
+            Transport::Api(link, _) => link.status().await.map_err(|fault| self.error(fault))?,
+        };
+        if status.members.is_empty() {
+            let forming = self.forming.borrow().clone();
+            if let (Transport::Programs(programs), Some(founders)) = (&self.transport, forming) {
+                programs.initialize(&founders).await?;
+            }
+            return Err(self.error(Fault::Leaderless));
+        }
+        let poll = status.to_poll();
+        self.status.send_replace(status);
+        Ok(poll)
     }
 
-    fn fault(&self, program: &str, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.place(), path: format!("/{program}"), fault }
+    async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
+        let status = self.status.borrow().clone();
+        let step = self.step(change, &status).map_err(|problem| self.error(Fault::refused(problem)))?;
+        match &self.transport {
+            Transport::Programs(programs) => programs.apply(&step).await?,
+            Transport::Api(link, timeout) => {
+                link.apply(&step, &status, *timeout).await.map_err(|fault| self.error(fault))?
+            }
+        }
+        if step.action == StepAction::Handover {
+            return Err(
+                self.error(Fault::refused("leadership moved, and the new leader will remove this member"))
+            );
+        }
+        Ok(())
+    }
+
+    /// Converts a change into a step. A leader that can hand over does not remove itself.
+    fn step(&self, change: &MemberChange, status: &ServerStatus) -> Result<ServerStep, &'static str> {
+        let listed = |member: &str| status.find(member).cloned().ok_or("it no longer lists that member");
+        let (action, member) = match change.clone() {
+            MemberChange::Admit { name, address, number, votes, .. } => {
+                (StepAction::Add, ReportedMember { name, number, votes, ..ReportedMember::new("", address) })
+            }
+            MemberChange::Remove { member, .. }
+                if member == status.member && self.supports(StepAction::Handover) =>
+            {
+                let others = status.members.iter().filter(|it| it.member != member);
+                let mut voters = others.filter(|it| it.votes && it.up != Some(false));
+                let successor = voters.find(|it| self.running.borrow().contains(&it.address));
+                (StepAction::Handover, successor.cloned().ok_or("no other voter runs with an agent")?)
+            }
+            MemberChange::Remove { member, .. } => (StepAction::Remove, listed(&member)?),
+            MemberChange::Promote { member } => (StepAction::Promote, listed(&member)?),
+            MemberChange::Move { member, address } => {
+                (StepAction::Move, ReportedMember { address, ..listed(&member)? })
+            }
+            MemberChange::Swap { .. } => return Err("it cannot make two changes at once"),
+        };
+        let step = self.supports(action).then(|| ServerStep::new(action, member, status));
+        step.ok_or("it does not support this step")
+    }
+
+    fn error(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.place(), path: String::new(), fault }
     }
 }
 
@@ -188,34 +148,77 @@ impl Driver for Hooks {
     }
 
     fn place(&self) -> String {
-        self.dir.display().to_string()
+        match &self.transport {
+            Transport::Programs(programs) => programs.dir.display().to_string(),
+            Transport::Api(..) => "the local server".to_owned(),
+        }
+    }
+
+    fn label(&self) -> String {
+        match &self.transport {
+            Transport::Programs(_) => format!("hooks at {}", self.place()),
+            Transport::Api(..) => self.place(),
+        }
+    }
+
+    fn explain(&self, error: &ServerRequestError) -> String {
+        let label = self.label();
+        match &error.fault {
+            Fault::Unreachable(_) => format!("{label} does not call PUT /v1/server/status: start the server"),
+            Fault::Leaderless => format!("{label} reports no members: wait until it is initialised or added"),
+            fault => format!("{label}{} {fault}", error.path),
+        }
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
-        let problem =
-            "with --server hooks=DIR, the agent cannot tell which server the data belongs to".to_owned();
-        Err(DataError { path: place.dir.clone(), problem })
+        let problem = "without a built-in driver, the agent cannot tell which server the data belongs to";
+        Err(DataError { path: place.dir.clone(), problem: problem.to_owned() })
     }
 
-    /// Returns the values that the `members` hook may print as its cluster identifier if the server belongs to the
-    /// cluster bootstrapped from `initial_config`. These are that cluster's id, and the empty string for servers that
-    /// do not name their cluster.
+    /// Accepts the cluster's id, and the empty string from servers that do not name their cluster.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
         vec![initial_config.id().to_string(), String::new()]
     }
 
-    fn ask(&self) -> ServerPollFuture<'_> {
-        Box::pin(self.members())
+    fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
+        self.forming.send_replace(cluster.filter(|it| !it.established).and_then(|it| it.founding.clone()));
+        let running = agents.active().filter(|it| it.founding.server_up == Some(true));
+        self.running.send_replace(running.flat_map(|it| it.endpoints.values().cloned()).collect());
     }
 
-    /// Enables membership changes if the `admit` and `remove` hooks both exist. This is checked on each call, so newly
-    /// installed hooks take effect immediately.
-    fn ability(&self) -> Option<admission::ReconfigCapabilities> {
-        let is_there = |program: &&str| self.dir.join(program).exists();
-        [ADMIT, REMOVE].iter().all(is_there).then_some(CAPABILITIES)
+    fn ask(&self) -> ServerPollFuture<'_> {
+        Box::pin(self.poll())
+    }
+
+    fn applied(&self, _: &ServerPollResult) -> Option<u64> {
+        self.status.borrow().applied
+    }
+
+    fn has_comparable_index(&self) -> bool {
+        self.status.borrow().applied.is_some()
+    }
+
+    /// Hooks for earlier releases, which report no progress, need not name a leader.
+    fn is_leader_optional(&self) -> bool {
+        matches!(self.transport, Transport::Programs(_)) && !self.has_comparable_index()
+    }
+
+    /// Uses learners only if their progress can be checked.
+    fn ability(&self) -> Option<ReconfigCapabilities> {
+        let learner_room = usize::from(self.supports(StepAction::Promote) && self.has_comparable_index());
+        (self.supports(StepAction::Add) && self.supports(StepAction::Remove))
+            .then_some(ReconfigCapabilities { learner_room, can_swap: false, admits_beside_the_dead: true })
+    }
+
+    fn can_move_voter(&self) -> bool {
+        self.supports(StepAction::Move)
+    }
+
+    fn can_move_learner(&self, _: &ServerPollResult) -> bool {
+        self.can_move_voter()
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
-        Box::pin(self.change_members(change))
+        Box::pin(self.apply(change))
     }
 }

@@ -20,7 +20,7 @@ macro_rules! define_dispatch {
     ($($variant:ident($address:ty) in $module:ident,)*) => {
         $(use super::$module::descriptor as $module;)*
 
-        /// The value of `--server`: `KIND`, `KIND=URL` or `hooks=DIR`.
+        /// The value of `--server`: `KIND`, `KIND=URL`, `hooks=DIR`, or `api`, which is [`Self::api`].
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum ServerFlag {
             $(
@@ -115,14 +115,35 @@ impl StringEnum for Kind {
     }
 }
 
+impl ServerFlag {
+    pub(crate) const API: &str = "api";
+
+    /// Returns `--server api`, with which the server reports to the agent. It follows the contract of hooks, and is
+    /// represented as hooks without a directory.
+    pub fn api() -> Self {
+        Self::Hooks(PathBuf::new())
+    }
+
+    pub(crate) fn is_api(&self) -> bool {
+        *self == Self::api()
+    }
+}
+
 impl FromStr for ServerFlag {
     type Err = String;
 
     /// Parses the flag's value. The error message is worded to follow that value.
     fn from_str(text: &str) -> Result<Self, String> {
         let (word, place) = text.split_once('=').map_or((text, None), |(word, place)| (word, Some(place)));
+        match (word, place) {
+            (Self::API, None) => return Ok(Self::api()),
+            (Self::API, Some(_)) => {
+                return Err("takes no address, because the server calls the agent: write api".to_owned());
+            }
+            _ => {}
+        }
         let kind = Kind::named(word).ok_or_else(|| {
-            let words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
+            let words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).chain([Self::API]).collect();
             let all = words.join(", ");
             match nearest(word, words) {
                 Some(near) => format!("is not a known kind of server: did you mean `{near}`?"),
@@ -137,6 +158,9 @@ impl FromStr for ServerFlag {
 
 impl fmt::Display for ServerFlag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_api() {
+            return f.write_str(Self::API);
+        }
         write!(f, "{}={}", self.kind().word(), self.place())
     }
 }
@@ -172,7 +196,9 @@ mod tests {
         assert_eq!(flag("chronik").unwrap(), "chronik=http://127.0.0.1:6092");
         assert_eq!(flag("etcd=http://db1:4001").unwrap(), "etcd=http://db1:4001");
         assert_eq!(flag("etc").unwrap_err(), "is not a known kind of server: did you mean `etcd`?");
-        let kinds = "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks";
+        let kinds = "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks, api";
+        assert_eq!(flag("api").unwrap(), "api");
+        assert!(flag("api=x").unwrap_err().ends_with("write api") && flag("hooks=").is_err());
         assert!(flag("sql").unwrap_err().ends_with(kinds));
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
         assert!(

@@ -114,5 +114,6 @@ VERSIONS = {
         SYSTEM,
     ],
     "zookeeper": [Version("current", "forky", ("libzookeeper-java",), with_dependencies=True), SYSTEM],
+    "api": [Version("current", "system")],
     "chronik": [Version("current", "$CHRONIK_SERVER")],
 }

@@ -24,7 +24,8 @@ MATRIX = [
     for kind in KINDS
     for version in VERSIONS[kind]
     for secure in (False, True)
-]
+    if kind != "api"
+] + [pytest.param("api", "current", False, id="api")]
 
 
 @pytest.fixture

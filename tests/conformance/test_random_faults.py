@@ -14,7 +14,7 @@ from contextlib import suppress
 import pytest
 from hosts import eventually
 
-SEEDS = {"nats": 30, "redis": 30, "rabbitmq": 10, "zookeeper": 10}
+SEEDS = {"api": 30, "nats": 30, "redis": 30, "rabbitmq": 10, "zookeeper": 10}
 TEMPORARY = ["power cut", "power cut", "shutdown", "server crash", "server pause", "partition", "agent crash"]
 PERMANENT = ["lost disk", "lost host"]
 UNREPLICATED_WRITES = 20
@@ -29,7 +29,7 @@ def seeds(kind):
 def scenario(kind, seed):
     """Returns the size, and faults as (start, end, name, host). Each starts during the one before it."""
     rng = random.Random(f"{kind} {seed}")
-    size = rng.choice([3, 5]) if kind in ("nats", "redis") else 3
+    size = rng.choice([3, 5]) if kind in ("api", "nats", "redis") else 3
     names = rng.choices(TEMPORARY + ["sentinel crash"] * (kind == "redis"), k=rng.randint(2, 3))
     # Three replicas survive only one permanent loss.
     if rng.random() < 0.6:

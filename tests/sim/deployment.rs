@@ -121,6 +121,8 @@ impl ServerKind {
             has_comparable_index: true,
             can_move_learner: self != Self::Etcd,
             is_status_optional: false,
+            is_leader_optional: false,
+            can_move_voter: true,
             takeover,
         }
     }

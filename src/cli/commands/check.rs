@@ -34,7 +34,11 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("tags", list(tags.collect())),
     ];
     if let Some(server) = &config.server {
-        rows.push(("server", format!("{}, queried at {}", server.kind().word(), server.place())));
+        let queried = format!("{}, queried at {}", server.kind().word(), server.place());
+        rows.push((
+            "server",
+            if server.is_api() { "reports through the HTTP API".to_owned() } else { queried },
+        ));
     }
     if config.retry_join.is_empty() {
         rows.push(("seeds", "none: this agent waits for other agents to contact it".to_owned()));

@@ -85,6 +85,10 @@ pub struct Abilities {
     pub has_comparable_index: bool,
     /// False if a learner must be removed and added again to change its address.
     pub can_move_learner: bool,
+    /// True if a voter's address can be changed.
+    pub can_move_voter: bool,
+    /// True if the server can work although it names no leader.
+    pub is_leader_optional: bool,
     /// True if the server may work without naming a leader, and may leave its members' liveness to their agents.
     pub is_status_optional: bool,
     /// How another agent takes over from the leader's.
@@ -174,7 +178,7 @@ impl Inputs<'_> {
     }
 
     pub(super) fn has_leader(&self) -> bool {
-        self.server.leader.is_some() || self.server.abilities.is_status_optional
+        self.server.leader.is_some() || self.server.abilities.is_leader_optional
     }
 
     pub(super) fn is_voter(&self) -> bool {

@@ -163,7 +163,11 @@ impl Progress {
         let advances =
             is_comparable && it.has_advanced && it.applied.is_some_and(|(_, at, _)| age(at) <= STALL_TIME);
         if answers != Some(true) && !acknowledges.unwrap_or(advances) {
-            return if answers.is_none() { MemberState::Unknown } else { MemberState::Down };
+            return match answers {
+                None => MemberState::Unknown,
+                Some(_) if may_be_copying(member, inputs, evidence) => MemberState::Behind,
+                Some(_) => MemberState::Down,
+            };
         }
         if !is_comparable {
             return MemberState::Current;
@@ -240,6 +244,18 @@ fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
     let mut not_up = inputs.agents.active().filter(|it| it.founding.server_up == Some(false));
     agent.is_some_and(|it| it.founding.server_up.is_some_and(|is_up| it.status.is_active() || !is_up))
         || not_up.any(|it| inputs.address_of(it.id).is_some_and(|address| member.addresses.contains(address)))
+}
+
+/// Returns true if a member that its peers list as down runs at its address, and has no progress to report yet. Without a
+/// built-in driver, that is all that shows of a long initial sync.
+fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
+    let is_copying = |node| {
+        inputs.is_active(node)
+            && inputs.agents.members.get(&node).is_some_and(|it| it.founding.server_up == Some(true))
+            && inputs.address_of(node).is_some_and(|address| member.addresses.contains(address))
+            && evidence.reports.get(&node).is_some_and(|report| applied(report).is_none())
+    };
+    inputs.server.abilities.is_status_optional && member.node.is_some_and(is_copying)
 }
 
 fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {

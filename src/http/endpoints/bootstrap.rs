@@ -241,6 +241,8 @@ pub(crate) fn to_api_bootstrap(bootstrap: &Status) -> schema::BootstrapResponse 
             resolved: directives_to_json::resolve_directives(&bootstrap.words),
         },
         reasons: reasons(bootstrap),
+        endpoints: None,
+        move_data_aside: false,
     };
     match &bootstrap.decision {
         Decision::Wait { .. } => {}

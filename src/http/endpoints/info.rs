@@ -105,6 +105,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
     let all_settings = AllSettings {
         public: info.config.clone(),
         statefulset: config.draft.statefulset.clone(),
+        server_timeout: humantime::format_duration(config.draft.server_timeout()).to_string(),
         aws_lifecycle_hook: config.draft.aws_lifecycle_hook.clone(),
         datacenter: config.draft.datacenter.clone(),
         metrics: config.draft.metrics,

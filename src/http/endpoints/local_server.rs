@@ -98,7 +98,11 @@ pub(crate) async fn put(
     let decision =
         if request.begun { api.handle.begin(report).await? } else { forward_report(&api, report).await? };
     let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
-    Ok(ok_response(json(&to_api_bootstrap(&bootstrap))))
+    let mut response = to_api_bootstrap(&bootstrap);
+    if api.handle.status_link.is_some() && !is_launcher {
+        super::server_status::complete_decision(&api, &request.server_id, &mut response).await?;
+    }
+    Ok(ok_response(json(&response)))
 }
 
 /// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that

@@ -39,19 +39,24 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
-    let verdict = match check_local_state(&api, &snapshot) {
-        Ok((data, cluster)) => {
-            let verdict = collect_evidence(&api, &snapshot, data, cluster).await?.check();
-            // The local state may have changed while the other agents were asked.
-            check_local_state(&api, &api.handle.snapshot()).and(verdict)
-        }
-        Err(why) => Err(why),
-    };
+    let verdict = check(&api, &snapshot).await?;
     Ok(ok_response(json(&OldDataVerdict {
         server_id: snapshot.founding.server.as_ref().map(|server| server.report.server_id.to_string()),
         may_move: verdict.is_ok(),
         message: verdict.unwrap_or_else(|why| why),
     })))
+}
+
+/// Returns the evidence that the old data may be moved aside now, or else the reason why it must stay.
+pub(super) async fn check(api: &Api, snapshot: &Snapshot) -> Result<Result<String, String>, Stopped> {
+    Ok(match check_local_state(api, snapshot) {
+        Ok((data, cluster)) => {
+            let verdict = collect_evidence(api, snapshot, data, cluster).await?.check();
+            // The local state may have changed while the other agents were asked.
+            check_local_state(api, &api.handle.snapshot()).and(verdict)
+        }
+        Err(why) => Err(why),
+    })
 }
 
 /// Returns true if the local server last held data of this cluster, and the settings allow moving that data aside.

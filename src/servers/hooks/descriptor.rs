@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use chronik_providers::expand_path;
 
-use super::{Hooks, check};
+use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check};
 use crate::servers::{
     descriptor::{AddressSyntax, Descriptor, Properties},
     kind::ServerKindProperties,
@@ -19,9 +19,11 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
         parse: parse_directory,
         format: |dir| dir.display().to_string(),
         uses_tls: |_| false,
-        check: |dir| check(dir),
+        check: |dir| if dir.as_os_str().is_empty() { Ok(()) } else { check(dir) },
     },
-    new_driver: |dir, endpoints, _, _| Box::new(Hooks::new(dir.clone(), endpoints)),
+    new_driver: |dir, endpoints, _, _| {
+        hooks_driver(dir, endpoints, Default::default(), DEFAULT_SERVER_TIMEOUT)
+    },
 };
 
 /// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks

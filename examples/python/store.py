@@ -1,0 +1,81 @@
+"""A replicated key-value store on PySyncObj. Clients use `PUT /KEY` and `GET /` on port 8000."""
+
+import json
+import os
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from queue import Empty, Queue
+from threading import Thread
+from typing import Any
+
+from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjException
+from pysyncobj.batteries import ReplDict
+
+TIMEOUT = 3
+
+
+def write_durably(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.with_suffix(".new").open("w") as file:
+        print(text, file=file, flush=True)
+        os.fsync(file)
+    path.with_suffix(".new").replace(path)
+    directory = os.open(path.parent, os.O_RDONLY)
+    os.fsync(directory)
+    os.close(directory)
+
+
+class Store:
+    def __init__(self, data: Path, address: str, peers: list[str]) -> None:
+        settings = SyncObjConf(
+            journalFile=str(data / "journal"),
+            fullDumpFile=str(data / "snapshot"),
+            dynamicMembershipChange=True,
+            # A step must fail without a leader, and not be queued for a later one.
+            commandsWaitLeader=False,
+            connectionRetryTime=1,
+            leaderFallbackTimeout=TIMEOUT,
+        )
+        values = ReplDict()
+        self.raft = SyncObj(address, set(peers) - {address}, settings, consumers=[values])
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_PUT(self) -> None:
+                value = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+                try:
+                    values.set(self.path[1:], value, sync=True, timeout=TIMEOUT)
+                    self.wfile.write(b"HTTP/1.0 204 No Content\r\n\r\n")
+                except SyncObjException:
+                    self.send_error(503)
+
+            def do_GET(self) -> None:
+                self.wfile.write(f"HTTP/1.0 200 OK\r\n\r\n{json.dumps(values.rawData().copy())}\n".encode())
+
+        Thread(target=ThreadingHTTPServer(("", 8000), Handler).serve_forever, daemon=True).start()
+
+    def status(self) -> dict[str, Any]:
+        """Returns the status report. PySyncObj names members by their addresses."""
+        raft, me = self.raft, self.raft.selfNode
+        applied, leader = raft.raftLastApplied, raft._getLeader()
+        return {
+            "member": me.id,
+            "leader": leader.id if leader and raft.hasQuorum and raft.isReady() else None,
+            "index": applied,
+            "applied": applied,
+            "members": [
+                {"member": node.id, "address": node.id, "up": node == me or raft.isNodeConnected(node)}
+                for node in raft.otherNodes | {me}
+            ],
+        }
+
+    def change(self, action: str, address: str) -> str | None:
+        """Carries out a step, and returns its error, if any."""
+        raft = self.raft
+        steps = {"add": raft.addNodeToCluster, "remove": raft.removeNodeFromCluster, "handover": raft.transferLeadership}
+        results: Queue[int] = Queue()
+        steps[action](address, lambda _, code: results.put(code))
+        try:
+            code = results.get(timeout=TIMEOUT)
+        except Empty:
+            return f"not committed within {TIMEOUT} s"
+        return None if code == FAIL_REASON.SUCCESS else f"PySyncObj error {code}"

@@ -1,0 +1,65 @@
+//! Handles `PUT /v1/server/status`, with which a running server reports its cluster and receives its next step.
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::old_data;
+use crate::{
+    api::bootstrap::BootstrapResponse,
+    handle::HandleError,
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    servers::{ServerStep, StatusRefused},
+};
+
+const BODY_HINT: &str =
+    r#"send {"member":"a","leader":"a","members":[{"member":"a","address":"10.0.0.1:5000"}]}"#;
+
+/// The response to `PUT /v1/server/status`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct ServerStatusResponse {
+    /// The step to carry out before the next report; null if there is none.
+    step: Option<ServerStep>,
+}
+
+pub(crate) async fn put(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    Query::parse(&uri, &[])?;
+    match api.handle.report_status(read_json(&headers, body, BODY_HINT).await?).await {
+        Err(HandleError::Refused(StatusRefused::Invalid(problem))) => Err(Problem::bad_request(problem)),
+        step => Ok(ok_response(json(&ServerStatusResponse { step: step? }))),
+    }
+}
+
+/// Adds what a server needs in order to start without `exec`.
+pub(super) async fn complete_decision(
+    api: &Api,
+    server_id: &str,
+    response: &mut BootstrapResponse,
+) -> Result<(), Problem> {
+    let snapshot = api.handle.snapshot();
+    response.endpoints = snapshot.myself().map(|me| me.endpoints.clone());
+    let is_checked =
+        snapshot.founding.server.as_ref().is_some_and(|it| it.report.server_id.to_string() == server_id);
+    if is_checked && let Ok(evidence) = old_data::check(api, &snapshot).await? {
+        tracing::info!("the server may move its old data aside, because {evidence}");
+        response.move_data_aside = true;
+    }
+    Ok(())
+}

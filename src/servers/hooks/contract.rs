@@ -1,0 +1,203 @@
+//! Defines the contract with a server that has no built-in driver: the status that it reports, and the steps that it
+//! carries out. Hooks, the HTTP API and embedded agents all use it.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::servers::{
+    driver::{Identity, ServerMember, ServerPollResult},
+    kind::Kind,
+};
+
+/// A running server's view of its cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ServerStatus {
+    /// The local server's member id.
+    pub member: String,
+    /// The committed member list; empty if the server has none yet.
+    pub members: Vec<ReportedMember>,
+    /// The leader's member id; null if the server is not in contact with a leader that has a quorum.
+    #[serde(default)]
+    pub leader: Option<String>,
+    /// The version of the member list, read before the list. The applied log index will do.
+    #[serde(default)]
+    pub index: Option<u64>,
+    /// The position in the shared log up to which the local server has applied it; null while it copies a snapshot.
+    #[serde(default)]
+    pub applied: Option<u64>,
+    /// The agents' cluster id, as stored with the server's data. If empty, the server is assumed to be in that cluster.
+    #[serde(default)]
+    pub group: String,
+    /// The server's software version.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// Problems to show in `chronik-agent status`.
+    #[serde(default)]
+    pub troubles: Vec<String>,
+    /// The optional steps that the server can carry out: `promote`, `handover` and `move`.
+    #[serde(default)]
+    pub supports: Vec<StepAction>,
+    /// The reason why the last step failed.
+    #[serde(default)]
+    pub error: Option<String>,
+}
+
+/// A member of the server's cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReportedMember {
+    /// The server's id for the member.
+    pub member: String,
+    /// The member's peer address, `HOST:PORT`, as its agent announces it with `--endpoint`.
+    pub address: String,
+    /// A name to show if the member has no agent.
+    #[serde(default)]
+    pub name: String,
+    /// False for a learner.
+    #[serde(default = "votes")]
+    pub votes: bool,
+    /// The member's number, for servers that need small integer ids. The agents then assign one to each new member.
+    #[serde(default)]
+    pub number: Option<u16>,
+    /// Whether the local server is in contact with the member. If null, the member's own agent is trusted.
+    #[serde(default)]
+    pub up: Option<bool>,
+}
+
+fn votes() -> bool {
+    true
+}
+
+/// What a step asks the server to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StepAction {
+    /// Add a member, as a learner unless `votes` is true. Its server starts afterwards.
+    Add,
+    /// Make a learner a voter.
+    Promote,
+    /// Remove a member.
+    Remove,
+    /// Transfer the leadership, preferably to this member.
+    Handover,
+    /// Change a member's address.
+    Move,
+    /// Stop the local server, which has been removed, and ask for a bootstrap decision again.
+    Stop,
+}
+
+/// One step for the local server to carry out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ServerStep {
+    /// What to do.
+    pub action: StepAction,
+    /// The member's id; absent for `add`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// The member's name. For `add`, the name of its agent.
+    pub name: String,
+    /// The member's peer address. For `move`, the new one.
+    pub address: String,
+    /// Whether the member is a voter. For `add`, whether it must join as one.
+    pub votes: bool,
+    /// The member's number, if members have them. For `add`, one that has never been used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number: Option<u16>,
+    /// The `index` of the report that the step was planned for, for servers that can make a change conditional on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<u64>,
+}
+
+impl ServerStatus {
+    /// Creates the status of the server `member`. Set the other fields afterwards.
+    pub fn new(member: impl Into<String>, members: impl IntoIterator<Item = ReportedMember>) -> Self {
+        Self { member: member.into(), members: members.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Rejects a list from which the planner would count the wrong number of voters.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
+        if let Some(twice) = self.members.iter().find(|it| !seen.insert(&it.member)) {
+            return Err(format!("`members` lists {:?} twice: give each member its own id", twice.member));
+        }
+        let is_invalid = |id: &&String| self.identity(id).server_id(Kind::Hooks).is_none();
+        match seen.into_iter().chain([&self.member]).find(is_invalid) {
+            Some(id) => Err(format!("the member id {id:?} is too long or not printable: use a short one")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn find(&self, member: &str) -> Option<&ReportedMember> {
+        self.members.iter().find(|it| it.member == member)
+    }
+
+    /// Returns true if a step that was planned for `other` may be carried out in this state.
+    pub(super) fn has_configuration_of(&self, other: &Self) -> bool {
+        let configuration = |it: &Self| {
+            let members = it.members.iter().map(|it| (it.member.clone(), it.address.clone(), it.votes));
+            (it.identity(&it.member), it.leader.clone(), members.collect::<BTreeSet<_>>())
+        };
+        configuration(self) == configuration(other)
+    }
+
+    pub(super) fn to_poll(&self) -> ServerPollResult {
+        let member = |listed: ReportedMember| ServerMember {
+            member: listed.member,
+            name: listed.name,
+            addresses: vec![listed.address],
+            votes: listed.votes,
+            number: listed.number,
+            has_run: None,
+            is_up: listed.up,
+        };
+        let mut members: Vec<_> = self.members.iter().cloned().map(member).collect();
+        members.sort_by(|a, b| a.member.cmp(&b.member));
+        ServerPollResult {
+            identity: self.identity(&self.member),
+            version: self.version.clone(),
+            leader: self.leader.clone(),
+            index: self.index,
+            list_version: None,
+            members,
+            troubles: self.troubles.clone(),
+        }
+    }
+
+    fn identity(&self, member: &str) -> Identity {
+        Identity { group: self.group.clone(), member: member.to_owned() }
+    }
+}
+
+impl ReportedMember {
+    /// Creates a voter. Set the other fields afterwards.
+    pub fn new(member: impl Into<String>, address: impl Into<String>) -> Self {
+        let (member, address) = (member.into(), address.into());
+        Self { member, address, name: String::new(), votes: true, number: None, up: None }
+    }
+}
+
+impl ServerStep {
+    pub(super) fn new(action: StepAction, member: ReportedMember, planned_for: &ServerStatus) -> Self {
+        let ReportedMember { member, address, name, votes, number, .. } = member;
+        let member = (action != StepAction::Add).then_some(member);
+        Self { action, member, name, address, votes, number, index: planned_for.index }
+    }
+
+    /// Returns true if `status` shows the result of this step.
+    pub(super) fn is_done(&self, status: &ServerStatus) -> bool {
+        let listed = self.member.as_ref().and_then(|member| status.find(member));
+        match self.action {
+            StepAction::Add | StepAction::Move => status.members.iter().any(|it| it.address == self.address),
+            StepAction::Promote => listed.is_some_and(|it| it.votes),
+            StepAction::Remove => listed.is_none(),
+            StepAction::Handover | StepAction::Stop => status.leader.as_ref() != Some(&status.member),
+        }
+    }
+}

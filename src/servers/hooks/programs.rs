@@ -1,0 +1,127 @@
+//! Runs the hook programs of `--server hooks=DIR`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use chronik_providers::text;
+use rustix::fs::{Access, access};
+use serde::Serialize;
+use serde_json::json;
+use tokio::{process::Command, sync::watch, time::Instant};
+
+use super::{
+    contract::{ServerStatus, ServerStep, StepAction},
+    status_link::now,
+};
+use crate::{
+    bootstrap::InitialConfig,
+    node::Endpoints,
+    servers::{
+        error::{Fault, ServerRequestError},
+        subprocess::{self, SubprocessError},
+    },
+};
+
+const MEMBERS: &str = "members";
+const INITIALIZE: &str = "initialize";
+const STEPS: [(StepAction, &str); 5] = [
+    (StepAction::Add, "admit"),
+    (StepAction::Remove, "remove"),
+    (StepAction::Promote, "promote"),
+    (StepAction::Handover, "handover"),
+    (StepAction::Move, "move"),
+];
+/// Maximum size of a hook's output. A list of a hundred members with long names takes a tenth of this.
+const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// Time that each founder leaves to the one before it to initialise the cluster.
+const INITIALIZE_DELAY: Duration = Duration::from_secs(10);
+
+/// A directory of hooks.
+#[derive(Debug)]
+pub(super) struct Programs {
+    pub(super) dir: PathBuf,
+    own: Endpoints,
+    timeout: Duration,
+    /// The time at which the local server first waited to be initialised.
+    uninitialized_since: watch::Sender<Option<Instant>>,
+}
+
+/// The JSON document on a hook's standard input.
+#[derive(Serialize)]
+struct Input<'a, T> {
+    endpoints: &'a Endpoints,
+    #[serde(flatten)]
+    request: T,
+}
+
+/// Checks that `members` is executable, and also the optional programs that exist.
+pub(super) fn check(dir: &Path) -> Result<(), String> {
+    let optional = STEPS.iter().map(|(_, name)| *name).chain([INITIALIZE]).map(|name| dir.join(name));
+    for path in [dir.join(MEMBERS)].into_iter().chain(optional.filter(|path| path.exists())) {
+        let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
+        let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
+        executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn program(action: StepAction) -> Option<&'static str> {
+    STEPS.iter().find(|(it, _)| *it == action).map(|(_, name)| *name)
+}
+
+impl Programs {
+    pub(super) fn new(dir: &Path, own: &Endpoints, timeout: Duration) -> Self {
+        Self { dir: dir.to_owned(), own: own.clone(), timeout, uninitialized_since: Default::default() }
+    }
+
+    /// Looks at the directory on each call, so a new hook takes effect at once.
+    pub(super) fn supports(&self, action: StepAction) -> bool {
+        program(action).is_some_and(|name| self.dir.join(name).exists())
+    }
+
+    pub(super) async fn status(&self) -> Result<ServerStatus, ServerRequestError> {
+        let output = self.run(MEMBERS, ()).await?;
+        let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
+        let checked =
+            parsed.map_err(|it| it.to_string()).and_then(|it: ServerStatus| it.check().map(|()| it));
+        checked.map_err(|problem| self.error(MEMBERS, Fault::NotUnderstood(problem)))
+    }
+
+    pub(super) async fn apply(&self, step: &ServerStep) -> Result<(), ServerRequestError> {
+        self.run(program(step.action).unwrap_or_default(), step).await.map(drop)
+    }
+
+    /// Runs the `initialize` hook, if there is one and it is this founder's turn.
+    pub(super) async fn initialize(&self, config: &InitialConfig) -> Result<(), ServerRequestError> {
+        let founders = || (1u32..).zip(config.founders());
+        let Some((ordinal, _)) = founders().find(|(_, it)| it.endpoints == self.own) else { return Ok(()) };
+        let since = self.uninitialized_since.borrow().unwrap_or_else(now);
+        self.uninitialized_since.send_replace(Some(since));
+        if since.elapsed() < INITIALIZE_DELAY * (ordinal - 1) || !self.dir.join(INITIALIZE).exists() {
+            return Ok(());
+        }
+        let founders: Vec<_> = founders()
+            .map(|(ordinal, it)| json!({"ordinal": ordinal, "name": it.name, "endpoints": it.endpoints}))
+            .collect();
+        self.run(INITIALIZE, json!({"cluster_id": config.id(), "founders": founders})).await.map(drop)
+    }
+
+    async fn run(&self, name: &str, request: impl Serialize) -> Result<Vec<u8>, ServerRequestError> {
+        let input = serde_json::to_vec(&Input { endpoints: &self.own, request })
+            .expect("strings and numbers always serialise");
+        let command = Command::new(self.dir.join(name));
+        subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES).await.map_err(|failure| {
+            // A slow hook says nothing about the server.
+            let SubprocessError::Late(timeout) = failure else { return self.error(name, failure.into()) };
+            let timeout = humantime::format_duration(timeout);
+            self.error(name, Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}")))
+        })
+    }
+
+    fn error(&self, name: &str, fault: Fault) -> ServerRequestError {
+        ServerRequestError { place: self.dir.display().to_string(), path: format!("/{name}"), fault }
+    }
+}

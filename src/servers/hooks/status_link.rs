@@ -1,0 +1,262 @@
+//! Connects the driver of `--server api` to the server's status reports.
+//!
+//! The agent holds each report's call open, and answers it when it has a step or needs a newer report. It thus polls a
+//! server that it never connects to, and a call that is abandoned reveals a crash at once.
+
+use std::time::Duration;
+
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
+
+use super::contract::{ReportedMember, ServerStatus, ServerStep, StepAction};
+use crate::servers::{driver::SERVER_POLL_TIMEOUT, error::Fault};
+
+/// The longest time for which a call is held. It exceeds the interval between polls.
+const MAX_HOLD: Duration = Duration::from_secs(3);
+/// The age up to which a report counts as the server's present state.
+const FRESH: Duration = Duration::from_millis(100);
+/// Time in which a server may call again after its connection has closed.
+const RECONNECT_GRACE: Duration = Duration::from_millis(300);
+/// Time for which the agents must count a server as removed before it is told to stop. A restarted agent needs a few
+/// seconds to hear from the leader that its server is a learner.
+const STOP_DELAY: Duration = Duration::from_secs(10);
+
+/// The reason why a status report was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StatusRefused {
+    /// The agent does not take status reports.
+    #[error("this agent takes no status reports: start it with --server api")]
+    NotEnabled,
+    /// The report is invalid.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// The meeting point of the server's calls and the driver.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StatusLink(watch::Sender<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    calls: u64,
+    held: Option<Call>,
+    connection: Connection,
+    removed_since: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Connection {
+    /// The server has not called yet, or has failed to call again.
+    #[default]
+    Silent,
+    Open,
+    /// The server has abandoned its last call, or was told to stop.
+    Closed,
+}
+
+#[derive(Debug)]
+struct Call {
+    status: ServerStatus,
+    at: Instant,
+    reply: oneshot::Sender<Option<ServerStep>>,
+}
+
+/// Records how a call ended, even if its future is dropped.
+struct CallGuard<'a> {
+    link: &'a StatusLink,
+    number: u64,
+    afterwards: Connection,
+}
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        self.link.0.send_modify(|state| {
+            if state.calls == self.number {
+                (state.held, state.connection) = (None, self.afterwards);
+            }
+        });
+    }
+}
+
+impl StatusLink {
+    /// Takes a report, and returns when there is a step or the next report is due. `is_removed` is true if the agents
+    /// do not count the server as a member.
+    pub(crate) async fn report(
+        &self,
+        status: ServerStatus,
+        is_removed: bool,
+    ) -> Result<Option<ServerStep>, StatusRefused> {
+        status.check().map_err(StatusRefused::Invalid)?;
+        if status.supports.contains(&StepAction::Promote) && status.applied.is_none() && leads(&status) {
+            let problem = "`supports` has `promote`, which needs the members' progress: also send `applied`";
+            return Err(StatusRefused::Invalid(problem.to_owned()));
+        }
+        let me = status.find(&status.member).cloned();
+        let me = me.unwrap_or_else(|| ReportedMember::new(&status.member, ""));
+        let stop = ServerStep::new(StepAction::Stop, me, &status);
+        let (at, (reply, answer)) = (now(), oneshot::channel());
+        let mut guard = CallGuard { link: self, number: 0, afterwards: Connection::Closed };
+        self.0.send_modify(|state| {
+            state.calls += 1;
+            guard.number = state.calls;
+            state.removed_since = is_removed.then(|| state.removed_since.unwrap_or(at));
+            (state.held, state.connection) = (Some(Call { status, at, reply }), Connection::Open);
+        });
+        let step = match timeout(MAX_HOLD, answer).await {
+            Ok(Ok(step)) => step,
+            // Two callers would displace each other in a busy loop.
+            Ok(Err(_)) | Err(_) => {
+                sleep_until(at + MAX_HOLD).await;
+                None
+            }
+        };
+        if step.is_none() && self.0.borrow().removed_since.is_some_and(|since| at >= since + STOP_DELAY) {
+            self.0.send_modify(|state| state.removed_since = None);
+            return Ok(Some(stop));
+        }
+        guard.afterwards = Connection::Open;
+        Ok(step)
+    }
+
+    /// Returns true if the server has exited.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.borrow().connection == Connection::Closed
+    }
+
+    /// Returns the server's present state.
+    pub(super) async fn status(&self) -> Result<ServerStatus, Fault> {
+        self.answer_if(|call| call.at.elapsed() >= FRESH, None);
+        let reported = self.next_report(SERVER_POLL_TIMEOUT).await;
+        if matches!(reported, Err(Fault::Silent(_))) {
+            self.0.send_modify(|state| state.connection = Connection::Silent);
+        }
+        reported
+    }
+
+    /// Gives `step` to the server, but only in response to a report of the configuration that it was planned for. Then
+    /// waits for a report that shows the result.
+    pub(super) async fn apply(
+        &self,
+        step: &ServerStep,
+        planned_for: &ServerStatus,
+        within: Duration,
+    ) -> Result<(), Fault> {
+        self.status().await?;
+        if !self.answer_if(|call| call.status.has_configuration_of(planned_for), Some(step)) {
+            return Err(Fault::refused("its leader or members have just changed"));
+        }
+        let deadline = now() + within;
+        let outcome = async {
+            loop {
+                match self.next_report(within).await? {
+                    ServerStatus { error: Some(error), .. } => return Err(Fault::refused(&error)),
+                    status if step.is_done(&status) => return Ok(()),
+                    _ => sleep(FRESH).await,
+                }
+                self.answer_if(|_| true, None);
+            }
+        };
+        timeout_at(deadline, outcome).await.unwrap_or_else(|_| {
+            let within = humantime::format_duration(within);
+            Err(Fault::Refused(format!("its reports show no result after --server-timeout {within}")))
+        })
+    }
+
+    /// Answers the held call if it passes `test`. Returns true if it did.
+    fn answer_if(&self, test: impl FnOnce(&mut Call) -> bool, step: Option<&ServerStep>) -> bool {
+        self.0.send_if_modified(|state| {
+            state.held.take_if(test).is_some_and(|call| call.reply.send(step.cloned()).is_ok())
+        })
+    }
+
+    async fn next_report(&self, within: Duration) -> Result<ServerStatus, Fault> {
+        let mut states = self.0.subscribe();
+        let is_settled = |state: &State| state.held.is_some() || state.connection != Connection::Open;
+        timeout(within, states.wait_for(is_settled)).await.map(drop).map_err(|_| Fault::Silent(within))?;
+        let called = timeout(RECONNECT_GRACE, states.wait_for(|state| state.held.is_some())).await;
+        let status = called.ok().and_then(|state| Some(state.ok()?.held.as_ref()?.status.clone()));
+        status.ok_or_else(|| Fault::Unreachable("it sends no status reports".to_owned()))
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "drivers are outside the sans-IO core")]
+pub(super) fn now() -> Instant {
+    Instant::now()
+}
+
+fn leads(status: &ServerStatus) -> bool {
+    status.leader.as_ref() == Some(&status.member)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WITHIN: Duration = Duration::from_secs(3);
+
+    fn status(leader: &str, members: &str) -> ServerStatus {
+        let members = members.chars().map(|id| ReportedMember::new(id, format!("{id}:1")));
+        ServerStatus { leader: Some(leader.to_owned()), ..ServerStatus::new("a", members) }
+    }
+
+    /// Removes `c`, planned for three members under `a`. Returns the result, and how often the server got the step.
+    async fn remove(before: ServerStatus, after: ServerStatus) -> (Result<(), Fault>, usize) {
+        let (link, planned_for, mut steps) = (StatusLink::default(), status("a", "abc"), 0);
+        let step = ServerStep::new(StepAction::Remove, ReportedMember::new("c", "c:1"), &planned_for);
+        let server = async {
+            loop {
+                let status = if steps == 0 { &before } else { &after };
+                steps += link.report(status.clone(), false).await.unwrap().iter().count();
+            }
+        };
+        let result = tokio::select! {
+            result = link.apply(&step, &planned_for, WITHIN) => result,
+            result = server => result,
+        };
+        (result, steps)
+    }
+
+    #[tokio::test]
+    async fn step_is_given_only_for_its_configuration() {
+        assert_eq!(remove(status("a", "cba"), status("a", "ab")).await, (Ok(()), 1));
+        let mut demoted = status("a", "abc");
+        demoted.members[1].votes = false;
+        for changed in [status("b", "abc"), status("a", "ac"), status("a", "abcd"), demoted] {
+            assert!(matches!(remove(changed.clone(), changed).await, (Err(Fault::Refused(_)), 0)));
+        }
+    }
+
+    #[tokio::test]
+    async fn step_fails_on_an_error_or_without_a_result() {
+        let failed = ServerStatus { error: Some("disk full".to_owned()), ..status("a", "abc") };
+        assert_eq!(remove(status("a", "abc"), failed).await, (Err(Fault::refused("disk full")), 1));
+        let (result, steps) = remove(status("a", "abc"), status("a", "abc")).await;
+        assert!(result.unwrap_err().to_string().contains("--server-timeout 3s"));
+        assert_eq!(steps, 1);
+    }
+
+    #[tokio::test]
+    async fn only_an_abandoned_call_closes_the_link() {
+        let link = StatusLink::default();
+        assert_eq!(link.report(status("a", "a"), false).await, Ok(None));
+        assert!(matches!(link.status().await, Err(Fault::Silent(_))) && !link.is_closed());
+        timeout(FRESH, link.report(status("a", "a"), false)).await.unwrap_err();
+        assert!(matches!(link.status().await, Err(Fault::Unreachable(_))) && link.is_closed());
+    }
+
+    #[tokio::test]
+    async fn server_is_stopped_only_after_a_lasting_removal() {
+        let link = StatusLink::default();
+        for (seconds, is_removed, action) in
+            [(0, true, None), (10, false, None), (10, true, Some(StepAction::Stop))]
+        {
+            link.0.send_modify(|it| it.removed_since = Some(now() - Duration::from_secs(seconds)));
+            let poll = async { link.answer_if(|_| true, None) };
+            let (step, _) = tokio::join!(link.report(status("b", "ab"), is_removed), poll);
+            assert_eq!(step.unwrap().map(|it| it.action), action);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+"""The example of docs/how-to/integrate.md, which has no driver."""
+
+import json
+import sys
+from http.client import HTTPConnection, HTTPException
+
+from cluster import Kind, documented
+from hosts import REPO
+
+
+class Server(Kind):
+    data_dir = "/var/lib/store"
+    errors = (AssertionError, OSError, HTTPException)
+
+    def commands(self):
+        commands = documented("docs/how-to/integrate.md")
+        return commands.replace("python3 /opt/store", f"{sys.executable} -B {REPO}/examples/python")
+
+    def request(self, host, method, path):
+        connection = HTTPConnection(host.ip, 8000, timeout=5)
+        try:
+            connection.request(method, path)
+            response = connection.getresponse()
+            assert response.status in (200, 204), response.status
+            return response.read()
+        finally:
+            connection.close()
+
+    def write(self, host, number):
+        self.request(host, "PUT", f"/{number}")
+
+    def read(self, host):
+        return set(map(int, json.loads(self.request(host, "GET", "/"))))
+
+    def check_replicas(self):
+        assert len({frozenset(self.read(host)) for host in self.cluster.hosts}) == 1
