@@ -2,7 +2,11 @@
 //! match the actual requests and responses.
 
 use axum::{http::Method, routing::MethodRouter};
-use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use schemars::{
+    JsonSchema, Schema, SchemaGenerator,
+    generate::SchemaSettings,
+    transform::{RecursiveTransform, ReplaceBoolSchemas},
+};
 use serde_json::{Map, Value, json};
 
 use super::state::Api;
@@ -20,10 +24,16 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     pub(super) summary: &'static str,
     pub(super) handler: MethodRouter<Api>,
-    /// The query parameters that the endpoint accepts.
-    query: Vec<&'static str>,
+    parameters: Vec<RouteParameter>,
     request_body: Option<SchemaRefFn>,
     response_body: RouteResponseBody,
+}
+
+/// A parameter in the path or the query string.
+struct RouteParameter {
+    name: &'static str,
+    description: &'static str,
+    schema: SchemaRefFn,
 }
 
 /// The body type of a successful response.
@@ -42,7 +52,7 @@ impl Route {
         handler: MethodRouter<Api>,
     ) -> Self {
         let response_body = RouteResponseBody::Text("text/plain");
-        Self { method, path, summary, handler, query: vec![], request_body: None, response_body }
+        Self { method, path, summary, handler, parameters: vec![], request_body: None, response_body }
     }
 
     pub(super) fn response_body<T: JsonSchema>(mut self) -> Self {
@@ -60,28 +70,50 @@ impl Route {
         self
     }
 
-    pub(super) fn query_params(mut self, keys: &[&'static str]) -> Self {
-        self.query.extend(keys);
+    /// Declares a parameter of type `T`: a path parameter if the path has `{name}`, or else an optional query parameter.
+    pub(super) fn parameter<T: JsonSchema>(mut self, name: &'static str, description: &'static str) -> Self {
+        self.parameters.push(RouteParameter {
+            name,
+            description,
+            schema: SchemaGenerator::subschema_for::<T>,
+        });
         self
     }
 
     /// Declares the long-polling query parameters `index` and `wait` for this endpoint.
     pub(super) fn long_poll(self) -> Self {
-        self.query_params(&["index", "wait"])
+        self.parameter::<u64>(
+            "index",
+            "The `X-Chronik-Index` of the last response. Blocks until there is a newer one.",
+        )
+        .parameter::<String>(
+            "wait",
+            "How long to block, such as `500ms`: 30s by default, at most 10m. Needs `index`.",
+        )
     }
 
     fn describe(&self, requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) -> Value {
         let content = match self.response_body {
-            RouteResponseBody::Json(schema) => json!({"application/json": {"schema": schema(responses)}}),
+            RouteResponseBody::Json(schema) => {
+                json!({"application/json": {"schema": inline_schema(schema, responses)}})
+            }
             RouteResponseBody::Text(media_type) => json!({media_type: {"schema": {"type": "string"}}}),
         };
         let problem = responses.subschema_for::<api::Problem>();
-        let text = |name: &str, place: &str| json!({"name": name, "in": place, "required": place == "path", "schema": {"type": "string"}});
-        let in_path = self.path.split(['{', '}']).skip(1).step_by(2).map(|name| text(name, "path"));
+        let parameters = self.parameters.iter().map(|parameter| {
+            let is_in_path = self.path.contains(&format!("{{{}}}", parameter.name));
+            json!({
+                "name": parameter.name,
+                "in": if is_in_path { "path" } else { "query" },
+                "required": is_in_path,
+                "description": parameter.description,
+                "schema": inline_schema(parameter.schema, requests),
+            })
+        });
         let mut operation = json!({
             "operationId": format!("{}{}", self.method.as_str().to_lowercase(), self.path.replace(['/', '{', '}', '.'], "_")),
             "summary": self.summary,
-            "parameters": in_path.chain(self.query.iter().map(|name| text(name, "query"))).collect::<Vec<_>>(),
+            "parameters": parameters.collect::<Vec<_>>(),
             "responses": {
                 "200": {"description": "Done.", "content": content},
                 "default": {
@@ -91,8 +123,8 @@ impl Route {
             },
         });
         if let Some(schema) = self.request_body {
-            operation["requestBody"] =
-                json!({"required": true, "content": {"application/json": {"schema": schema(requests)}}});
+            let content = json!({"application/json": {"schema": inline_schema(schema, requests)}});
+            operation["requestBody"] = json!({"required": true, "content": content});
         }
         operation
     }
@@ -100,10 +132,7 @@ impl Route {
 
 /// Builds the OpenAPI document for `routes`.
 pub(super) fn document(routes: &[Route]) -> Value {
-    let settings = SchemaSettings::draft2020_12().with(|settings| {
-        settings.definitions_path = SCHEMAS_POINTER.into();
-        settings.meta_schema = None;
-    });
+    let settings = schema_settings();
     let mut requests = settings.clone().for_deserialize().into_generator();
     let mut responses = settings.for_serialize().into_generator();
     let mut paths = Map::new();
@@ -123,6 +152,70 @@ pub(super) fn document(routes: &[Route]) -> Value {
                             ignore unknown fields.",
         },
         "paths": paths,
-        "components": {"schemas": schemas},
+        // The empty alternative makes the token optional.
+        "security": [{}, {"bearer": []}],
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": {"bearer": {
+                "type": "http",
+                "scheme": "bearer",
+                "description": "The token in --http-token-file, if the agent has one. Writes require it. If --http is \
+                                not a loopback address, so do reads, except health probes.",
+            }},
+        },
     })
+}
+
+/// Returns settings that keep schemas within the subset of JSON Schema that client generators handle.
+fn schema_settings() -> SchemaSettings {
+    let mut replace_booleans = ReplaceBoolSchemas::default();
+    replace_booleans.skip_additional_properties = true;
+    SchemaSettings::draft2020_12()
+        .with(|settings| {
+            settings.definitions_path = SCHEMAS_POINTER.into();
+            settings.meta_schema = None;
+        })
+        .with_transform(replace_booleans)
+        .with_transform(RecursiveTransform(merge_string_alternatives))
+        .with_transform(RecursiveTransform(remove_uuid_format))
+}
+
+/// Returns a schema for use in an operation. The generator itself transforms only the named definitions.
+fn inline_schema(schema: SchemaRefFn, generator: &mut SchemaGenerator) -> Schema {
+    let mut schema = schema(generator);
+    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+    schema
+}
+
+/// Rewrites a `oneOf` of fixed strings as an `enum`, and lists their descriptions in the schema's own.
+fn merge_string_alternatives(schema: &mut Schema) {
+    let Some(alternatives) = schema.get("oneOf").and_then(Value::as_array) else { return };
+    let mut description =
+        format!("{}\n", schema.get("description").and_then(Value::as_str).unwrap_or_default());
+    let mut values = Vec::new();
+    for alternative in alternatives {
+        if let Some(value) = alternative["const"].as_str() {
+            values.push(json!(value));
+            let meaning = alternative["description"].as_str();
+            description.extend(meaning.map(|meaning| format!("\n- `{value}`: {meaning}")));
+        } else if let Some(undocumented) = alternative["enum"].as_array()
+            && alternative["type"] == "string"
+        {
+            values.extend_from_slice(undocumented);
+        } else {
+            return;
+        }
+    }
+    schema.remove("oneOf");
+    schema.insert("type".into(), "string".into());
+    schema.insert("enum".into(), values.into());
+    schema.insert("description".into(), description.trim().into());
+}
+
+/// Makes ids plain strings. Requests take them as strings, often in a field that also accepts a name, so a generated
+/// client that parsed them into a UUID type could not send them back.
+fn remove_uuid_format(schema: &mut Schema) {
+    if schema.get("format").is_some_and(|format| format == "uuid") {
+        schema.remove("format");
+    }
 }

@@ -26,7 +26,7 @@ use super::{
     },
     state::Api,
 };
-use crate::{api, storage::location::request::CloneRequest};
+use crate::{api, membership::MemberStatus, node::Role, storage::location::request::CloneRequest};
 
 /// Creates a `GET` route, which also serves `HEAD`.
 fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
@@ -45,22 +45,27 @@ fn delete<T: 'static>(path: &'static str, summary: &'static str, handler: impl H
     Route::new(Method::DELETE, path, summary, routing::delete(handler))
 }
 
-/// Returns the routes for gossip membership, quorum and bootstrap.
+/// Returns the routes for gossip membership and quorum.
 fn cluster_routes() -> Vec<Route> {
     vec![
         get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
             .response_body::<api::VersionedMembers>()
-            .query_params(&["status", "role", "tag", "datacenter"])
+            .parameter::<Vec<MemberStatus>>("status", "Only members with one of these statuses.")
+            .parameter::<Vec<Role>>("role", "Only members with one of these roles.")
+            .parameter::<Vec<String>>("tag", "Only members with all of these tags, each as `KEY=VALUE`.")
+            .parameter::<Vec<String>>("datacenter", "Only members in one of these datacenters.")
             .long_poll(),
         delete(
             "/v1/members/{id}",
             "forget a failed or left member until it is seen alive again",
             join_leave::forget,
         )
+        .parameter::<String>("id", "The member's id.")
         .response_body::<api::ForgetResponse>(),
         get("/v1/rtt", "the round-trip time between two members", rtt::get)
             .response_body::<api::rtt::Rtt>()
-            .query_params(&["from", "to"]),
+            .parameter::<String>("from", "The name or id of one member; this agent by default.")
+            .parameter::<String>("to", "The name or id of the other member."),
         get(
             "/v1/reachability",
             "which members can reach each other over UDP or TCP, as reported by each agent",
@@ -73,9 +78,16 @@ fn cluster_routes() -> Vec<Route> {
         get("/v1/quorum", "the quorum as this agent sees it", quorum::get)
             .response_body::<api::failure_domains::QuorumResponse>()
             .long_poll(),
+    ]
+}
+
+/// Returns the routes under `/v1/bootstrap`.
+fn bootstrap_routes() -> Vec<Route> {
+    vec![
         get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
             .response_body::<api::bootstrap::BootstrapResponse>()
-            .query_params(&["look", "server_id"])
+            .parameter::<bool>("look", "Do not record that the local server was given the decision.")
+            .parameter::<String>("server_id", "The id of the server that asks, as sent to `PUT /v1/server`.")
             .long_poll(),
         put(
             "/v1/bootstrap/established",
@@ -210,7 +222,11 @@ fn local_server_routes() -> Vec<Route> {
             "tell the agent the local server's id and whether it has data; sent every 10 s as a heartbeat",
             local_server::put,
         )
-        .query_params(&["launcher", "configured_cluster"])
+        .parameter::<bool>("launcher", "True if a launcher such as `exec` reports on the server's behalf.")
+        .parameter::<String>(
+            "configured_cluster",
+            "The cluster id with which the launcher configured the server.",
+        )
         .request_body::<api::bootstrap::ServerRequest>()
         .response_body::<api::bootstrap::BootstrapResponse>(),
         put("/v1/server/status", "report the running server's members, leader and progress, and get its next step; requires --server api", server_status::put)
@@ -253,6 +269,7 @@ fn routes() -> Vec<Route> {
             .long_poll(),
     ];
     routes.extend(cluster_routes());
+    routes.extend(bootstrap_routes());
     routes.extend(voter_routes());
     routes.extend(maintenance_routes());
     routes.extend(local_server_routes());

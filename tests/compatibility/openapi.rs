@@ -4,6 +4,17 @@ use serde_json::{Value, json};
 
 use super::interface_facts::{InterfaceFacts, breaking_changes, format_requirement};
 
+/// Query parameters that early releases declared as strings, although they parsed them as these types.
+const RETYPED_PARAMETERS: [(&str, &str); 7] = [
+    ("index", "integer"),
+    ("look", "boolean"),
+    ("launcher", "boolean"),
+    ("status", "array"),
+    ("role", "array"),
+    ("tag", "array"),
+    ("datacenter", "array"),
+];
+
 /// Returns the document without its prose, with one path or schema per line.
 pub(super) fn print(document: &Value) -> String {
     let lines = |object: &Value| {
@@ -53,6 +64,10 @@ impl<'a> OpenApiWalker<'a> {
         for parameter in items(&operation["parameters"]) {
             let name = format!("{} {}", text(&parameter["in"]), text(&parameter["name"]));
             self.schema(&format!("{route} {name}"), &parameter["schema"]);
+            let kind = parameter["schema"]["type"].as_str().unwrap_or_default();
+            if RETYPED_PARAMETERS.contains(&(text(&parameter["name"]), kind)) {
+                self.facts.insert(format!("{route} {name} has the type string"));
+            }
             self.facts.extend(
                 (parameter["required"] == true)
                     .then(|| format_requirement(route, &format!("requires {name}"))),
