@@ -56,7 +56,8 @@ pub use crate::shared_state::{
 };
 use crate::{
     admission::{
-        Change, ClusterObservation, Decider, Facts, ObservedHealth, Removal, RepairCause, Scheduled, Step,
+        AgentServerState, Change, ClusterObservation, Decider, Facts, JoiningServer, ObservedHealth, Removal,
+        RepairCause, Scheduled, Step,
     },
     bootstrap::{AdmissionStatus, ServerId},
     membership_rpc::{ChangeResult, ChangeResultKind},
@@ -391,14 +392,18 @@ impl Planner {
         (resumed.or_else(|| due.map(automatic)), None)
     }
 
-    /// Returns true if `change` is a removal that needs newer evidence: a fresh placement and, for a running voter, proof
-    /// that the others still replicate.
+    /// Returns true if `change` needs newer evidence. A removal needs a fresh placement and, for a running voter, proof
+    /// that the others still replicate. A server that returns under its old id must first have heard of its removal.
     fn awaits_proof(
         &mut self,
         change: &Change,
         inputs: &Inputs<'_>,
         observation: &ClusterObservation,
     ) -> bool {
+        if let Change::AdmitVoter(JoiningServer { node, number: None, .. }) = change {
+            return inputs.server.abilities.is_status_optional
+                && observation.agents.get(node).is_some_and(|it| it.server == AgentServerState::Lost);
+        }
         let Change::Remove(removed, _) = change else { return false };
         !self.checks_placement
             || observation.voters().any(|(id, voter)| *id == removed.id && voter.is_up())

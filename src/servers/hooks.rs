@@ -42,6 +42,8 @@ struct Hooks {
     forming: watch::Sender<Option<InitialConfig>>,
     /// The endpoints of the servers whose agents report them as up.
     running: watch::Sender<BTreeSet<String>>,
+    /// The address of the voter that this agent has just added, until that voter is seen running.
+    added: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -62,8 +64,8 @@ pub(crate) fn hooks_driver(
     } else {
         Transport::Programs(Programs::new(dir, own, timeout))
     };
-    let (status, forming, running) = Default::default();
-    Box::new(Hooks { transport, status, forming, running })
+    let (status, forming, running, added) = Default::default();
+    Box::new(Hooks { transport, status, forming, running, added })
 }
 
 impl Hooks {
@@ -89,7 +91,17 @@ impl Hooks {
             }
             return Err(self.error(Fault::Leaderless));
         }
-        let poll = status.to_poll();
+        let mut poll = status.to_poll();
+        let added =
+            self.added.send_replace(None).filter(|it| status.leads() && !self.running.borrow().contains(it));
+        let new = poll
+            .members
+            .iter_mut()
+            .find(|it| it.addresses.first() == added.as_ref() && it.is_up != Some(true));
+        if let Some(new) = new {
+            new.has_run = Some(false);
+            self.added.send_replace(added);
+        }
         self.status.send_replace(status);
         Ok(poll)
     }
@@ -97,6 +109,10 @@ impl Hooks {
     async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let status = self.status.borrow().clone();
         let step = self.step(change, &status).map_err(|problem| self.error(Fault::refused(problem)))?;
+        // A step that times out may still take effect.
+        if step.action == StepAction::Add && step.votes && step.number.is_none() {
+            self.added.send_replace(Some(step.address.clone()));
+        }
         match &self.transport {
             Transport::Programs(programs) => programs.apply(&step).await?,
             Transport::Api(link, timeout) => {

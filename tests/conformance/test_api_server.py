@@ -35,7 +35,7 @@ def test_reinstalled_host_joins_as_a_new_member(new_cluster, is_quorum_at_stake)
     cluster = new_cluster("api")
     first, reinstalled, behind = cluster.bootstrap()
     if is_quorum_at_stake:
-        cluster.hosts[0].check("chronik-agent maintenance on")
+        cluster.hosts[0].check("chronik-agent maintenance on --for 1h")
         behind.kill("server")
     writer = cluster.start_writer()
     if is_quorum_at_stake:

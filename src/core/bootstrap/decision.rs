@@ -282,7 +282,8 @@ impl DecisionContext<'_> {
                 Decision::Join(group)
             };
         }
-        let is_readmitted = history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
+        let is_readmitted = history.is_some_and(|history| history.is_readmitted(group.me.ordinal))
+            || inputs.is_added_again(cluster.id);
         if !group.me.founder || is_readmitted {
             return match blank {
                 None => Decision::Resume(group),

@@ -125,7 +125,11 @@ impl Observer<'_> {
                 .filter(|id| self.progress.is_slow(id, now))
                 .cloned()
                 .collect(),
-            rebuildable: hosts().filter(|(_, host)| host.can_rebuild).map(|(node, _)| node).collect(),
+            rebuildable: hosts()
+                .filter(|(_, host)| host.can_rebuild)
+                .map(|(node, _)| node)
+                .chain(self.stranded())
+                .collect(),
             unfit: unfit.collect(),
             failed_joins: failed_joins.iter().map(|(node, it)| (*node, it.count)).collect(),
             deadlines: hosts()
@@ -141,6 +145,15 @@ impl Observer<'_> {
             handover: intent::handover(self.inputs),
             is_learner_address_fixed: !server.abilities.can_move_learner,
         }
+    }
+
+    /// Returns the live agents of the members that have moved, if the server cannot change their addresses.
+    fn stranded(&self) -> impl Iterator<Item = NodeId> {
+        let Inputs { server, .. } = self.inputs;
+        server.members.values().filter(|_| !server.abilities.can_move_voter).filter_map(|member| {
+            let node = member.node.filter(|node| self.inputs.is_active(*node))?;
+            (!member.addresses.contains(self.inputs.address_of(node)?)).then_some(node)
+        })
     }
 
     fn repair_inputs(&self) -> RepairInputs {

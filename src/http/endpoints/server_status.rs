@@ -55,8 +55,11 @@ pub(super) async fn complete_decision(
 ) -> Result<(), Problem> {
     let snapshot = api.handle.snapshot();
     response.endpoints = snapshot.myself().map(|me| me.endpoints.clone());
-    let is_checked =
-        snapshot.founding.server.as_ref().is_some_and(|it| it.report.server_id.to_string() == server_id);
+    let is_checked = snapshot
+        .founding
+        .server
+        .as_ref()
+        .is_some_and(|it| it.report.has_state && it.report.server_id.to_string() == server_id);
     if is_checked && let Ok(evidence) = old_data::check(api, &snapshot).await? {
         tracing::info!("the server may move its old data aside, because {evidence}");
         response.move_data_aside = true;

@@ -134,6 +134,10 @@ impl ServerStatus {
         }
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.leader.as_ref() == Some(&self.member)
+    }
+
     pub(super) fn find(&self, member: &str) -> Option<&ReportedMember> {
         self.members.iter().find(|it| it.member == member)
     }
@@ -197,7 +201,7 @@ impl ServerStep {
             StepAction::Add | StepAction::Move => status.members.iter().any(|it| it.address == self.address),
             StepAction::Promote => listed.is_some_and(|it| it.votes),
             StepAction::Remove => listed.is_none(),
-            StepAction::Handover | StepAction::Stop => status.leader.as_ref() != Some(&status.member),
+            StepAction::Handover | StepAction::Stop => !status.leads(),
         }
     }
 }

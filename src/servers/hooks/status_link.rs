@@ -90,7 +90,7 @@ impl StatusLink {
         is_removed: bool,
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
-        if status.supports.contains(&StepAction::Promote) && status.applied.is_none() && leads(&status) {
+        if status.supports.contains(&StepAction::Promote) && status.applied.is_none() && status.leads() {
             let problem = "`supports` has `promote`, which needs the members' progress: also send `applied`";
             return Err(StatusRefused::Invalid(problem.to_owned()));
         }
@@ -185,10 +185,6 @@ impl StatusLink {
 #[expect(clippy::disallowed_methods, reason = "drivers are outside the sans-IO core")]
 pub(super) fn now() -> Instant {
     Instant::now()
-}
-
-fn leads(status: &ServerStatus) -> bool {
-    status.leader.as_ref() == Some(&status.member)
 }
 
 #[cfg(test)]

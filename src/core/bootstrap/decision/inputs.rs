@@ -56,6 +56,8 @@ pub(crate) struct DecisionInputs {
     server_list: Option<EstablishedReport>,
     /// The latest admission status for the local server, from the leader's agent.
     admission_status: AdmissionStatusCache,
+    /// True if the local server has had no data since the voter list last lacked it.
+    pub(crate) is_empty_since_removal: bool,
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
     /// The reason why the persistent state cannot be read, trusted or written.
@@ -91,6 +93,7 @@ impl DecisionInputs {
             misreported: None,
             server_list: None,
             admission_status: AdmissionStatusCache::default(),
+            is_empty_since_removal: false,
             recovery: None,
             fault: None,
         };
@@ -234,6 +237,14 @@ impl DecisionInputs {
         self.admission_status.store(from, status, now);
     }
 
+    /// Returns true if the local server was removed and added again, although neither its id nor a number shows that. The
+    /// voter list alone may be wrong, and the leader alone may have missed a start.
+    pub(crate) fn is_added_again(&self, id: ClusterId) -> bool {
+        self.is_empty_since_removal
+            && self.config.entry == ServerJoinMethod::Admitted
+            && self.admission_status(id).is_some_and(|status| status.is_listed)
+    }
+
     /// Discards the stored admission status.
     pub(crate) fn clear_admission_status(&mut self) {
         self.admission_status = AdmissionStatusCache::default();
@@ -274,6 +285,8 @@ impl DecisionInputs {
         if self.server_holds_data() && !report.has_state && !self.is_starting {
             self.clear_admission_status();
         }
+        self.is_empty_since_removal &=
+            !report.has_state && self.server.as_ref().is_some_and(|it| it.server_id == report.server_id);
         self.server = Some(report);
     }
 
