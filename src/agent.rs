@@ -27,6 +27,7 @@ mod seed_polling;
 mod snapshot_diff;
 mod termination_watch;
 mod timerfd;
+mod usable_servers;
 mod wait_reason_log;
 
 use std::{
@@ -169,13 +170,21 @@ pub struct Agent {
     pollers: (Vec<ProviderPoller>, StdRng),
     server: Option<LocalServer>,
     reconciler_channels: (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
-    listeners: Vec<http::Listener>,
+    listeners: ClientListeners,
     streams: tokio::net::TcpListener,
     requests: mpsc::Sender<transport::Request>,
     updates: mpsc::Sender<crate::retry_join::Update>,
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
     clearance: Clearance,
+}
+
+/// The sockets on which the agent serves its clients.
+#[derive(Debug)]
+struct ClientListeners {
+    http: Vec<http::Listener>,
+    #[cfg(feature = "dns")]
+    dns: Option<crate::dns::DnsServer>,
 }
 
 impl Agent {
@@ -293,13 +302,17 @@ impl Agent {
                 // An error means that the agent is gone, which ends the API as well.
                 api_stop_rx.wait_for(|ended| *ended).await.ok();
             };
-            http::serve(self.listeners, handle, configuration, stop).await;
+            http::serve(self.listeners.http, handle, configuration, stop).await;
             FinishedTask::Other("API")
         });
         tasks.spawn(async move {
             transport::accept(self.streams, self.requests, quotas).await;
             FinishedTask::Other("stream")
         });
+        #[cfg(feature = "dns")]
+        if let Some(dns) = self.listeners.dns {
+            tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
+        }
         // The hooks of a copy would act on the original's behalf.
         if self.clearance.quarantine().is_none() {
             let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
@@ -360,12 +373,16 @@ async fn bind_gossip(
     Ok((bound, advertised, clearance))
 }
 
-async fn bind_listeners(config: &Config) -> Result<Vec<http::Listener>, http::BindError> {
+async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
     let mut listeners = http::bind(&config.http).await?;
     if let Some(addr) = config.draft.metrics {
         listeners.push(http::bind_metrics(addr).await?);
     }
-    Ok(listeners)
+    Ok(ClientListeners {
+        http: listeners,
+        #[cfg(feature = "dns")]
+        dns: crate::dns::DnsServer::bind(config.draft.dns).await?,
+    })
 }
 
 /// Runs the task that polls the local server and manages its cluster's membership. Without `--server`, only checks
@@ -450,6 +467,7 @@ fn connect_handle(
     handle.versions = event_loop.versions();
     handle.shared = event_loop.shared();
     handle.verdict = event_loop.verdict();
+    handle.servers = event_loop.servers();
     handle.data_loss = event_loop.data_loss();
     handle.maintenance = event_loop.maintenance();
     handle.terminations = event_loop.terminations();

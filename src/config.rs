@@ -104,7 +104,7 @@ impl Config {
         let draft = with_default_endpoints(draft);
         let node_name = node_name(&draft, host)?;
         check_pod_name(&draft, &node_name)?;
-        check_aws_support(&draft)?;
+        check_features(&draft)?;
         check_datacenter(&draft)?;
         Ok(Self {
             state_dir: state_dir(&draft, host)?,
@@ -158,17 +158,18 @@ fn check_datacenter(draft: &ParsedFlags) -> Result<(), ConfigError> {
     }
 }
 
-/// Rejects `--aws-lifecycle-hook` in a build that could not act on it.
-fn check_aws_support(draft: &ParsedFlags) -> Result<(), ConfigError> {
-    match &draft.aws_lifecycle_hook {
-        Some(hook) if !cfg!(feature = "aws") => Err(ConfigError::Value {
-            flag: "aws-lifecycle-hook",
-            value: hook.clone(),
-            origin: String::new(),
-            problem: "needs a build with the `aws` feature".to_owned(),
-        }),
-        Some(_) | None => Ok(()),
+/// Rejects flags that this build could not act on.
+fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    for (flag, value, feature, is_built) in [
+        ("aws-lifecycle-hook", draft.aws_lifecycle_hook.clone(), "aws", cfg!(feature = "aws")),
+        ("dns", draft.dns.map(|addr| addr.to_string()), "dns", cfg!(feature = "dns")),
+    ] {
+        if let Some(value) = value.filter(|_| !is_built) {
+            let problem = format!("needs a build with the `{feature}` feature");
+            return Err(ConfigError::Value { flag, value, origin: String::new(), problem });
+        }
     }
+    Ok(())
 }
 
 /// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.

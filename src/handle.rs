@@ -27,6 +27,7 @@ use crate::{
     },
     maintenance::Maintenance,
     node::{NodeId, PersonName},
+    server_list::ShownServers,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{LostVoters, MemberVersions, ShownVerdict, Snapshot},
     storage::location::request::{CloneRequest, CloneTask},
@@ -218,6 +219,7 @@ pub struct Handle {
     pub(crate) verdict: watch::Sender<ShownVerdict>,
     /// Set with `--server api`.
     pub(crate) status_link: Option<crate::servers::StatusLink>,
+    pub(crate) servers: watch::Sender<ShownServers>,
     pub(crate) data_loss: watch::Sender<LostVoters>,
     /// The planners' verdict and history. The event loop publishes a snapshot after either has changed.
     pub(crate) shared: watch::Sender<SharedState>,
@@ -244,6 +246,7 @@ impl Handle {
             versions: Default::default(),
             verdict: Default::default(),
             status_link: None,
+            servers: Default::default(),
             data_loss: Default::default(),
             shared: Default::default(),
             repairs: Default::default(),

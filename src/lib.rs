@@ -10,6 +10,8 @@ pub mod api;
 pub mod cli;
 mod compat;
 pub mod config;
+#[cfg(feature = "dns")]
+mod dns;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -22,6 +24,7 @@ pub mod os;
 pub mod preflight;
 mod reconciler;
 pub mod retry_join;
+mod server_list;
 pub mod servers;
 pub mod snapshot;
 mod statefulset;

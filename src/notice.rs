@@ -11,7 +11,9 @@ use std::{
 use chronik_core::planner::ChangeRecord;
 use tracing::Level;
 
-use crate::{membership::MemberStatus, node::NodeId, os::kubernetes, string_enum::StringEnum};
+use crate::{
+    membership::MemberStatus, node::NodeId, os::kubernetes, server_list::ServerList, string_enum::StringEnum,
+};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;
@@ -96,6 +98,8 @@ pub enum EventKind {
     Notice(EventName),
     /// A member of the server's cluster was added, promoted, removed or given a new address.
     VotersChanged,
+    /// The usable servers, their endpoints or the leader changed.
+    ServersChanged,
 }
 
 impl StringEnum for EventKind {
@@ -111,12 +115,14 @@ impl StringEnum for EventKind {
         Self::Notice(EventName::ProviderFailed),
         Self::Notice(EventName::ProviderBack),
         Self::VotersChanged,
+        Self::ServersChanged,
     ];
 
     fn word(self) -> &'static str {
         match self {
             Self::Notice(name) => name.word(),
             Self::VotersChanged => "voters-changed",
+            Self::ServersChanged => "servers-changed",
         }
     }
 
@@ -124,6 +130,7 @@ impl StringEnum for EventKind {
         match self {
             Self::Notice(name) => name.meaning(),
             Self::VotersChanged => "The members of the server's cluster changed",
+            Self::ServersChanged => "The usable servers, their endpoints or the leader changed",
         }
     }
 }
@@ -286,6 +293,17 @@ pub(crate) const VOTERS_CHANGED: EventTemplate = EventTemplate {
     sentence: "{names} {change}{why}",
     remedy: "",
 };
+/// Event for a new list of the servers that clients should use.
+pub(crate) const SERVERS_CHANGED: EventTemplate = EventTemplate {
+    kind: EventKind::ServersChanged,
+    cause: None,
+    level: Level::INFO,
+    sentence: "clients can use {names}",
+    remedy: "",
+};
+/// Event for an empty list. The events about the voters have the suggested fix.
+pub(crate) const NO_SERVERS: EventTemplate =
+    EventTemplate { sentence: "no server is usable for clients", ..SERVERS_CHANGED };
 
 /// All event templates, in the order in which the documentation lists them.
 pub const TEMPLATES: &[EventTemplate] = &[
@@ -310,6 +328,8 @@ pub const TEMPLATES: &[EventTemplate] = &[
     JOINED,
     DECISION,
     VOTERS_CHANGED,
+    SERVERS_CHANGED,
+    NO_SERVERS,
 ];
 
 /// The [`TEMPLATES`] whose events have an [`EventName`].
@@ -387,7 +407,21 @@ impl Notice {
     pub(crate) fn to_event(&self) -> Event {
         let Self { number, event, level, at, since, subjects, tally, sentence, remedy } = self.clone();
         let (kind, cause, change, is_past) = (EventKind::Notice(event), None, None, false);
-        Event { number, kind, cause, level, at, since, subjects, tally, sentence, remedy, change, is_past }
+        Event {
+            number,
+            kind,
+            cause,
+            level,
+            at,
+            since,
+            subjects,
+            tally,
+            sentence,
+            remedy,
+            change,
+            servers: None,
+            is_past,
+        }
     }
 }
 
@@ -405,6 +439,7 @@ pub(crate) struct Event {
     pub(crate) sentence: String,
     pub(crate) remedy: String,
     pub(crate) change: Option<ChangeRecord>,
+    pub(crate) servers: Option<Arc<ServerList>>,
     /// True if the event happened before this agent started. It is listed, but not logged, counted or passed on.
     pub(crate) is_past: bool,
 }
@@ -449,6 +484,7 @@ impl Event {
             sentence: message,
             remedy,
             change: None,
+            servers: None,
             is_past: false,
         }
     }

@@ -61,5 +61,9 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     let gossip = sockets::try_bind(bound).err().map(AgentError::from);
     let metrics =
         config.draft.metrics.and_then(|addr| http::try_bind_metrics(addr).err()).map(AgentError::from);
-    state.into_iter().chain(http).chain(metrics).chain(gossip).collect()
+    let problems = state.into_iter().chain(http).chain(metrics).chain(gossip);
+    #[cfg(feature = "dns")]
+    let problems =
+        problems.chain(config.draft.dns.and_then(|addr| Some(crate::dns::try_bind(addr).err()?.into())));
+    problems.collect()
 }

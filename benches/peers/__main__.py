@@ -25,9 +25,9 @@ from wan import WanBench
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak"]
-UNSUPPORTED = {"production": [], "serf": ["crash_server"],
-               "bare": ["crash_server", *(x for x in ALL if x.startswith("wan_"))]}
+       "wan_soak", "server_list"]
+UNSUPPORTED = {"production": [], "serf": ["crash_server", "server_list"],
+               "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
 
 
 def ints(text):
@@ -39,9 +39,10 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
+    p.add_argument("--baseline", help="another build, whose idle traffic server_list measures at the same time")
     p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[60], help="members, for join")
-    p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash, crash_host and crash_server")
+    p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash* and server_list")
     p.add_argument("--steady-sizes", type=ints, default=[60], help="members, for steady")
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
     p.add_argument("--busy-size", type=int, default=60, help="members, for busy")

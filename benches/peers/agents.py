@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 
 from network import Net
 
@@ -99,6 +100,16 @@ class ChronikClient(Client):
 
     def server(self, name):
         return self.servers().get(name)
+
+    def wait_listed(self, name: str, wanted: bool, deadline: float) -> bool:
+        """Follows /v1/servers with blocking queries until it lists `name`, or no longer does."""
+        query = ""
+        while time.monotonic() < deadline:
+            listed = json.loads(self.get(f"/v1/servers{query}"))
+            if any(server["name"] == name for server in listed["servers"]) == wanted:
+                return True
+            query = f"?index={listed['index']}&wait=1s"
+        return False
 
     def decision(self):
         return json.loads(self.get("/v1/bootstrap"))["decision"]

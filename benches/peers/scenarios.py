@@ -1,5 +1,6 @@
 """The scenarios: what is done to a cluster, and what is measured of it."""
 import contextlib
+import copy
 import json
 import os
 import random
@@ -119,6 +120,63 @@ class Bench:
                     self.ad.wait_servers(cl)
             self.emit("crash_server", n, z, cap_s=self.opt.cap_crash_s, first_s=mmm([r["first_s"] for r in reps]),
                       all_s=mmm([r["all_s"] for r in reps]), reps=reps)
+
+    def server_list(self) -> None:
+        """Idle traffic, and the time until no agent lists a crashed server or a dead host."""
+        for n in self.opt.crash_sizes:
+            z = self.noise()
+            with Cluster(self.ad, n) as cl:
+                cl.form()
+                idle = self._idle_traffic(cl)
+                victims = [k % len(cl.servers) for k in range(self.opt.reps)]
+                server = [self._time_to_unlist(cl, v, host=False) for v in victims]
+                host = [self._time_to_unlist(cl, v, host=True) for v in victims]
+            self.emit("server_list", n, z, idle_out_Bps=idle, server_s=mmm(server), host_s=mmm(host),
+                      reps={"server_s": server, "host_s": host})
+
+    def _idle_traffic(self, cl: Cluster) -> dict[str, dict[str, int]]:
+        """Bytes sent per second and host, in this cluster and in one of --baseline beside it."""
+        clusters = {"agent": cl}
+        with contextlib.ExitStack() as stack:
+            if self.opt.baseline:
+                adapter = copy.copy(self.ad)
+                adapter.bin = os.path.abspath(self.opt.baseline)
+                clusters["baseline"] = stack.enter_context(Cluster(adapter, cl.n))
+                clusters["baseline"].form()
+            time.sleep(self.opt.settle)
+            before, start = {name: it.net.counters() for name, it in clusters.items()}, now()
+            time.sleep(self.opt.steady_s)
+            rates = {name: [(b[0] - a[0]) / (now() - start) for a, b in zip(before[name], it.net.counters())]
+                     for name, it in clusters.items()}
+        k = len(cl.servers)
+        groups = {"all": slice(None), "servers": slice(k), "observers": slice(k, None)}
+        return {name: {group: round(statistics.mean(sent[hosts])) for group, hosts in groups.items()}
+                for name, sent in rates.items()}
+
+    def _time_to_unlist(self, cl: Cluster, v: int, host: bool) -> float | None:
+        """An upper bound, because the agents are asked one after another."""
+        rest = [i for i in range(cl.n) if i != v or not host]
+
+        def everywhere(name: str, wanted: bool) -> bool:
+            deadline = now() + self.opt.cap_crash_s
+            return all(cl.ask(i, "wait_listed", name, wanted, deadline) for i in rest)
+
+        time.sleep(2 * random.random())   # a random phase of the driver's polls
+        if not all(everywhere(name, True) for name in self.ad.SERVERS):
+            raise RuntimeError("not every agent lists every server; log:\n" + cl.tail(0))
+        t = now()
+        if host:
+            cl.net.rules(isolate=[v])
+            cl.kill(v)
+        cl.servers[v].kill()
+        took = rnd(now() - t) if everywhere(cl.names[v], False) else None
+        cl.servers[v].wait(10)
+        if host:
+            cl.net.rules()
+            cl.start(v)
+        cl.start_server(v)
+        cl.converge()
+        return took
 
     def leave(self):
         n = 10

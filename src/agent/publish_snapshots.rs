@@ -10,8 +10,14 @@ use chronik_core::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
-    change_events::ChangeEvents, cloud_region, finding_log::FindingLog, maintenance_relay::MaintenanceRelay,
-    reserved_tags, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog,
+    change_events::ChangeEvents,
+    cloud_region,
+    finding_log::FindingLog,
+    maintenance_relay::MaintenanceRelay,
+    reserved_tags,
+    snapshot_diff::SnapshotDiffer,
+    usable_servers::{UsableServers, own_claim},
+    wait_reason_log::ReasonLog,
 };
 use crate::{
     api::diagnosis::voter_states::Observations,
@@ -20,6 +26,7 @@ use crate::{
     membership::Membership,
     os::quota::QuotaUsage,
     retry_join::Update,
+    server_list::SERVER_TAG,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{
         AgentStartupInfo, Discovery, LostVoters, MemberVersions, ProviderReport, ShownVerdict, Snapshot,
@@ -52,12 +59,19 @@ pub(super) struct Publisher {
     pub(super) verdict: watch::Sender<ShownVerdict>,
     pub(super) maintenance: MaintenanceRelay,
     pub(super) terminations: watch::Sender<Terminations>,
+    pub(super) servers: UsableServers,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
     change_events: ChangeEvents,
-    finding_log: FindingLog,
-    reason_log: ReasonLog,
+    logs: ProblemLogs,
     refresh_at: Instant,
+}
+
+/// The logs of lasting problems.
+#[derive(Default)]
+struct ProblemLogs {
+    findings: FindingLog,
+    reasons: ReasonLog,
 }
 
 impl Publisher {
@@ -72,7 +86,6 @@ impl Publisher {
         let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
         let differ = SnapshotDiffer::new(&first);
         let (snapshots, latest) = watch::channel(first);
-        let reason_log = ReasonLog::default();
         let server_health = watch::Sender::default();
         let versions = watch::Sender::new(versions(machine));
         (
@@ -87,11 +100,11 @@ impl Publisher {
                 verdict: watch::Sender::default(),
                 maintenance: MaintenanceRelay::default(),
                 terminations: watch::Sender::default(),
+                servers: UsableServers::default(),
                 snapshots,
                 differ,
                 change_events: ChangeEvents::default(),
-                finding_log: FindingLog::default(),
-                reason_log,
+                logs: ProblemLogs::default(),
                 refresh_at,
             },
             latest,
@@ -113,7 +126,13 @@ impl Publisher {
         let shrink_target = self.server_health.borrow().shrink_target.map(|voters| voters.to_string());
         let settings = self.server_health.borrow().settings.clone();
         let terminations = self.terminations.borrow();
+        let state = self.server_health.borrow().state;
+        let claim = self
+            .server
+            .as_deref()
+            .and_then(|seen| own_claim(machine, (seen, state), &self.shared.borrow(), now));
         for (key, value) in [
+            (SERVER_TAG, &claim.map(|claim| claim.word().to_owned())),
             (chronik_core::planner::SHRINK_TAG, &shrink_target),
             (crate::servers::running_settings::SETTINGS_TAG, &settings),
             (INSTANCE_TAG, &terminations.instance),
@@ -217,8 +236,10 @@ impl Publisher {
         let server_health = &self.server_health.borrow().clone();
         let verdict = &self.verdict.borrow().next(&self.shared.borrow(), &next);
         let has_new_verdict = self.verdict.send_replace(verdict.clone()).index != verdict.index;
-        let mut notices =
-            self.differ.data_loss(Observations { snapshot: &next, server_health, data_lost, verdict });
+        let observations = Observations { snapshot: &next, server_health, data_lost, verdict };
+        // An agent that is leaving no longer follows the others.
+        let has_new_servers = !next.leaving && self.servers.update(observations);
+        let mut notices = self.differ.data_loss(observations);
         notices.extend(self.differ.diff(&last, &next, verdict));
         let started = self.about.started;
         notices.extend(self.change_events.update(
@@ -227,6 +248,7 @@ impl Publisher {
             started,
             now,
         ));
+        notices.extend(self.servers.poll_event(&next));
         for notice in notices {
             if !notice.is_past {
                 notice.log(&humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string());
@@ -239,10 +261,11 @@ impl Publisher {
             log_changes(&last.membership, &next.membership);
         }
         if let Some((verdict, _)) = &verdict.current {
-            self.finding_log.update(verdict, now);
+            self.logs.findings.update(verdict, now);
         }
-        self.reason_log.update(&next.founding, &self.about, now);
+        self.logs.reasons.update(&next.founding, &self.about, now);
         let has_changed = has_new_verdict
+            || has_new_servers
             || last.membership.index != next.membership.index
             || last.quorum.index != next.quorum.index
             || last.founding.index != next.founding.index

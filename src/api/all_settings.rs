@@ -19,4 +19,5 @@ pub(crate) struct AllSettings {
     pub(crate) aws_lifecycle_hook: Option<String>,
     pub(crate) datacenter: Option<String>,
     pub(crate) metrics: Option<SocketAddr>,
+    pub(crate) dns: Option<SocketAddr>,
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Time;
 use crate::{
-    membership::MemberStatus, node::NodeId, notice, snapshot::AgentStartupInfo, string_enum::StringEnum as _,
+    membership::MemberStatus, node::NodeId, notice, server_list::UsableServer, snapshot::AgentStartupInfo,
+    string_enum::StringEnum as _,
 };
 
 /// The response to `GET /v1/notices`.
@@ -95,6 +96,9 @@ pub(crate) struct Event {
     /// The name of the server that is expected to take a removed member's place.
     #[serde(skip_serializing_if = "Option::is_none")]
     replacement: Option<String>,
+    /// For `servers-changed`: the new list, as in `GET /v1/servers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    servers: Option<Vec<UsableServer>>,
     /// True if the event happened before the agent started; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) past: bool,
@@ -116,6 +120,7 @@ impl Event {
             action: action.map(str::to_owned),
             requester: change.and_then(|change| change.requester.clone()),
             replacement: change.and_then(|change| change.replacement.clone()),
+            servers: event.servers.as_ref().map(|list| list.servers.clone()),
             past: event.is_past,
         }
     }

@@ -19,6 +19,7 @@ pub mod members;
 pub mod monitor;
 pub mod reachability;
 pub mod rtt;
+pub(crate) mod servers;
 pub mod show_endpoint;
 pub(crate) mod status;
 pub mod voters;
@@ -28,7 +29,10 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::{clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, status::StatusArgs};
+use self::{
+    clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, servers::ServersArgs,
+    status::StatusArgs,
+};
 use super::{
     error::CliError,
     flag_compat, help,
@@ -163,6 +167,7 @@ pub struct AnyCommand(CommandKind);
 #[derive(Debug)]
 enum CommandKind {
     Status(StatusArgs),
+    Servers(ServersArgs),
     Maintenance(MaintenanceArgs),
     Clone(CloneArgs),
     CopyBinary(CopyBinaryArgs),
@@ -173,6 +178,7 @@ enum CommandKind {
 pub(super) fn program() -> clap::Command {
     Cli::command()
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
+        .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
         .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
         .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
         .subcommand(CopyBinaryArgs::augment_args(clap::Command::new("copy-binary")))
@@ -212,6 +218,7 @@ impl Invocation {
         let command = match matches.subcommand() {
             None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
             Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
+            Some(("servers", matches)) => CommandKind::Servers(ServersArgs::from_arg_matches(matches)?),
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
             }
@@ -237,6 +244,9 @@ impl AnyCommand {
     ) -> Result<Completion, CliError> {
         match self.0 {
             CommandKind::Status(args) => status::run(&args, output).await,
+            CommandKind::Servers(args) => {
+                Ok(Completion { outcome: servers::run(&args, output).await?, degraded: false })
+            }
             CommandKind::Maintenance(args) => {
                 Ok(Completion { outcome: maintenance::run(&args, output).await?, degraded: false })
             }

@@ -11,6 +11,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &[
             "status",
             "members",
+            "servers",
             "quorum",
             "bootstrap",
             "voters",
@@ -48,6 +49,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "members --format template --template '{{ name }} {{ endpoints.raft }}'",
         "prints one line per member, for scripts",
     ),
+    ("servers", "servers --watch", "lists the usable servers, and again after each change"),
     ("quorum", "quorum --watch", "shows the quorum status, and again after each change"),
     ("bootstrap", "bootstrap", "shows the bootstrap decision, and why the server is waiting"),
     ("voters", "voters replace node-2", "replaces a dead voter with a server that is waiting to join"),

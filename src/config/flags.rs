@@ -277,10 +277,19 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "metrics",
         arity: FlagArity::One("ADDR:PORT"),
-        help: "An additional listen address that serves only /metrics and /livez, and needs no token",
+        help: "An additional listen address that serves only /metrics, /livez, /v1/health and /v1/servers, and \
+               needs no token",
         default: None,
         set: |draft, given| given.store_optional(&mut draft.metrics, parse_value::metrics),
         show: |draft| to_strings(draft.metrics),
+    },
+    Flag {
+        name: "dns",
+        arity: FlagArity::One("ADDR:PORT"),
+        help: "Answer DNS queries for the usable servers at this address, in the zone CLUSTER.internal",
+        default: None,
+        set: |draft, given| given.store_optional(&mut draft.dns, parse_value::dns),
+        show: |draft| to_strings(draft.dns),
     },
     Flag {
         name: "state-dir",
@@ -483,6 +492,7 @@ mod tests {
         ("http-allow-host", &["node-1.example.com"]),
         ("http-token-file", &["/t"]),
         ("metrics", &["0.0.0.0:7948"]),
+        ("dns", &["127.0.0.1:8600"]),
         ("state-dir", &["/state"]),
         ("encrypt-key-file", &["/k"]),
         ("require-encryption", &["true"]),

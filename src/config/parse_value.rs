@@ -124,6 +124,10 @@ pub(super) fn metrics(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "is not ADDR:PORT, such as 0.0.0.0:7948 or [::]:7948".to_owned())
 }
 
+pub(super) fn dns(text: &str) -> Result<SocketAddr, String> {
+    text.parse().map_err(|_| "is not ADDR:PORT, such as 127.0.0.1:8600 or [::1]:53".to_owned())
+}
+
 pub(super) fn statefulset(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     let is_name = !text.is_empty() && text.bytes().all(is_allowed);

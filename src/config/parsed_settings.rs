@@ -147,8 +147,10 @@ pub(crate) struct ParsedFlags {
     pub(crate) aws_lifecycle_hook: Option<String>,
     /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
     pub(crate) datacenter: Option<String>,
-    /// `--metrics`: the address of a listener that serves only the metrics and the liveness probe.
+    /// `--metrics`: the address of a listener that serves only the metrics, the health checks and the usable servers.
     pub(crate) metrics: Option<SocketAddr>,
+    /// `--dns`: the address at which the usable servers are served over DNS.
+    pub(crate) dns: Option<SocketAddr>,
     /// The values of `--on` that [`ConfigBuilder::reactions`] cannot hold.
     other_hooks: Vec<AnyEventHook>,
 }

@@ -34,7 +34,7 @@ pub(super) enum ListenerExposure {
     Local,
     /// Clients on other hosts as well.
     Exposed,
-    /// Any client, but only for the metrics and the liveness probe.
+    /// Any client, but only for the metrics, the health checks and the usable servers.
     MetricsOnly,
 }
 

@@ -15,9 +15,9 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, maintenance,
-        members, metrics, notices, old_data, quorum, reachability, rtt, server_disk, server_status,
-        statefulset, status, ui, voters,
+        bootstrap, clone, config, discovery, events, health, info, join_leave, keys, local_server,
+        maintenance, members, metrics, notices, old_data, quorum, reachability, rtt, server_disk,
+        server_status, servers, statefulset, status, ui, voters,
     },
     openapi::{self, Route},
     response::{
@@ -172,6 +172,29 @@ fn voter_routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the routes for the servers' clients. The `--metrics` listener serves them too.
+fn client_routes() -> Vec<Route> {
+    vec![
+        get(
+            "/v1/servers",
+            "the servers that clients should use, their endpoints and the leader",
+            servers::get,
+        )
+        .response_body::<api::servers::Servers>()
+        .long_poll(),
+        get(
+            "/v1/servers/prometheus",
+            "those servers as targets for Prometheus's `http_sd_configs`",
+            servers::prometheus,
+        )
+        .parameter::<String>("endpoint", "The name of the endpoint to scrape.")
+        .parameter::<u16>("port", "The port to scrape on each server's host, instead of `endpoint`.")
+        .response_body::<Vec<api::servers::TargetGroup>>(),
+        get("/v1/health", "succeeds if the local server meets a condition of `health --for`", health::get)
+            .parameter::<String>("for", "Required: `vote`, `replicated`, `caught-up` or `leader`."),
+    ]
+}
+
 /// Returns the routes of maintenance mode.
 fn maintenance_routes() -> Vec<Route> {
     vec![
@@ -270,6 +293,7 @@ fn routes() -> Vec<Route> {
     ];
     routes.extend(cluster_routes());
     routes.extend(bootstrap_routes());
+    routes.extend(client_routes());
     routes.extend(voter_routes());
     routes.extend(maintenance_routes());
     routes.extend(local_server_routes());

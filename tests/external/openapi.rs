@@ -18,6 +18,7 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
     let asked = Command::new(tool)
         .current_dir(&dir.0)
         .env("SCHEMATHESIS_HOOKS", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/external/short_polls.py"))
+        .args(["--config-file", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/external/schemathesis.toml")])
         .args(["run", &format!("http://{}/openapi.json", agent.http), "--no-color", "--seed", "1"])
         .args(["--max-examples", "20", "--request-timeout", "20"])
         // A schema cannot express that a name must be known or an id valid; the agent rejects those with an error

@@ -15,6 +15,7 @@ use crate::{
     membership::former_id,
     node::MAX_TAGS,
     node::{NodeId, PersonName},
+    server_list::{SERVER_TAG, ShownServers},
     servers::{LocalServerState, ServerHealth},
     snapshot::{Clock, LostVoters, MemberVersions, ShownVerdict},
     termination::Terminations,
@@ -44,6 +45,10 @@ impl EventLoop {
 
     pub(crate) fn verdict(&self) -> watch::Sender<ShownVerdict> {
         self.publisher.verdict.clone()
+    }
+
+    pub(crate) fn servers(&self) -> watch::Sender<ShownServers> {
+        self.publisher.servers.shown.clone()
     }
 
     pub(crate) fn shared(&self) -> watch::Sender<SharedState> {
@@ -184,6 +189,9 @@ impl EventLoop {
                     tags.extend(datacenter::TAG.parse().ok().zip(current.map(str::to_owned)));
                 }
                 self.publisher.maintenance.state.borrow().write_tag(&mut tags);
+                // Clients would notice even a brief absence of this tag.
+                let mut current = self.machine.gossip().own_metadata().tags.clone().into_iter();
+                tags.extend(current.find(|(key, _)| key.as_str() == SERVER_TAG && tags.len() < MAX_TAGS));
                 let announced = self.machine.announce(endpoints, tags, now);
                 self.replies.reply_after_iteration(reply, announced);
             }

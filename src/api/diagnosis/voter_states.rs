@@ -11,6 +11,7 @@ use crate::{
     },
     bootstrap::Voter,
     node::NodeId,
+    server_list::claimed_leader,
     servers::{PolledServerStatus, ServerHealth},
     snapshot::{ShownVerdict, Snapshot},
 };
@@ -105,6 +106,12 @@ impl Observations<'_> {
         let leads_local_server = view.and_then(|seen| seen.leader.as_ref()).is_some_and(|leader| {
             id.is_some() && leader.id == id || listed.is_some_and(|it| it.member == leader.member)
         });
+        let is_leader = match claimed_leader(membership).filter(|_| view.is_none()) {
+            Some(leader) => id == Some(leader),
+            None => assessed
+                .filter(|_| view.is_none() || self.verdict().is_some_and(|it| it.is_writable))
+                .map_or(leads_local_server, |it| it.is_leader),
+        };
         let is_alive = server == ServerStatus::Up || server == ServerStatus::Unknown && missing.is_none();
         VoterStatus {
             name,
@@ -112,10 +119,7 @@ impl Observations<'_> {
             agent: agent.map(|agent| agent.status),
             server,
             progress,
-            leader: server == ServerStatus::Up
-                && assessed
-                    .filter(|_| view.is_none() || self.verdict().is_some_and(|it| it.is_writable))
-                    .map_or(leads_local_server, |it| it.is_leader),
+            leader: server == ServerStatus::Up && is_leader,
             available: is_alive && progress != Some(Progress::Stalled),
             down_since: since.map(|at| Time::at(about, at)),
         }

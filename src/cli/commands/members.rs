@@ -45,21 +45,21 @@ pub struct MembersArgs {
     datacenter: Vec<String>,
 }
 
-/// The output format of `members`.
+/// The output format of `members` and `servers`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum MembersFormat {
+pub(super) enum MembersFormat {
     /// The API's JSON response.
     Json,
     /// A human-readable table.
     Table,
     /// A table that also shows endpoints, tags and ids.
     Wide,
-    /// One line per member from `--template`, such as '{{ name }} {{ addr }} {{ endpoints.raft }}'.
+    /// One line per member from `--template`, such as '{{ name }} {{ endpoints.raft }}'.
     Template,
 }
 
 /// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
-fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
+pub(super) fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
     let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
     PossibleValuesParser::new(words).map(|word| T::named(&word).expect("clap accepts only the listed values"))
 }
@@ -113,7 +113,10 @@ fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> i
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
 /// misbehave.
-fn render_per_member(template: &str, members: &[VersionedMember]) -> Result<Vec<String>, String> {
+pub(super) fn render_per_member(
+    template: &str,
+    members: &[impl serde::Serialize],
+) -> Result<Vec<String>, String> {
     let mut environment = minijinja::Environment::new();
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
     let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
@@ -179,7 +182,7 @@ fn row(VersionedMember { member, version, .. }: &VersionedMember) -> [String; 9]
     ]
 }
 
-fn join_or_dash(items: impl Iterator<Item = String>) -> String {
+pub(super) fn join_or_dash(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     if items.is_empty() { "-".to_owned() } else { items.join(",") }
 }

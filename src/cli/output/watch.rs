@@ -25,7 +25,7 @@ pub(crate) struct WatchFlags {
     at: ApiFlags,
     /// Print the output again after every change, until Ctrl-C
     #[arg(long)]
-    watch: bool,
+    pub(crate) watch: bool,
 }
 
 impl WatchFlags {
@@ -44,7 +44,13 @@ impl WatchFlags {
         show: impl Fn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
     ) -> Result<Outcome, CliError> {
         let client = self.at.client()?;
-        let mut response = client.get(path, Duration::ZERO).await?;
+        let mut response = match client.get(path, Duration::ZERO).await {
+            Err(ClientError::Refused { status: 503, .. }) if self.watch => {
+                let nothing = RawApiResponse { index: None, body: bytes::Bytes::new() };
+                next_response(&client, path, &nothing, output).await?
+            }
+            response => response?,
+        };
         loop {
             if self.watch && output.terminal {
                 write!(output.out, "{CLEAR_SCREEN}")?;

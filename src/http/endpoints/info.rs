@@ -109,6 +109,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         aws_lifecycle_hook: config.draft.aws_lifecycle_hook.clone(),
         datacenter: config.draft.datacenter.clone(),
         metrics: config.draft.metrics,
+        dns: config.draft.dns,
     };
     let mut info = serde_json::json!(info);
     info["config"] = serde_json::json!(all_settings);
@@ -140,7 +141,11 @@ pub(crate) async fn livez() -> &'static str {
 
 /// Handles the readiness probe, which succeeds if the agent has loaded its state and is not leaving. It does not check
 /// quorum, because that would deadlock a rolling deployment.
-pub(crate) async fn readyz(State(api): State<Api>) -> Response {
+pub(crate) async fn readyz(State(api): State<Api>, uri: Uri) -> Response {
+    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).any(|(key, _)| key == "for") {
+        return Problem::bad_request("/readyz checks only the agent; `for` belongs to /v1/health")
+            .into_response();
+    }
     if api.handle.snapshot().leaving {
         let leaving = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the agent is leaving");
         return leaving.into_response();

@@ -27,7 +27,7 @@ use crate::{
     },
     membership::former_id,
     membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind},
-    node::NodeName,
+    node::{NodeName, Role},
     servers::{LocalServerState, PolledServerStatus, ServerHealth},
     snapshot::Snapshot,
     storage::removal_record,
@@ -194,6 +194,11 @@ async fn forward_change_request(
 }
 
 fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
+    if snapshot.myself().is_some_and(|me| me.role == Role::Observer) {
+        return Err(Problem::conflict(
+            &"this agent is an observer, and only the servers' agents manage voters: see `chronik-agent servers`",
+        ));
+    }
     snapshot.server.as_deref().ok_or_else(|| {
         Problem::conflict(
             &"this agent does not manage a server: start it with --server, or use an agent that has that flag",
@@ -224,7 +229,7 @@ fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardEr
     }
 }
 
-fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
+pub(super) fn build_voters_response(api: &Api, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
     let seen = require_server_status(snapshot)?;
     // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
     let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);

@@ -122,6 +122,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
         ("the local server is not a voter: see", Informational),
+        ("only the servers' agents manage voters: see", Informational),
         ("is neither a voter nor a learner: see", Informational),
         ("the local server is not a voter yet: see", Informational),
         ("the local server has not reported any members yet", Informational),

@@ -1,0 +1,211 @@
+//! Works out which servers clients should use, by the rules in `docs/how-to/clients.md`.
+//!
+//! Gossip cannot tell a dead host from a stopped agent. A server therefore leaves the list with its agent, unless that
+//! would leave the list empty.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use chronik_core::planner::{MemberState, MemberVerdict, SharedState};
+use tokio::sync::watch;
+
+use crate::{
+    api::diagnosis::voter_states::Observations,
+    bootstrap::{Attestation, Voter},
+    machine::Machine,
+    membership::{Member, datacenter},
+    node::{NodeId, Role},
+    notice::{self, Event, Subject},
+    quorum::QuorumStatus,
+    server_list::{ServerClaim, ServerList, ServersUnknown, ShownServers, UsableServer, claimed_leader},
+    servers::{LocalServerState, PolledServerStatus},
+    snapshot::Snapshot,
+};
+
+/// Time for which a new agent waits to learn of every voter's agent, so that its first list is not a partial one.
+const JOIN_TIME: Duration = Duration::from_secs(5);
+/// Agents that disappear within this time of the last one count as restarting together.
+const RESTART_WINDOW: Duration = Duration::from_secs(30);
+/// Time after an agent's end from which a verdict proves that its server outlived it. A dead member can count as
+/// current until it has stalled, which takes eight seconds and two polls.
+const OUTLIVED_AFTER: Duration = Duration::from_secs(15);
+/// Age up to which a verdict marks the local server as lagging. It outlasts a restart of the verdict's author.
+const LAG_TTL: Duration = Duration::from_secs(30);
+
+/// Returns what this agent tells the others about its server.
+pub(super) fn own_claim(
+    machine: &Machine,
+    (seen, state): (&PolledServerStatus, LocalServerState),
+    shared: &SharedState,
+    now: Instant,
+) -> Option<ServerClaim> {
+    let me = machine.me().id;
+    machine.founding().cluster.as_ref().filter(|cluster| cluster.established && cluster.has_voter(me))?;
+    let verdict = shared.latest.as_ref().filter(|(_, at)| now < *at + LAG_TTL);
+    let lags = verdict.is_some_and(|(verdict, _)| match verdict.member(me).map(|member| member.state) {
+        Some(MemberState::Behind | MemberState::Stalled) => true,
+        // A verdict from the minority side of a partition calls the working servers down.
+        Some(MemberState::Down) => verdict.is_writable,
+        Some(MemberState::Current | MemberState::Unverified | MemberState::Unknown) | None => false,
+    });
+    match state {
+        _ if lags => Some(ServerClaim::Unusable),
+        LocalServerState::Up => (seen.leader.as_ref()?.id == Some(me)).then_some(ServerClaim::Leader),
+        LocalServerState::Unknown => (!seen.troubles.is_empty()).then_some(ServerClaim::Unchecked),
+        LocalServerState::Down | LocalServerState::WrongCluster => {
+            machine.gossip().own_metadata().founding.server_up.is_none().then_some(ServerClaim::Unusable)
+        }
+    }
+}
+
+/// The latest evidence about a voter's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    Unusable,
+    UsableAt(Instant),
+}
+
+/// Keeps the published list current.
+#[derive(Debug, Default)]
+pub(super) struct UsableServers {
+    pub(super) shown: watch::Sender<ShownServers>,
+    evidence: BTreeMap<NodeId, Evidence>,
+    /// The last time at which any server was known to be usable.
+    confirmed_at: Option<Instant>,
+    /// The list in the latest event.
+    reported: Option<Arc<ServerList>>,
+}
+
+impl UsableServers {
+    /// Publishes the list, and returns true if it has changed.
+    pub(super) fn update(&mut self, observations: Observations<'_>) -> bool {
+        let list = self.list(observations).map(Arc::new);
+        self.shown.send_if_modified(|shown| {
+            let has_changed = shown.list != list;
+            // Counting from the epoch keeps a client from waiting on an index from before a restart.
+            let index = shown.index.max(observations.snapshot.about.epoch.0);
+            *shown = ShownServers { index: index.wrapping_add(has_changed.into()), list };
+            has_changed
+        })
+    }
+
+    /// Returns an event if the servers differ from those in the last one.
+    pub(super) fn poll_event(&mut self, snapshot: &Snapshot) -> Option<Event> {
+        let list = self.shown.borrow().list.clone().ok()?;
+        if self.reported.replace(list.clone()).is_some_and(|before| before.servers == list.servers) {
+            return None;
+        }
+        let subjects = list.servers.iter().map(|server| {
+            let agent = snapshot.membership.members.get(&server.id);
+            Subject {
+                id: Some(server.id),
+                name: server.name.to_string(),
+                addr: agent.map(|agent| agent.addr),
+                status: agent.map(|agent| agent.status),
+                remark: if server.leader { "leader" } else { "" },
+            }
+        });
+        let template = if list.servers.is_empty() { notice::NO_SERVERS } else { notice::SERVERS_CHANGED };
+        let event = Event::new(&template, (snapshot.taken, snapshot.taken), subjects.collect(), None, &[]);
+        Some(Event { servers: Some(list), ..event })
+    }
+
+    fn list(&mut self, observations: Observations<'_>) -> Result<ServerList, ServersUnknown> {
+        let snapshot = observations.snapshot;
+        if snapshot.quorum.status == QuorumStatus::Conflict {
+            return Err(ServersUnknown::Conflict);
+        }
+        let cluster = snapshot.founding.cluster.as_ref().filter(|it| it.established && !it.voters.is_empty());
+        let voters = &cluster.ok_or(ServersUnknown::NoCluster)?.voters;
+        let agents: Vec<_> = voters.iter().filter_map(|voter| agent_of(voter, snapshot)).collect();
+        if agents.len() < voters.len() && snapshot.taken < snapshot.about.started.instant + JOIN_TIME {
+            return Err(ServersUnknown::NoContact);
+        }
+        self.evidence = agents.iter().filter_map(|it| Some((it.id, self.judge(it, observations)?))).collect();
+        let is_confirmed = self.evidence.values().any(|it| *it == Evidence::UsableAt(snapshot.taken));
+        if is_confirmed {
+            self.confirmed_at = Some(snapshot.taken);
+        }
+        let slack = if is_confirmed { Duration::ZERO } else { RESTART_WINDOW };
+        let usable = agents.iter().filter(|agent| {
+            matches!(self.evidence.get(&agent.id), Some(Evidence::UsableAt(at)) if Some(*at + slack) >= self.confirmed_at)
+        });
+        let leader = leader(observations, &agents);
+        let mut servers: Vec<_> = usable.map(|agent| describe(agent, leader)).collect();
+        if servers.is_empty() && self.evidence.len() < voters.len() {
+            return Err(ServersUnknown::NoContact);
+        }
+        servers.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        Ok(ServerList {
+            leader: servers.iter().find(|server| server.leader).map(|server| server.name.clone()),
+            stale: snapshot.quorum.stale || !is_confirmed && !servers.is_empty(),
+            servers,
+        })
+    }
+
+    fn judge(&self, agent: &Member, observations: Observations<'_>) -> Option<Evidence> {
+        let (before, claim) = (self.evidence.get(&agent.id).copied(), ServerClaim::of(agent));
+        let usable = Evidence::UsableAt(observations.snapshot.taken);
+        if !agent.status.is_active() {
+            return match later_verdict(agent, observations).map(|member| member.state) {
+                Some(MemberState::Current) => Some(usable),
+                Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => {
+                    Some(Evidence::Unusable)
+                }
+                Some(MemberState::Unverified | MemberState::Unknown) | None => before,
+            };
+        }
+        let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
+            _ if claim == Some(ServerClaim::Unusable) || observations.data_lost.contains(&agent.id) => false,
+            (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
+            (None, Attestation::HoldsData) => true,
+            // A restarted agent has forgotten that its server is down.
+            (None, _) => claim.is_some() || before != Some(Evidence::Unusable),
+        };
+        Some(if is_usable { usable } else { Evidence::Unusable })
+    }
+}
+
+/// Returns the voter's agent, once its metadata has arrived.
+fn agent_of<'a>(voter: &Voter, snapshot: &'a Snapshot) -> Option<&'a Member> {
+    let members = &snapshot.membership.members;
+    let agent = match voter.id {
+        Some(id) => members.get(&id),
+        None => members.values().filter(|it| voter.is(it.id, &it.endpoints)).min_by_key(|it| it.status),
+    };
+    agent.filter(|agent| agent.role == Role::Server)
+}
+
+/// Returns the verdict on the agent's server, if it is from well after the agent's last change of status.
+fn later_verdict<'a>(agent: &Member, observations: Observations<'a>) -> Option<&'a MemberVerdict> {
+    let (verdict, at) = observations.verdict.current.as_ref()?;
+    verdict.member(agent.id).filter(|_| *at >= agent.since + OUTLIVED_AFTER)
+}
+
+/// Returns the leader. The slower sources serve if its agent is gone, cannot log in or is of an earlier release.
+fn leader(observations: Observations<'_>, agents: &[&Member]) -> Option<NodeId> {
+    let Snapshot { membership, server, .. } = observations.snapshot;
+    claimed_leader(membership).or_else(|| server.as_ref()?.leader.as_ref()?.id).or_else(|| {
+        let mut silent = agents
+            .iter()
+            .filter(|it| !it.status.is_active() || ServerClaim::of(it) == Some(ServerClaim::Unchecked));
+        silent.find_map(|it| later_verdict(it, observations).filter(|member| member.is_leader)?.node)
+    })
+}
+
+fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
+    let mut tags = agent.tags.clone();
+    tags.retain(|key, _| !key.as_str().starts_with("chronik."));
+    UsableServer {
+        name: agent.name.clone(),
+        id: agent.id,
+        ip: agent.addr.ip(),
+        leader: leader == Some(agent.id),
+        endpoints: agent.endpoints.clone(),
+        datacenter: datacenter::of(&agent.tags).map(str::to_owned),
+        tags,
+    }
+}

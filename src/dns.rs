@@ -1,0 +1,125 @@
+//! Serves the list of usable servers over DNS, for `--dns`. It never sends a query of its own.
+
+mod zone;
+
+use std::{convert::Infallible, io, net::SocketAddr, time::Duration};
+
+use socket2::Type;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream, UdpSocket},
+    task::JoinSet,
+    time::timeout,
+};
+
+use self::zone::{MAX_PAYLOAD, Transport, Zone};
+use crate::{
+    handle::Handle,
+    net::sockets,
+    os::accept_loop::{AcceptFailures, EvictionQueue},
+};
+
+/// Number of TCP connections above which a new one evicts the oldest. Clients need TCP only for a truncated answer.
+const MAX_CONNECTIONS: usize = 32;
+/// Time allowed for one query and its answer over TCP. RFC 7766, 6.2.3, recommends an idle timeout of seconds.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The bound sockets of `--dns`.
+#[derive(Debug)]
+pub(crate) struct DnsServer {
+    udp: UdpSocket,
+    tcp: TcpListener,
+    addr: SocketAddr,
+}
+
+impl DnsServer {
+    /// Binds UDP and TCP to the same port, if there is an address.
+    pub(crate) async fn bind(addr: Option<SocketAddr>) -> io::Result<Option<Self>> {
+        let Some(addr) = addr else { return Ok(None) };
+        let tcp = TcpListener::bind(addr).await.map_err(|error| bind_error(addr, &error))?;
+        let addr = tcp.local_addr()?;
+        let udp = UdpSocket::bind(addr).await.map_err(|error| bind_error(addr, &error))?;
+        Ok(Some(Self { udp, tcp, addr }))
+    }
+
+    /// Answers queries until it is dropped.
+    pub(crate) async fn serve(self, handle: Handle) -> Infallible {
+        let zone = Zone::new(&handle.snapshot().about.cluster, handle.servers.subscribe());
+        tracing::info!(at = %self.addr, zone = %zone.origin, "serving DNS");
+        tokio::join!(serve_udp(&self.udp, &zone), serve_tcp(&self.tcp, &zone)).0
+    }
+}
+
+/// Checks that the address can be bound, without keeping it.
+pub(crate) fn try_bind(addr: SocketAddr) -> io::Result<()> {
+    let bound =
+        [Type::STREAM, Type::DGRAM].into_iter().try_for_each(|kind| sockets::try_bind_socket(addr, kind));
+    bound.map_err(|error| bind_error(addr, &error))
+}
+
+fn bind_error(addr: SocketAddr, error: &io::Error) -> io::Error {
+    let need = if error.kind() == io::ErrorKind::PermissionDenied {
+        "a port below 1024 needs CAP_NET_BIND_SERVICE"
+    } else {
+        "it must be an address of this host, with a port that is free for UDP and TCP"
+    };
+    io::Error::new(error.kind(), format!("--dns {addr}: {error}; {need}"))
+}
+
+async fn serve_udp(socket: &UdpSocket, zone: &Zone) -> Infallible {
+    let mut buffer = vec![0; MAX_PAYLOAD.into()];
+    loop {
+        if let Ok((length, from)) = socket.recv_from(&mut buffer).await
+            && let Some(response) = zone.respond(&buffer[..length], Transport::Udp)
+            && let Err(error) = socket.send_to(&response, from).await
+        {
+            tracing::trace!(%from, %error, "DNS response not sent");
+        }
+        // A flood of queries must not delay failure detection.
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
+    let mut connections = JoinSet::new();
+    let (mut clients, mut failures) = (EvictionQueue::default(), AcceptFailures::default());
+    loop {
+        let mut stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                failures.pause("a DNS connection", &error).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+        if clients.count() >= MAX_CONNECTIONS {
+            clients.evict_oldest();
+            tokio::task::yield_now().await;
+        }
+        let (evicted, zone) = (clients.register(), zone.clone());
+        connections.spawn(async move {
+            let served = async {
+                while let Ok(Ok(())) = timeout(TCP_TIMEOUT, exchange(&mut stream, &zone)).await {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::select! {
+                () = served => {}
+                _ = evicted => {}
+            }
+        });
+    }
+}
+
+/// Answers one query. Each message is preceded by its length (RFC 1035, 4.2.2).
+async fn exchange(stream: &mut TcpStream, zone: &Zone) -> io::Result<()> {
+    let length = stream.read_u16().await?;
+    if length > MAX_PAYLOAD {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut query = vec![0; length.into()];
+    stream.read_exact(&mut query).await?;
+    let response = zone.respond(&query, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;
+    let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), &response[..]].concat()).await
+}

@@ -1,0 +1,101 @@
+//! Defines the list of servers that clients should use, and the gossip tag in which an agent describes its own server.
+
+use std::{net::IpAddr, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    membership::{Member, Membership},
+    node::{Endpoints, NodeId, NodeName, Tags},
+};
+
+/// The reserved tag that holds a [`ServerClaim`]. A follower in good health has none.
+pub(crate) const SERVER_TAG: &str = "chronik.server";
+
+/// What a voter's agent knows about its server, beyond the bootstrap summary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerClaim {
+    Leader,
+    /// The server lags, or has not responded since the agent started.
+    Unusable,
+    /// The agent cannot check the server, for example because its login is refused.
+    Unchecked,
+}
+
+impl ServerClaim {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Unusable => "unusable",
+            Self::Unchecked => "unchecked",
+        }
+    }
+
+    /// Returns the member's claim. A value of a later release counts as none.
+    pub(crate) fn of(member: &Member) -> Option<Self> {
+        let (_, value) = member.tags.iter().find(|(key, _)| key.as_str() == SERVER_TAG)?;
+        [Self::Leader, Self::Unusable, Self::Unchecked].into_iter().find(|claim| claim.word() == value)
+    }
+}
+
+/// Returns the live agent that says that its server leads, unless several do.
+pub(crate) fn claimed_leader(agents: &Membership) -> Option<NodeId> {
+    let mut leaders = agents.active_servers().filter(|it| ServerClaim::of(it) == Some(ServerClaim::Leader));
+    leaders.next().filter(|_| leaders.next().is_none()).map(|leader| leader.id)
+}
+
+/// The servers that clients should use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ServerList {
+    /// The voters that are not known to be down, lagging or without data, sorted by name.
+    pub(crate) servers: Vec<UsableServer>,
+    /// The name of the leader; null if there is none or it is not known.
+    pub(crate) leader: Option<NodeName>,
+    /// True if these are the last known servers, because this agent has no contact with their agents.
+    pub(crate) stale: bool,
+}
+
+/// A server that clients can use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UsableServer {
+    /// The name of the server's agent.
+    pub(crate) name: NodeName,
+    /// The node id of the server's agent.
+    pub(crate) id: NodeId,
+    /// The IP address that the server's agent advertises.
+    pub(crate) ip: IpAddr,
+    /// True for the leader.
+    pub(crate) leader: bool,
+    /// The server's addresses, as `HOST:PORT` by name.
+    pub(crate) endpoints: Endpoints,
+    /// The server's datacenter, if its agent announces one.
+    pub(crate) datacenter: Option<String>,
+    /// The agent's tags, except for the reserved ones.
+    pub(crate) tags: Tags,
+}
+
+/// The reason why an agent cannot list the servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ServersUnknown {
+    #[error("the servers are not known yet, because this agent knows no cluster that has formed")]
+    NoCluster,
+    #[error("the servers are not known yet, because this agent has not heard from their agents")]
+    NoContact,
+    #[error("the servers are not known, because of a split brain or a duplicate node id")]
+    Conflict,
+}
+
+/// The list as this agent shows it. Published just before each snapshot.
+#[derive(Debug, Clone)]
+pub(crate) struct ShownServers {
+    /// The change index for long polling.
+    pub(crate) index: u64,
+    pub(crate) list: Result<Arc<ServerList>, ServersUnknown>,
+}
+
+impl Default for ShownServers {
+    fn default() -> Self {
+        Self { index: 0, list: Err(ServersUnknown::NoCluster) }
+    }
+}
