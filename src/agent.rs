@@ -6,6 +6,7 @@ mod aws_lifecycle;
 mod change_events;
 mod cloud_region;
 mod core_settings;
+mod crash_watch;
 mod datacenter_notices;
 mod error;
 pub(crate) mod event_hooks;
@@ -230,8 +231,7 @@ impl Agent {
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = Gossip::new(settings, started.instant)?;
         let me = *gossip.me();
-        let bootstrap_rng = StdRng::from_rng(&mut rng);
-        let mut machine = Machine::new(gossip, bootstrap, node, bootstrap_rng, started.instant);
+        let mut machine = Machine::new(gossip, bootstrap, node, StdRng::from_rng(&mut rng), started.instant);
         prepare_machine(&mut machine, &config, addr, fault, started);
         restore_recovery(&mut machine, &state, driver, started);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
@@ -247,6 +247,7 @@ impl Agent {
             planner,
             requests: requested,
             provider_updates: updated,
+            crash_watch: driver.is_none().then(Default::default),
         };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
         let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);

@@ -231,6 +231,16 @@ pub(crate) const QUORUM_CUT_OFF: EventTemplate = row(
 pub(crate) const VOTER_DATA_LOST: EventTemplate =
     row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}")
         .with_cause("data_lost");
+/// Advice for a voter whose server must not start with the data that it has.
+pub(crate) const HELD_BACK_FIX: &str = "restore the current data of {hosts}, or replace that voter as `chronik-agent bootstrap` on its host explains";
+/// Notice that a voter's server has outdated or foreign data, or that its host was reinstalled.
+pub(crate) const VOTER_HELD_BACK: EventTemplate = row(
+    EventName::VoterFailed,
+    Level::WARN,
+    "the server of {names} is held back: it {reason}",
+    HELD_BACK_FIX,
+)
+.with_cause("held_back");
 /// Notice that quorum is lost, and that a missing voter cannot be restarted because its data is lost.
 pub(crate) const QUORUM_DATA_LOST: EventTemplate = row(
     EventName::QuorumLost,
@@ -317,6 +327,7 @@ pub const TEMPLATES: &[EventTemplate] = &[
     VOTER_FAILED,
     VOTER_SERVER_UNRESPONSIVE,
     VOTER_DATA_LOST,
+    VOTER_HELD_BACK,
     DATACENTER_UNREACHABLE,
     VOTER_CUT_OFF,
     DATACENTER_RECOVERED,

@@ -13,11 +13,11 @@ use chronik_providers::Instance;
 
 use crate::{
     bootstrap::{Attestation, Status},
-    membership::{Member, Membership},
+    membership::{Member, Membership, held_back::HeldBack},
     node::{ClusterName, Epoch, NodeId},
     notice::History,
     os::quota::QuotaUsage,
-    quorum::Quorum,
+    quorum::{Missing, Quorum},
     servers::PolledServerStatus,
 };
 
@@ -56,6 +56,17 @@ impl LostVoters {
             &self.confirmed & &Self::candidates(snapshot)
         }
     }
+}
+
+/// Returns the missing voters whose servers are held back because of their data, apart from the [`LostVoters`].
+pub(crate) fn held_voters(snapshot: &Snapshot) -> impl Iterator<Item = (&Missing, HeldBack)> {
+    let Snapshot { founding: bootstrap, membership, quorum, .. } = snapshot;
+    let voters = bootstrap.cluster.iter().filter(|_| !quorum.stale).flat_map(|cluster| &cluster.voters);
+    voters.filter_map(|voter| {
+        let id = membership.agent_of(voter).map(|agent| agent.id).or(voter.id);
+        let missing = quorum.missing.iter().find(|missing| missing.id == id)?;
+        Some((missing, HeldBack::of_voter(voter, membership).filter(|held| *held != HeldBack::DATA_LOST)?))
+    })
 }
 
 /// The planners' verdict as this agent shows it. Published just before each [`Snapshot`].

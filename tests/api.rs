@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 mod early_polling;
 pub(crate) mod limits;
+mod polling_faults;
 mod token;
 
 use std::{

@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use super::{
+    crash_watch::CrashWatch,
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
     pending_replies::PendingReplies,
@@ -83,6 +84,8 @@ pub(super) struct EventLoopInputs {
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
+    /// `None` if a driver watches the server.
+    pub(super) crash_watch: Option<CrashWatch>,
 }
 
 /// The channels from the event loop to other tasks.
@@ -260,6 +263,9 @@ impl EventLoop {
                 since_timers = 0;
                 self.machine.handle_timeout(now);
             }
+            if let Some(watch) = &mut self.inputs.crash_watch {
+                watch.handle_timeout(&mut self.machine, now);
+            }
             self.machine.finish_input(now);
             let took = began.elapsed();
             self.persist(now).await;
@@ -283,7 +289,12 @@ impl EventLoop {
     fn next_deadline(&self) -> Instant {
         let deadlines = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
         let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
-        deadlines.into_iter().chain([at_once]).flatten().fold(self.publisher.next_deadline(), Instant::min)
+        let port_check = self.inputs.crash_watch.as_ref().and_then(CrashWatch::deadline);
+        deadlines
+            .into_iter()
+            .chain([at_once, port_check])
+            .flatten()
+            .fold(self.publisher.next_deadline(), Instant::min)
     }
 
     fn handle_wake(&mut self, wake: WakeReason, now: Instant) {

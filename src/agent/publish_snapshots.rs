@@ -24,6 +24,7 @@ use crate::{
     gossip::DialStats,
     machine::{Machine, Seed},
     membership::Membership,
+    membership::held_back::{self, HeldBack},
     os::quota::QuotaUsage,
     retry_join::Update,
     server_list::SERVER_TAG,
@@ -124,6 +125,8 @@ impl Publisher {
     /// Publishes the results of the reconciler and the termination watch in gossip, and reaps terminated members.
     pub(super) fn apply_results(&self, machine: &mut Machine, now: Instant) {
         let shrink_target = self.server_health.borrow().shrink_target.map(|voters| voters.to_string());
+        let held =
+            HeldBack::of_reasons(machine.founding().decision.reasons()).map(|held| held.code.to_owned());
         let settings = self.server_health.borrow().settings.clone();
         let terminations = self.terminations.borrow();
         let state = self.server_health.borrow().state;
@@ -135,6 +138,7 @@ impl Publisher {
             (SERVER_TAG, &claim.map(|claim| claim.word().to_owned())),
             (chronik_core::planner::SHRINK_TAG, &shrink_target),
             (crate::servers::running_settings::SETTINGS_TAG, &settings),
+            (held_back::TAG, &held),
             (INSTANCE_TAG, &terminations.instance),
             (TERMINATED_TAG, &terminations.confirmations),
         ] {

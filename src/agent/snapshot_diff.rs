@@ -17,7 +17,7 @@ use crate::{
     node::NodeId,
     notice::{self, Event, Subject, Tally},
     quorum::{Missing, Quorum, QuorumStatus},
-    snapshot::{Discovery, LostVoters, ProviderReport, ShownVerdict, Snapshot},
+    snapshot::{Discovery, LostVoters, ProviderReport, ShownVerdict, Snapshot, held_voters},
 };
 
 /// Debounce delay before membership and quorum changes are logged as events. Members on one host or network fail within
@@ -47,6 +47,8 @@ pub(super) struct SnapshotDiffer {
     providers_down: BTreeMap<String, Instant>,
     /// The voters whose data loss has already been logged as an event.
     data_lost: BTreeSet<NodeId>,
+    /// The voters that have already been logged as held back.
+    held_back: BTreeSet<NodeId>,
     outages: DatacenterOutages,
     /// The number of working voters, while the verdict shows a quorum that gossip does not.
     hidden_quorum: Option<usize>,
@@ -73,6 +75,7 @@ impl SnapshotDiffer {
             changes: None,
             providers_down: BTreeMap::new(),
             data_lost: BTreeSet::new(),
+            held_back: BTreeSet::new(),
             outages: DatacenterOutages::default(),
             hidden_quorum: None,
         }
@@ -90,10 +93,25 @@ impl SnapshotDiffer {
         .collect()
     }
 
+    /// Returns a notice for each voter whose server is newly held back.
+    fn held_back_notices(&mut self, next: &Snapshot) -> Vec<Event> {
+        let current = held_voters(next).filter_map(|(missing, _)| missing.id).collect();
+        let reported = std::mem::replace(&mut self.held_back, current);
+        let new =
+            held_voters(next).filter(|(missing, _)| missing.id.is_some_and(|id| !reported.contains(&id)));
+        new.map(|(missing, held)| {
+            let subject =
+                Subject { remark: "", ..missing_voter_subject(missing, &next.quorum, &next.membership) };
+            let reason = [("reason", held.predicate.to_owned())];
+            Event::new(&notice::VOTER_HELD_BACK, (next.taken, next.taken), vec![subject], None, &reason)
+        })
+        .collect()
+    }
+
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
     pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot, verdict: &ShownVerdict) -> Vec<Event> {
         let now = next.taken;
-        let mut notices = Vec::new();
+        let mut notices = self.held_back_notices(next);
         if last.founding.index != next.founding.index {
             if is_established(next) && !is_established(last) {
                 // Restart the grace period, because servers come up one at a time, as agents do.
@@ -167,7 +185,9 @@ impl SnapshotDiffer {
         };
         let has_agent =
             |missing: &&Missing| missing.status.is_some_and(|status| status.is_active()) && !quorum.stale;
-        let has_lost_data = |missing: &&Missing| missing.id.is_some_and(|id| self.data_lost.contains(&id));
+        let has_lost_data = |missing: &&Missing| {
+            missing.id.is_some_and(|id| self.data_lost.contains(&id) || self.held_back.contains(&id))
+        };
         let is_cut_off = |missing: &&Missing| missing.id.is_some_and(|id| self.outages.contains(id));
         match (status, self.quorum_lost_since) {
             (QuorumStatus::Lost, None) => {

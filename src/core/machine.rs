@@ -348,6 +348,7 @@ impl Machine {
             self.gossip.send_founding(to, bytes, now);
         }
         self.apply_forget_directives(now);
+        self.server.record_decision(&self.bootstrap);
         self.publish_bootstrap_summary(now);
         self.refresh(now);
     }
@@ -409,7 +410,7 @@ impl Machine {
     }
 
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
-        let known = (&self.gossip, &self.membership, &self.bootstrap);
+        let known = (&self.gossip, &self.membership, &self.bootstrap, &self.server);
         match rpc_dispatch::handle_rpc_message(&mut self.rpc, known, (from, bytes), now) {
             RpcDispatch::Here => {}
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),

@@ -3,6 +3,7 @@
 mod coordinate;
 pub mod datacenter;
 pub mod former_id;
+pub mod held_back;
 mod metadata;
 
 use std::{
@@ -24,6 +25,7 @@ pub use self::{
 };
 
 use crate::{
+    bootstrap::Voter,
     node::{Epoch, NodeId, Role},
     string_enum::StringEnum,
 };
@@ -157,6 +159,15 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Returns a voter's agent. If the voter is known only by an endpoint, an active member comes first.
+    pub fn agent_of(&self, voter: &Voter) -> Option<&Member> {
+        if let Some(id) = voter.id {
+            return self.members.get(&id);
+        }
+        let agents = self.members.values().filter(|member| voter.is(member.id, &member.endpoints));
+        agents.min_by_key(|member| !member.status.is_active())
+    }
+
     /// Returns the members that are alive or suspect.
     pub fn active(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.status.is_active())

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Cluster, Decision, Reason, Status, Voter},
-    membership::{Member, MemberStatus, Membership},
+    bootstrap::{Attestation, Cluster, Decision, Reason, Status, Voter},
+    membership::{Member, MemberStatus, Membership, held_back::HeldBack},
     node::{NodeId, Role},
 };
 
@@ -77,9 +77,23 @@ pub struct Quorum {
     pub reasons: Vec<String>,
 }
 
-/// Returns the member that is this voter's agent.
-fn member_of<'a>(voter: &Voter, membership: &'a Membership) -> Option<&'a Member> {
-    membership.members.values().find(|member| voter.is(member.id, &member.endpoints))
+/// Explains why a voter does not count. `is_silent` is true if this node has not heard from its agent recently.
+fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> String {
+    let agent = membership.agent_of(voter);
+    let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
+    match (agent.map(|agent| agent.status), HeldBack::of_voter(voter, membership)) {
+        (Some(status), _) if is_silent => format!("voter {name} has not been heard from recently ({status})"),
+        (_, Some(held)) => {
+            format!("voter {name} must be restored or replaced: its server {}", held.predicate)
+        }
+        (Some(status), None) if status.is_active() => {
+            format!("voter {name} has an unresponsive server ({status})")
+        }
+        (Some(status), None) => format!("voter {name} is gone ({status})"),
+        (None, None) => {
+            format!("voter {name} is not a known member: not seen since this agent started, or forgotten")
+        }
+    }
 }
 
 /// Returns when a voter's agent failed or left. Returns `None` if the agent is still active; if such a voter is
@@ -97,7 +111,7 @@ impl Quorum {
     /// Returns the ids of the voters that appear in the membership view, whether alive or not.
     pub fn known_voters(membership: &Membership, bootstrap: &Status) -> Vec<NodeId> {
         let voters = bootstrap.cluster.iter().flat_map(|cluster| &cluster.voters);
-        voters.filter_map(|voter| member_of(voter, membership)).map(|member| member.id).collect()
+        voters.filter_map(|voter| membership.agent_of(voter)).map(|member| member.id).collect()
     }
 
     /// Computes the current quorum status.
@@ -168,19 +182,12 @@ impl Quorum {
         };
         let (mut alive, mut starting, mut missing, mut reasons) = (0, 0, Vec::new(), Vec::new());
         for voter in &cluster.voters {
-            match member_of(voter, membership) {
+            match membership.agent_of(voter) {
                 Some(member) if is_available(member) => alive += 1,
                 Some(member) => {
                     starting +=
                         usize::from(!cluster.established && member.status.is_active() && !is_silent(member));
-                    let what = if is_silent(member) {
-                        "has not been heard from recently"
-                    } else if member.status.is_active() {
-                        "has an unresponsive server"
-                    } else {
-                        "is gone"
-                    };
-                    reasons.push(format!("voter {} {what} ({})", member.name, member.status));
+                    reasons.push(missing_reason(voter, membership, is_silent(member)));
                     missing.push(Missing {
                         id: Some(member.id),
                         name: member.name.to_string(),
@@ -190,9 +197,7 @@ impl Quorum {
                 }
                 None => {
                     let name = voter.to_string();
-                    reasons.push(format!(
-                        "voter {name} is not a known member: not seen since this agent started, or forgotten"
-                    ));
+                    reasons.push(missing_reason(voter, membership, false));
                     missing.push(Missing { id: voter.id, name, status: None, since: None });
                 }
             }
@@ -275,6 +280,18 @@ impl Quorum {
             missing,
             stale: false,
             reasons: vec![reason],
+        }
+    }
+
+    /// Adds a note if the quorum rests on the agents alone, because no server reports to its agent.
+    pub(crate) fn note_unreported_servers(&mut self, membership: &Membership) {
+        let is_unreported = |member: &Member| member.founding.attestation == Attestation::Silent;
+        if self.has_quorum() && membership.active_servers().all(is_unreported) {
+            self.reasons.push(
+                "no server reports to its agent, so only the agents are counted, and a stopped server or a lost disk \
+                 would go undetected"
+                    .to_owned(),
+            );
         }
     }
 

@@ -209,5 +209,6 @@ def test_outsider_cannot_override_or_join_with_unknown_data(new_cluster, key):
 
     assert attest(outsider, has_state=True)["decision"] == "wait"
     assert outsider.reasons() == ["server_holds_data"]
-    assert attest(outsider, has_state=False)["decision"] == "join"
+    attest(outsider, has_state=False)
+    wait_for("join", outsider)
     assert attest(outsider, has_state=True)["decision"] == "join"

@@ -33,7 +33,7 @@ pub(crate) struct HostGroundTruth<'a> {
     pub(crate) may_have_started: bool,
     /// True if no server holds data any more.
     pub(crate) all_empty: bool,
-    /// True if a majority of the voters remains: those that still have their agent, or their data with another agent.
+    /// True if a majority of the voters remains: those that have their agent or their data, and are not held back.
     pub(crate) has_quorum: bool,
 }
 
@@ -97,6 +97,11 @@ pub(crate) fn check_expected_state(
         (false, true) if truth.is_founder => {
             status.decision == starts || (!truth.is_owner_known && status.decision == "join")
         }
+        // An empty server that has reported itself must not take over a founder's vote, or trust an unconfirmed list.
+        (false, false) if status.decision == "wait" => status.reasons.iter().any(|(_, message)| {
+            truth.is_founder && message.contains("whose vote it must not take over")
+                || !truth.has_quorum && message.contains("confirm that no voter has its endpoints")
+        }),
         (false, _) => status.decision == "join",
     };
     if !is_expected || !of_cluster {

@@ -157,9 +157,9 @@ impl NemesisRun<'_> {
         let all_empty = self.nodes.iter().all(|node| !node.disks.holds_data());
         let is_here = |host: &&usize| {
             let (status, node) = (status[**host], &self.nodes[**host]);
-            // A server with old data and a new agent waits to be replaced.
+            // A server with lost or old data waits to be replaced.
             let is_started = matches!(status.decision.as_str(), "bootstrap" | "resume");
-            initial_config.founders.contains(&status.id) || (node.disks.holds_data() && is_started)
+            is_started && (initial_config.founders.contains(&status.id) || node.disks.holds_data())
         };
         let has_quorum = founders.iter().filter(is_here).count() > initial_config.founders.len() / 2;
         let truth = |node: &NemesisHost| {

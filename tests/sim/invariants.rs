@@ -28,6 +28,7 @@ impl InvariantChecker {
             Decision::Wait { reasons } => {
                 let is_lost = |reason: &Reason| {
                     matches!(reason, Reason::ServerStateLost { .. } | Reason::StateLostUnseen { .. })
+                        || reason.cause() == "endpoint_in_use"
                 };
                 // The rollback guard delays the decision after a restart, but the agent must still know the same
                 // cluster.
@@ -84,5 +85,5 @@ impl InvariantChecker {
 
 /// True if the rollback guard is waiting for other agents.
 pub(super) fn is_guarded(reasons: &[Reason]) -> bool {
-    matches!(reasons, [Reason::NotAdmitted { why, .. }] if why.contains("reverted to a snapshot"))
+    matches!(reasons, [reason] if ["rollback_check", "voter_list_check"].contains(&reason.cause()))
 }

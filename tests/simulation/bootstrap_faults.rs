@@ -213,6 +213,7 @@ impl BootstrapFaultRun {
             // A server may keep waiting for an operator if it lost its data or its cluster has no majority.
             self.world.decision_name(*node) == "wait"
                 && self.world.reason_codes(*node) != ["server_state_lost"]
+                && !matches!(self.world.reasons(*node), [reason] if reason.cause() == "endpoint_in_use")
                 && !self.world.lacks_majority(*node)
         };
         if self.nodes.iter().any(waiting) {

@@ -96,6 +96,10 @@ impl EventLoop {
                 self.replies.reply_after_join(join, reply);
             }
             Command::Attest { report, reply } => {
+                // The report may come from the successor of a server that has just crashed.
+                if let Some(watch) = &mut self.inputs.crash_watch {
+                    watch.check(&mut self.machine, now);
+                }
                 self.machine.server_attests(report, now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
@@ -117,6 +121,7 @@ impl EventLoop {
                 self.replies.reply_after_write(reply, Ok(()));
             }
             Command::See { seen, is_silent, list } => {
+                self.machine.server_was_polled(seen.answers);
                 if is_silent {
                     self.machine.server_is_silent(now);
                 } else if !seen.answers

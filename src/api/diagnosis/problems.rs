@@ -10,9 +10,10 @@ use crate::{
     api::status::{Progress, ServerStatus, StatusProblem, VoterStatus},
     bootstrap::{Reason, WaitCause},
     membership::{MemberStatus, datacenter},
+    notice::HELD_BACK_FIX,
     os::kubernetes,
     servers::ServerFlag,
-    snapshot::{ProviderReport, Snapshot},
+    snapshot::{ProviderReport, Snapshot, held_voters},
 };
 
 /// The codes of bootstrap wait reasons that do not make the cluster's health `degraded`. Each describes either a normal
@@ -218,6 +219,13 @@ fn isolated(snapshot: &Snapshot, voters: &[VoterStatus]) -> StatusProblem {
 
 fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus]) -> Option<StatusProblem> {
     let name = &voter.name;
+    if let Some((_, held)) = held_voters(snapshot).find(|(missing, _)| missing.id == voter.id) {
+        let code = if has_agent(voter) { "server_down" } else { "voter_failed" };
+        let message = format!("the server of {name} is held back: it {}", held.predicate);
+        let problem =
+            StatusProblem::new(code, Some(name), message, Some(HELD_BACK_FIX.replace("{hosts}", name)));
+        return Some(StatusProblem { cause: Some(held.code.to_owned()), ..problem });
+    }
     let agent = match voter.agent {
         Some(MemberStatus::Failed) => "has failed",
         Some(MemberStatus::Left) => "has left",

@@ -69,7 +69,7 @@ impl Observations<'_> {
 
     fn voter(&self, voter: &Voter) -> VoterStatus {
         let Snapshot { membership, quorum, about, .. } = self.snapshot;
-        let agent = membership.members.values().find(|member| voter.is(member.id, &member.endpoints));
+        let agent = membership.agent_of(voter);
         let id = agent.map(|agent| agent.id).or(voter.id);
         let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
         let missing = quorum.missing.iter().find(|missing| missing.id == id && missing.name == name);

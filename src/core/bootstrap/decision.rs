@@ -9,6 +9,7 @@ pub(crate) mod inputs;
 pub(crate) mod instruction;
 pub(crate) mod reason;
 pub(crate) mod recovery;
+pub(crate) mod reused_endpoint;
 pub(crate) mod rollback_guard;
 pub(crate) mod snapshot_restore;
 
@@ -265,6 +266,11 @@ impl DecisionContext<'_> {
             history.map_or(EmptyServerClass::New, |history| history.classify_empty_server(server))
         });
         let lost = || Decision::Wait { reasons: vec![Reason::ServerStateLost { cluster_id: cluster.id }] };
+        if blank.is_some_and(|class| class == EmptyServerClass::New || !group.me.voter)
+            && let Some(reason) = self.reused_endpoint_reason(cluster, &group)
+        {
+            return Decision::Wait { reasons: vec![reason] };
+        }
         if !group.me.voter {
             let was_voter = group.me.founder || history.is_some_and(|history| history.named);
             let is_held_back =
@@ -310,6 +316,18 @@ impl DecisionContext<'_> {
             (Some(_), None) if *is_held => wait(Reason::OthersLook),
             (Some(_), None) => self.founder_moved_reason(&group).map_or(Decision::Bootstrap(group), wait),
             (None, None) => Decision::Bootstrap(group),
+        }
+    }
+
+    /// Returns the reason to wait for an empty server at a voter's endpoint. If the agents manage the members, the
+    /// leader's agent decides, because it knows whether that voter has run.
+    fn reused_endpoint_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
+        let reason = reused_endpoint::wait_reason(cluster, &group.voters, self.saved, self.inputs)?;
+        match self.inputs.config().entry {
+            ServerJoinMethod::Free => Some(reason),
+            ServerJoinMethod::Admitted | ServerJoinMethod::ByItself => {
+                self.admission_wait_reason(cluster.id, true)
+            }
         }
     }
 
@@ -374,7 +392,8 @@ impl DecisionContext<'_> {
     /// Returns a warning if the local server's own voter list differs from the list that the agents use.
     fn members_differ_warning(&self, cluster: &Cluster) -> Option<Reason> {
         let list = self.inputs.server_list().filter(|list| list.cluster_id == cluster.id)?;
-        let listed = list.resolve(cluster, &self.inputs.known_nodes()).ok()?;
+        let listed =
+            list.resolve(cluster, &reused_endpoint::known_agents(cluster, self.saved, self.inputs)).ok()?;
         let only = |one: &[Voter], other: &[Voter]| {
             let is_missing = |voter: &&Voter| !other.iter().any(|known| known.is_same_voter(voter));
             UnmatchedVoters(one.iter().filter(is_missing).cloned().collect())

@@ -18,6 +18,7 @@ use super::{
         instruction::Decision,
         reason::{Reason, wait_cause::WaitCause},
         recovery::{self, PendingRecovery, RecoveryRequest},
+        reused_endpoint::known_agents,
         snapshot_restore,
     },
     incompatible_peers::ProtocolCheckResults,
@@ -155,7 +156,8 @@ impl Bootstrap {
             && data_identity::proves(&self.inputs, kept);
         if let Some(known) = self.cluster().map(|cluster| cluster.id).filter(|id| is_restored && *id != kept)
         {
-            report.resolve(&Cluster::reported(kept), &self.inputs.known_nodes())?;
+            let cluster = Cluster::reported(kept);
+            report.resolve(&cluster, &known_agents(&cluster, self.paxos.record(), &self.inputs))?;
             // This directive overrules earlier ones, so it must repeat what they gave up.
             let earlier = self.paxos.record().active_clusters().directives;
             let ended = earlier.retired_clusters.difference(&earlier.disputed_clusters).copied();
@@ -232,8 +234,8 @@ impl Bootstrap {
             None if report.adopt || self.inputs.server_holds_data() => Cluster::reported(reported),
             None => return Err(ReportRefused::Unknown(reported)),
         };
-        let voters =
-            id_replacement::rename_voters(report, record).resolve(&cluster, &self.inputs.known_nodes())?;
+        let voters = id_replacement::rename_voters(report, record)
+            .resolve(&cluster, &known_agents(&cluster, record, &self.inputs))?;
         let before =
             record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == reported);
         let mut group = GroupReport {

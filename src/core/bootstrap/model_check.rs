@@ -3,4 +3,5 @@
 pub(crate) mod decision;
 mod learner_join;
 pub(crate) mod paxos;
+mod reinstalled_host;
 mod snapshot_restore;

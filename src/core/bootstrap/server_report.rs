@@ -141,13 +141,56 @@ pub enum ReportRefused {
     Ambiguous(VoterRef),
 }
 
+/// An agent to which a voter list can refer.
+#[derive(Debug)]
+pub(crate) struct KnownAgent<'a> {
+    pub(crate) entry: &'a Founder,
+    pub(crate) is_alive: bool,
+    /// True if its server had data of the cluster at its last report.
+    pub(crate) holds_data: bool,
+    /// True if it is a founder, or a stored voter list has its id.
+    pub(crate) was_listed: bool,
+}
+
+impl KnownAgent<'_> {
+    /// Returns true if the agent is gone, and its server may have run as a voter that is known only by its endpoint.
+    pub(crate) fn ran_unlisted(&self) -> bool {
+        !self.is_alive && self.holds_data && !self.was_listed
+    }
+
+    fn to_voter(&self, cluster: &Cluster) -> Voter {
+        let Founder { id, name, endpoints, .. } = self.entry;
+        let listed = listed_voter(*id, cluster);
+        Voter {
+            id: Some(*id),
+            ordinal: listed.ordinal.or_else(|| cluster.founding.as_ref()?.ordinal(*id)),
+            name: Some(VoterName(name.clone())),
+            endpoints: if endpoints.is_empty() { listed.endpoints } else { endpoints.clone() },
+        }
+    }
+}
+
+/// Returns the voter `id` with the number and endpoints that it has in the current list, if any.
+fn listed_voter(id: NodeId, cluster: &Cluster) -> Voter {
+    let listed = cluster.voters.iter().find(|voter| voter.id == Some(id));
+    Voter {
+        id: Some(id),
+        ordinal: listed.and_then(|voter| voter.ordinal),
+        name: None,
+        endpoints: listed.map(|voter| voter.endpoints.clone()).unwrap_or_default(),
+    }
+}
+
 impl EstablishedReport {
-    /// Matches each entry of this voter list, given by id, number or endpoint, to a voter of `cluster`. `known` holds
-    /// the nodes currently known to gossip.
-    pub(super) fn resolve(&self, cluster: &Cluster, known: &[&Founder]) -> Result<Vec<Voter>, ReportRefused> {
+    /// Matches each entry of this voter list, given by id, number or endpoint, to a voter of `cluster`.
+    pub(super) fn resolve(
+        &self,
+        cluster: &Cluster,
+        known: &[KnownAgent<'_>],
+    ) -> Result<Vec<Voter>, ReportRefused> {
         let mut voters: Vec<(Voter, &VoterRef)> = Vec::new();
-        for VoterReport { voter: reference, number } in &self.voters {
-            let voter = reference.resolve(cluster, known)?;
+        for report @ VoterReport { voter: reference, number } in &self.voters {
+            let voter = report.resolve(cluster, known)?;
             let voter = Voter { ordinal: number.or(voter.ordinal), ..voter };
             if let Some((_, first)) = voters.iter().find(|(other, _)| other.is_same_voter(&voter)) {
                 let (first, second) = ((*first).clone(), reference.clone());
@@ -164,52 +207,56 @@ impl EstablishedReport {
     }
 }
 
-impl VoterRef {
-    fn resolve(&self, cluster: &Cluster, known: &[&Founder]) -> Result<Voter, ReportRefused> {
-        let founders =
-            || (1_u16..).zip(cluster.founding.iter().flat_map(|initial_config| initial_config.founders()));
-        // Gossip comes first: it knows the address of a founder that has moved since.
-        let is_known = |id: NodeId| known.iter().any(|founder| founder.id == id);
-        let gone = founders().map(|(_, founder)| founder).filter(|founder| !is_known(founder.id));
-        let nodes: Vec<&Founder> = known.iter().copied().chain(gone).collect();
-        let number_of = |id: NodeId| cluster.voters.iter().find(|voter| voter.id == Some(id))?.ordinal;
-        let voter = |founder: &Founder| {
-            let founded = founders().find(|(_, other)| other.id == founder.id).map(|(ordinal, _)| ordinal);
-            Voter {
-                id: Some(founder.id),
-                ordinal: number_of(founder.id).or(founded),
-                name: Some(VoterName(founder.name.clone())),
-                endpoints: founder.endpoints.clone(),
+impl VoterReport {
+    fn resolve(&self, cluster: &Cluster, known: &[KnownAgent<'_>]) -> Result<Voter, ReportRefused> {
+        let by_id = |id| known.iter().find(|agent| Some(agent.entry.id) == id).map(|it| it.to_voter(cluster));
+        match &self.voter {
+            VoterRef::Id(id) => Ok(by_id(Some(*id)).unwrap_or_else(|| listed_voter(*id, cluster))),
+            VoterRef::Ordinal(ordinal) => {
+                let listed = cluster.voters.iter().find(|voter| voter.ordinal == Some(*ordinal));
+                let founder = || cluster.founding.as_ref()?.ids().nth(usize::from(*ordinal).checked_sub(1)?);
+                by_id(listed.map_or_else(founder, |voter| voter.id))
+                    .or_else(|| listed.cloned())
+                    .ok_or(ReportRefused::NoSuchOrdinal(*ordinal))
             }
+            VoterRef::Endpoint(name, address) => self.resolve_endpoint((name, address), cluster, known),
+        }
+    }
+
+    /// Finds the server at an endpoint. A listed voter keeps its endpoint against a new agent without data, until a
+    /// list omits it or gives it another number. After that, a live agent comes before a failed one.
+    fn resolve_endpoint(
+        &self,
+        (name, address): (&EndpointName, &String),
+        cluster: &Cluster,
+        known: &[KnownAgent<'_>],
+    ) -> Result<Voter, ReportRefused> {
+        let agents = |test: &dyn Fn(&KnownAgent<'_>) -> bool| -> Vec<Voter> {
+            let here = known.iter().filter(|agent| agent.entry.endpoints.get(name) == Some(address));
+            here.filter(|agent| test(agent)).map(|agent| agent.to_voter(cluster)).collect()
         };
-        let unknown = |id: Option<NodeId>| Voter {
-            id,
-            ordinal: id.and_then(number_of),
-            name: None,
-            endpoints: [].into(),
-        };
-        Ok(match self {
-            Self::Id(id) => nodes
-                .iter()
-                .find(|founder| founder.id == *id)
-                .map_or_else(|| unknown(Some(*id)), |node| voter(node)),
-            Self::Ordinal(ordinal) => {
-                let votes = cluster.voters.iter().find(|voter| voter.ordinal == Some(*ordinal)).cloned();
-                let founded = || founders().find(|(number, _)| number == ordinal).map(|(_, it)| voter(it));
-                let named = votes.or_else(founded).ok_or(ReportRefused::NoSuchOrdinal(*ordinal))?;
-                let now = nodes.iter().find(|node| Some(node.id) == named.id);
-                now.map_or(named, |node| voter(node))
+        let keeps_number =
+            |voter: &&Voter| self.number.zip(voter.ordinal).is_none_or(|(new, old)| new == old);
+        let voters = || cluster.voters.iter().filter(keeps_number);
+        let listed = || voters().filter(|voter| voter.endpoints.get(name) == Some(address)).cloned();
+        let by_preference = [
+            agents(&|it| it.is_alive && cluster.has_voter(it.entry.id)),
+            agents(&|it| it.is_alive && it.holds_data),
+            agents(&|it| voters().any(|voter| voter.id == Some(it.entry.id))),
+            // A cluster that is older than its agents can have voters that ran without one.
+            listed().filter(|voter| voter.id.is_some() || cluster.founding.is_none()).collect(),
+            agents(&|it| it.ran_unlisted() && listed().next().is_some()),
+            agents(&|it| it.is_alive),
+            // Any of them keeps an empty successor waiting.
+            agents(&|it| !it.was_listed).into_iter().take(1).collect(),
+        ];
+        match by_preference.iter().map(Vec::as_slice).find(|found| !found.is_empty()) {
+            Some([voter]) => Ok(voter.clone()),
+            Some(_) => Err(ReportRefused::Ambiguous(self.voter.clone())),
+            None => {
+                let endpoints = [(name.clone(), address.clone())].into();
+                Ok(Voter { id: None, ordinal: None, name: None, endpoints })
             }
-            Self::Endpoint(name, address) => {
-                let mut found = nodes.iter().filter(|founder| founder.endpoints.get(name) == Some(address));
-                match (found.next(), found.next()) {
-                    (Some(node), None) => voter(node),
-                    (Some(_), Some(_)) => return Err(ReportRefused::Ambiguous(self.clone())),
-                    (None, _) => {
-                        Voter { endpoints: [(name.clone(), address.clone())].into(), ..unknown(None) }
-                    }
-                }
-            }
-        })
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use super::server_liveness::LocalServerTracker;
 use crate::{
     bootstrap::{Attestation, Bootstrap, Reason},
     gossip::Gossip,
@@ -14,9 +15,13 @@ use crate::{
 
 /// Builds this agent's response to a peer's status request: the local server's state and the highest member number
 /// assigned so far.
-pub(super) fn own_status_report(bootstrap: &Bootstrap, now: Instant) -> AgentStatusReport {
+pub(super) fn own_status_report(
+    bootstrap: &Bootstrap,
+    local: &LocalServerTracker,
+    now: Instant,
+) -> AgentStatusReport {
     let is_lost = |reason: &Reason| matches!(reason, Reason::ServerStateLost { .. });
-    let server = match (bootstrap.attestation(), bootstrap.server_comes(now)) {
+    let server = match (bootstrap.attestation(), bootstrap.server_comes(now) || local.is_waiting(now)) {
         (Attestation::HoldsData, false) => ReportedServerState::Begun,
         (Attestation::Blank, true) if bootstrap.decision().reasons().iter().any(is_lost) => {
             ReportedServerState::Lost
@@ -37,11 +42,11 @@ pub fn way_to(member: &Member) -> Option<ProbedPath> {
 /// if the message belongs to another protocol.
 pub(super) fn handle_rpc_message(
     rpc: &mut MembershipRpc,
-    (gossip, membership, bootstrap): (&Gossip, &Membership, &Bootstrap),
+    (gossip, membership, bootstrap, local): (&Gossip, &Membership, &Bootstrap, &LocalServerTracker),
     (from, bytes): (NodeId, &[u8]),
     now: Instant,
 ) -> RpcDispatch {
-    let AgentStatusReport { server, number, .. } = own_status_report(bootstrap, now);
+    let AgentStatusReport { server, number, .. } = own_status_report(bootstrap, local, now);
     let me = gossip.me().id;
     let is_active_member = |id| membership.members.get(&id).is_some_and(|member| member.status.is_active());
     let is_active = |id| id == me || is_active_member(id);

@@ -2,11 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::bootstrap::{Server, ServerReport};
+use crate::{
+    bootstrap::{Attestation, Bootstrap, Reason, Server, ServerJoinMethod, ServerReport},
+    membership::held_back::HeldBack,
+};
 
 /// How long the local server counts as running after a heartbeat: three times the documented heartbeat interval of ten
 /// seconds.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an empty server that was told to wait counts as ready to start: one heartbeat interval, with a margin.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Initial and maximum interval at which a running server's progress counter (such as its log index) is saved to disk
 /// and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
 /// maximum.
@@ -18,6 +23,10 @@ pub(super) struct LocalServerTracker {
     last: Option<Heartbeat>,
     /// Set while the server is not responding to polls.
     is_unresponsive: bool,
+    /// Set while the server responds to its driver, which shows that it runs whatever the decision is.
+    answers_polls: bool,
+    /// Set while the server's reports come from a process that waits for permission to start.
+    is_held_back: bool,
 }
 
 #[derive(Debug)]
@@ -73,6 +82,29 @@ impl LocalServerTracker {
         (before, report)
     }
 
+    /// Records whether the server responded to its driver's last poll.
+    pub(super) fn record_poll(&mut self, has_answered: bool) {
+        self.answers_polls = has_answered;
+    }
+
+    /// Takes note of the current decision. Other waits, such as the rollback guard's, also occur while a server runs.
+    pub(super) fn record_decision(&mut self, bootstrap: &Bootstrap) {
+        let reasons = bootstrap.decision().reasons();
+        // With a driver, a running learner has this reason until the leader's agent contacts its own.
+        let is_removed = bootstrap.config().entry == ServerJoinMethod::Free
+            && matches!(reasons, [Reason::RemovedVoter { .. }]);
+        let is_empty = bootstrap.attestation() == Attestation::Blank && !reasons.is_empty();
+        let cannot_run = is_empty || is_removed || HeldBack::of_reasons(reasons).is_some();
+        self.is_held_back = cannot_run && !self.answers_polls && bootstrap.cluster().is_some();
+    }
+
+    /// Returns true if an empty server sends heartbeats while it waits for permission to start.
+    pub(super) fn is_waiting(&self, now: Instant) -> bool {
+        let is_polling =
+            |last: &Heartbeat| !last.report.once && !last.report.has_state && now < last.at + WAITING_TIMEOUT;
+        self.is_held_back && self.last.as_ref().is_some_and(is_polling)
+    }
+
     /// Records that the server did not respond to polling.
     pub(super) fn mark_unresponsive(&mut self) {
         self.is_unresponsive = true;
@@ -89,7 +121,7 @@ impl LocalServerTracker {
     /// Returns whether the server counts as running. Returns `None` if that is unknown, because it has neither sent
     /// heartbeats nor failed to answer a poll.
     pub(super) fn is_up(&self, now: Instant) -> Option<bool> {
-        if self.is_unresponsive {
+        if self.is_unresponsive || self.is_held_back {
             return Some(false);
         }
         let Heartbeat { at, .. } = self.last.as_ref().filter(|last| last.is_repeated && !last.report.once)?;

@@ -334,6 +334,22 @@ fn missed_heartbeats_are_detected_without_input() {
 }
 
 #[test]
+fn held_back_server_is_down_unless_it_answers_its_driver() {
+    let now = now();
+    let mut machine = established(now);
+    let running = machine.founding().server.clone().unwrap().report;
+    for (starts, has_answered, is_up) in
+        [(9, false, true), (4, false, false), (4, true, true), (4, false, false)]
+    {
+        machine.server_attests(ServerReport { starts: Some(starts), ..running.clone() }, now + 3 * SECOND);
+        machine.server_was_polled(has_answered);
+        save(&mut machine, now + 3 * SECOND);
+        machine.finish_input(now + 3 * SECOND);
+        assert_eq!(machine.gossip.own_metadata().founding.server_up, Some(is_up), "{:?}", reasons(&machine));
+    }
+}
+
+#[test]
 fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
     let machine = established(now);
@@ -405,9 +421,14 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     machine.bootstrap.established(&report, now).unwrap();
     save(&mut machine, now);
     let take = |machine: &mut Machine, from, bytes: &[u8]| {
-        let Machine { rpc, gossip, membership, bootstrap, .. } = machine;
+        let Machine { rpc, gossip, membership, bootstrap, server, .. } = machine;
         assert_eq!(
-            rpc_dispatch::handle_rpc_message(rpc, (gossip, membership, bootstrap), (from, bytes), now),
+            rpc_dispatch::handle_rpc_message(
+                rpc,
+                (gossip, membership, bootstrap, server),
+                (from, bytes),
+                now
+            ),
             RpcDispatch::Here
         );
     };

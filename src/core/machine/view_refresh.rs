@@ -27,6 +27,12 @@ impl Machine {
         self.server.mark_unknown();
     }
 
+    /// Records whether the local server responded to its driver. One that does counts as up even if it was told to wait.
+    pub fn server_was_polled(&mut self, has_answered: bool) {
+        self.refresh_tracker.mark_outdated();
+        self.server.record_poll(has_answered);
+    }
+
     /// Passes the current members and seeds to bootstrap. Also starts checking whether unresponsive seeds run an agent
     /// with an incompatible protocol version, which bootstrap must rule out before it votes.
     pub(super) fn update_peer_view(&mut self, now: Instant) {
@@ -128,7 +134,7 @@ impl Machine {
 
     /// Returns what this agent tells other agents that ask for its status, such as the state of its local server.
     pub fn account(&self, now: Instant) -> AgentStatusReport {
-        rpc_dispatch::own_status_report(&self.bootstrap, now)
+        rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now)
     }
 
     /// Refreshes each member's contact details (such as last contact and reachability) in the cached view, without
@@ -147,8 +153,9 @@ impl Machine {
             ids.filter(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now)).collect()
         });
         let expect = super::expected_servers(self.bootstrap.config());
-        let quorum =
+        let mut quorum =
             Quorum::assess(&self.membership, &self.founding, expect, unheard.as_ref(), self.duplicate);
+        quorum.note_unreported_servers(&self.membership);
         let voters =
             if quorum.has_quorum() { Quorum::known_voters(&self.membership, &self.founding) } else { vec![] };
         self.gossip.set_voters(voters, quorum.required);

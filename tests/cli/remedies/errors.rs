@@ -143,6 +143,11 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("and fix what `chronik-agent voters` reports there", Informational),
         ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
+        (
+            "otherwise remove the voter with the server's own",
+            Test("reinstalled_host_waits_until_its_old_voter_is_removed"),
+        ),
+        ("restore the current data of {hosts}", Test("held_back_voter_counts_again_with_its_current_data")),
         ("if all servers were restored, run", Test("test_restored_snapshot_runs_after_one_adopt")),
         ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
         (

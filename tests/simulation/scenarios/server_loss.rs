@@ -160,14 +160,17 @@ fn server_returns_with_wiped_disk() {
         world.run_for(5 * SECOND);
         world.start(1);
         assert_ne!(world.id(1), before, "a wiped server must get a new id");
-        assert!(
-            world.run_until(SECOND, |world| world.decision_name(1) == "join").is_some(),
-            "\n{}",
-            world.describe()
-        );
+        // Only a server that reports itself is known to be empty.
+        let is_decided = |world: &Simulation| match world.reasons(1) {
+            [] => servers == ServerBehaviour::Silent && world.decision_name(1) == "join",
+            [reason, ..] => servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use",
+        };
+        assert!(world.run_until(SECOND, is_decided).is_some(), "\n{}", world.describe());
         world.run_for(60 * SECOND);
-        assert_eq!(world.decision_name(1), "join");
-        assert!(group(&world, 1).me.ordinal.is_none() && !group(&world, 1).me.voter);
+        assert!(is_decided(&world), "\n{}", world.describe());
+        if servers == ServerBehaviour::Silent {
+            assert!(group(&world, 1).me.ordinal.is_none() && !group(&world, 1).me.voter);
+        }
         assert!(nodes.iter().all(|node| *node == 1 || world.quorum(*node).voters_alive == 2));
         assert_invariants(&world);
     }

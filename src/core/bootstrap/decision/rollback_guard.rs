@@ -3,7 +3,7 @@
 //!
 //! Restoring a disk snapshot reverts the agent's record together with the server's data, so only peers can reveal the
 //! rollback. The guard is kept in memory and counts only responses to requests of this process. It never opens on a
-//! timeout.
+//! timeout. A new agent passes the same guard to learn whether its host was a voter before a reinstallation.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -12,6 +12,7 @@ use super::{
     inputs::DecisionInputs,
     instruction::Decision,
     reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
+    reused_endpoint::needs_current_voters,
 };
 use crate::{
     bootstrap::{
@@ -30,7 +31,7 @@ const MAX_RETRY_FACTOR: u32 = 16;
 
 /// State of the startup check that this host was not reverted to a disk snapshot. The local server may not start until
 /// peers have reported how far they remember its data to have progressed.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RollbackGuard {
     /// Agents that have answered a rollback check request since this agent started.
     answered: BTreeSet<NodeId>,
@@ -172,7 +173,9 @@ impl RollbackGuard {
         if need == 0 {
             return Some(Reason::Saving);
         }
-        Some(WaitCause::ROLLBACK_CHECK.reason(
+        let is_new = needs_current_voters(cluster, saved, inputs);
+        let cause = if is_new { WaitCause::VOTER_LIST_CHECK } else { WaitCause::ROLLBACK_CHECK };
+        Some(cause.reason(
             &format!("{need} more of these voters' agents ({})", DisplayList(voters)),
             "start those agents, or check the network and --retry-join; if they are permanently lost, see \
                      \"Rollback guard\" in docs/bootstrapping.md",
@@ -233,7 +236,7 @@ fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionI
             let is_retry = record
                 .start_history(cluster.id)
                 .is_some_and(|history| inputs.is_repeated_start_request(history));
-            cluster.has_voter(record.node_id()) && !is_retry
+            cluster.has_voter(record.node_id()) && !is_retry || needs_current_voters(cluster, record, inputs)
         }
     }
 }

@@ -87,6 +87,9 @@ fn started_joiner_resumes_once_listed_as_voter() {
     let cluster = initial_config_of(1..4, 1);
     let mut host = Host::with_initial_config(config(3), &cluster);
     host.set_peer_view(view_with_peers(3));
+    let early = host.machine.server_begins(empty_server("fourth"), host.now);
+    assert_eq!(early.reasons()[0].cause(), "voter_list_check");
+    (2..4).for_each(|voter| host.machine.rollback_guard.record_response(id(voter)));
     let decision = host.machine.server_begins(empty_server("fourth"), host.now);
     assert!(matches!(decision, Decision::Join(_)), "{decision:?}");
     host.drain();
@@ -216,7 +219,7 @@ fn conflict_of_reported_clusters_ends_when_one_loses_its_data() {
     host.receive(1, group_report_push(1, 1, group([8; 16].into(), 1, [1])));
     assert_eq!(host.decision(), "conflict");
     host.machine.server_attests(empty_server("b"), host.now);
-    host.drain();
+    host.pass_rollback_guard();
     assert_eq!((host.decision(), host.machine.cluster().unwrap().id), ("join", [8; 16].into()));
 }
 

@@ -48,6 +48,16 @@ impl WaitCause {
         sentence: "a recovery from quorum loss, requested before this agent restarted, is on hold because a majority \
                    of the voters may be running again",
     };
+    pub(crate) const ENDPOINT_IN_USE: Self = Self {
+        code: "endpoint_in_use",
+        degrades: true,
+        sentence: "the server has no data, but its endpoint {}, whose vote it must not take over",
+    };
+    pub(crate) const VOTER_LIST_CHECK: Self = Self {
+        code: "voter_list_check",
+        degrades: false,
+        sentence: "the server joins once {} confirm that no voter has its endpoints",
+    };
     /// The state is a copy of another node's.
     pub const STATE_COPIED: Self = Self {
         code: "state_copied",
@@ -69,6 +79,8 @@ impl WaitCause {
         Self::ROLLBACK_CHECK,
         Self::SNAPSHOT_RESTORED,
         Self::RECOVERY_ON_HOLD,
+        Self::ENDPOINT_IN_USE,
+        Self::VOTER_LIST_CHECK,
         Self::STATE_COPIED,
         Self::STATE_DISPLACED,
     ];

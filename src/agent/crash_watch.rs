@@ -1,0 +1,54 @@
+//! Notices that a server without a driver has crashed, long before its heartbeats time out.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use crate::{machine::Machine, os::listening_socket::is_listening};
+
+/// Interval between checks. With gossip, the whole cluster then learns of a crash within a second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Watches the announced TCP ports of a server that sends heartbeats. It has no effect unless one was seen open, so a
+/// server in another network namespace is judged by its heartbeats alone.
+#[derive(Debug, Default)]
+pub(super) struct CrashWatch {
+    was_open: bool,
+    next_check: Option<Instant>,
+}
+
+impl CrashWatch {
+    /// Returns the time at which the event loop must wake up for the next check.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.next_check.filter(|_| self.was_open)
+    }
+
+    /// Runs [`Self::check`] if it is due.
+    pub(super) fn handle_timeout(&mut self, machine: &mut Machine, now: Instant) {
+        if self.next_check.is_some_and(|due| due <= now) {
+            self.check(machine, now);
+        }
+    }
+
+    /// Marks the server as down if its last open port has closed. The first call starts the periodic checks.
+    pub(super) fn check(&mut self, machine: &mut Machine, now: Instant) {
+        let is_up = machine.founding().server.as_ref().is_some_and(|server| server.up == Some(true));
+        let is_open = is_up && ports(machine).any(|addr| is_listening(addr).unwrap_or(self.was_open));
+        if is_up && self.was_open && !is_open {
+            machine.server_is_silent(now);
+        }
+        *self = Self { was_open: is_open, next_check: Some(now + CHECK_INTERVAL) };
+    }
+}
+
+/// Returns the addresses of the announced endpoints. A host name stands for the agent's own address.
+fn ports(machine: &Machine) -> impl Iterator<Item = SocketAddr> {
+    let own = machine.me().addr().ip();
+    machine.gossip().own_metadata().endpoints.values().filter_map(move |endpoint| {
+        endpoint
+            .parse()
+            .ok()
+            .or_else(|| Some(SocketAddr::new(own, endpoint.rsplit_once(':')?.1.parse().ok()?)))
+    })
+}
