@@ -1,13 +1,14 @@
-//! Bootstraps a real three-node Raft cluster through the library. The three servers run in one process, each with its
-//! own embedded agent, state directory and Raft node listening on a TCP port.
+//! Bootstraps and repairs a real three-node Raft cluster through the library. The servers run in one process, each with
+//! its own embedded agent, state directory and Raft node listening on a TCP port.
 //!
 //! ```sh
 //! cargo run --no-default-features --example embedded
 //! ```
 //!
-//! `Server::start` and `Candidate::bootstrap` show what your own server has to do. The `store` and `network` modules
-//! are ordinary openraft plumbing.
+//! `Server::start`, `Candidate::start_raft` and the `membership` module show what your own server has to do. The `store`
+//! and `network` modules are ordinary openraft plumbing.
 
+mod membership;
 mod network;
 mod store;
 
@@ -15,9 +16,11 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     fmt::Display,
+    fs,
     io::{self, Write},
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU16,
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
@@ -26,22 +29,23 @@ use std::{
 
 use chronik_agent::{
     agent::{Agent, AgentError},
-    bootstrap::{Decision, EstablishedReport, Founder, Group, ReportRefused, ServerReport, VoterRef},
-    config::{Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile},
+    bootstrap::{Decision, Founder, Group, ServerReport},
+    config::{Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile, ReplaceFailed},
     handle::{Handle, HandleError, Stopped},
     node::{EndpointName, InvalidName},
-    quorum::Quorum,
+    servers::StatusRefused,
     snapshot::Snapshot,
+    wire::Key,
 };
 use openraft::{
-    BasicNode, Raft, RaftMetrics,
+    BasicNode, Raft,
     error::{ClientWriteError, InitializeError, RaftError},
 };
 use tokio::{
     net::TcpListener,
     sync::watch,
     task::{JoinError, JoinSet},
-    time::timeout,
+    time::{interval, timeout},
 };
 
 use self::{
@@ -49,8 +53,14 @@ use self::{
     store::{KeyValue, LogStore, Put, State, StateMachine},
 };
 
-/// Timeout for the whole example. It normally takes about five seconds; the rest is headroom for a busy machine.
-const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the whole example. It normally takes about half a minute; the rest is headroom for a busy machine.
+const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Interval at which a waiting server asks for its decision. The agents add only a server that keeps asking.
+const DECISION_INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which a failed voter is replaced. Keep the default in production.
+const REPLACE_FAILED: Duration = Duration::from_secs(10);
+/// Name of the gossip key's file, which all servers share.
+const KEY_FILE: &str = "gossip.key";
 /// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 100;
 /// Minimum Raft election timeout: ten missed heartbeats. Three nodes that share two cores with a compiler can be slow
@@ -74,7 +84,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, and shuts down.
+/// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, starts a new server in its
+/// place, and shuts down.
 pub(crate) async fn run_example(out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
     let state_root =
         TempStateRoot(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
@@ -82,53 +93,61 @@ pub(crate) async fn run_example(out: &mut (dyn Write + Send)) -> Result<(), Exam
 }
 
 async fn run_scenario(state_root: &Path, out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
+    create_key(state_root)?;
     let mut candidates = Vec::new();
     for name in ["n1", "n2", "n3"] {
         let seed = candidates.first().map(Candidate::gossip_addr);
-        let candidate = Server::start(name, &state_root.join(name), seed).await?;
+        let candidate = Server::start(name, state_root, seed).await?;
         let (gossip, raft) = (candidate.gossip_addr(), candidate.listener.local_addr()?);
         writeln!(out, "{name}: gossip address {gossip}, Raft address {raft}")?;
         candidates.push(candidate);
     }
-    let mut bootstraps: JoinSet<_> = candidates.into_iter().map(Candidate::bootstrap).collect();
+    let mut bootstraps: JoinSet<_> = candidates.into_iter().map(Candidate::start_raft).collect();
     let mut servers = BTreeMap::new();
     while let Some(joined) = bootstraps.join_next().await {
         let (server, description) = joined??;
         writeln!(out, "{}: {description}", server.name)?;
         servers.insert(server.id, server);
     }
-    for server in servers.values() {
-        let has_resumed = |seen: &Snapshot| matches!(seen.founding.decision, Decision::Resume(_));
-        let snapshot =
-            server.handle.wait_for(|seen| has_resumed(seen) && seen.quorum.missing.is_empty()).await?;
-        let quorum = &snapshot.quorum;
-        let (alive, voters) = (quorum.voters_alive, quorum.voters);
-        writeln!(out, "{}: decision is now `resume`; {alive} of {voters} voters are alive", server.name)?;
-    }
+    await_voters(&servers, out).await?;
     let leader = write(&servers, "colour", "blue", out).await?;
     read(&servers, "colour", "blue", out).await?;
 
     let lost = servers.remove(&leader).expect("the leader is one of the servers");
     writeln!(out, "{}: crashed without a leave message", lost.name)?;
-    let gone = lost.crash().await?;
+    lost.crash().await?;
     write(&servers, "colour", "green", out).await?;
     read(&servers, "colour", "green", out).await?;
-    for server in servers.values() {
-        let missing =
-            |quorum: &Quorum| quorum.missing.iter().map(|voter| voter.name.clone()).collect::<Vec<_>>();
-        let seen = server.handle.wait_for(|seen| missing(&seen.quorum) == [gone.as_str()]).await?;
-        let quorum = &seen.quorum;
-        let (alive, voters, required) = (quorum.voters_alive, quorum.voters, quorum.required);
-        let has = if quorum.has_quorum() { "quorum" } else { "no quorum" };
-        writeln!(
-            out,
-            "{}: {alive} of {voters} voters are alive, {required} required: {has}; missing: {gone}",
-            server.name
-        )?;
-    }
+
+    // The agents add the new server as a learner, remove the dead voter and promote the learner.
+    let seed = servers.values().next().map(|server| server.handle.snapshot().about.bound);
+    let (server, description) = Server::start("n4", state_root, seed).await?.start_raft().await?;
+    writeln!(out, "{}: {description}", server.name)?;
+    servers.insert(server.id, server);
+    await_voters(&servers, out).await?;
+    read(&servers, "colour", "green", out).await?;
     for server in servers.into_values() {
         let name = server.leave().await?;
         writeln!(out, "{name}: left the cluster")?;
+    }
+    Ok(())
+}
+
+/// Waits until every agent knows exactly these servers as the voters, and sees them alive.
+async fn await_voters(
+    servers: &BTreeMap<u16, Server>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), ExampleError> {
+    let is_complete = |seen: &Snapshot| {
+        matches!(seen.founding.decision, Decision::Resume(_))
+            && seen.quorum.voters == servers.len()
+            && seen.quorum.missing.is_empty()
+    };
+    for server in servers.values() {
+        let seen = server.handle.wait_for(is_complete).await?;
+        let voters = seen.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+        let names: Vec<_> = voters.map(ToString::to_string).collect();
+        writeln!(out, "{}: all {} voters are alive: {}", server.name, names.len(), names.join(", "))?;
     }
     Ok(())
 }
@@ -188,12 +207,12 @@ struct Candidate {
 /// A server that is a member of the Raft cluster.
 struct Server {
     name: String,
-    /// The Raft node id. It is the server's ordinal among the founders, on which all nodes agree.
+    /// The Raft node id. It is the member number that the agents assign, which is never reused.
     id: u16,
     handle: Handle,
     raft: Raft<KeyValue>,
     state: watch::Receiver<State>,
-    /// The agent task and the Raft listener task. Dropping the set aborts both.
+    /// The agent, the Raft listener and the status reports. Dropping the set aborts them.
     tasks: JoinSet<Result<(), ExampleError>>,
 }
 
@@ -201,7 +220,7 @@ impl Server {
     /// Binds the Raft port and starts the agent. The port is bound first because the agent advertises it.
     async fn start(
         name: &str,
-        state_dir: &Path,
+        state_root: &Path,
         seed: Option<SocketAddr>,
     ) -> Result<Candidate, ExampleError> {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -219,7 +238,10 @@ impl Server {
                 host: Some(raft.ip().to_string()),
                 port: raft.port(),
             }],
-            state_dir: Some(state_dir.to_owned()),
+            state_dir: Some(state_root.join(name)),
+            server: Some("api".parse().expect("`api` is a value of --server")),
+            encrypt_key_file: Some(state_root.join(KEY_FILE)),
+            replace_failed: Some(ReplaceFailed(Some(REPLACE_FAILED))),
             // One address of any member is enough.
             join: seed.into_iter().collect(),
             ..ConfigBuilder::default()
@@ -235,18 +257,18 @@ impl Server {
     }
 
     /// Stops the server abruptly, simulating a crash.
-    async fn crash(self) -> Result<String, ExampleError> {
+    async fn crash(self) -> Result<(), ExampleError> {
         drop(self.tasks);
-        self.raft.shutdown().await?;
-        Ok(self.name)
+        Ok(self.raft.shutdown().await?)
     }
 
     /// Sends a leave message to the other agents and stops the server.
     async fn leave(mut self) -> Result<String, ExampleError> {
         self.handle.leave().await?;
-        self.raft.shutdown().await?;
-        // This joins the agent task: the Raft listener never finishes.
-        self.tasks.join_next().await.transpose()?.transpose()?;
+        // This joins the agent and the status reports: the Raft listener never finishes.
+        while self.tasks.len() > 1 {
+            self.tasks.join_next().await.transpose()?.transpose()?;
+        }
         Ok(self.name)
     }
 }
@@ -256,23 +278,29 @@ impl Candidate {
         self.handle.snapshot().about.bound
     }
 
-    /// Waits for the bootstrap decision, carries it out, and reports to the agent that the cluster exists. Returns the
-    /// server and a description of the decision.
-    async fn bootstrap(mut self) -> Result<(Server, String), ExampleError> {
-        // A server that runs in the same process as its agent needs no heartbeat. The id identifies the server's data,
-        // so a server with persistent data stores the id with that data.
+    /// Asks until the agent lets the server start. Returns the name of the decision, and the cluster.
+    async fn await_decision(&self) -> Result<(&'static str, Group), ExampleError> {
+        // The id identifies the server's data. A server with persistent data stores a random one with that data.
         let report = ServerReport { once: true, ..ServerReport::blank(self.name.clone().try_into()?) };
-        self.handle.attest(report).await?;
-        let (group, initialise) = match self.handle.decision().await? {
-            Decision::Bootstrap(group) => (group, true),
-            // Another founder has already initialised the cluster; the leader will replicate the log to this node.
-            Decision::Resume(group) => (group, false),
-            other @ (Decision::Wait { .. } | Decision::Join(_) | Decision::Conflict(_)) => {
-                return Err(ExampleError::Decision { name: self.name, decision: Box::new(other) });
+        let mut polls = interval(DECISION_INTERVAL);
+        loop {
+            polls.tick().await;
+            match self.handle.begin(report.clone()).await? {
+                Decision::Bootstrap(group) => return Ok(("bootstrap", group)),
+                Decision::Join(group) => return Ok(("join", group)),
+                Decision::Resume(group) => return Ok(("resume", group)),
+                Decision::Wait { .. } | Decision::Conflict(_) => {}
             }
-        };
-        let id =
-            group.me.ordinal.ok_or_else(|| ExampleError::Raft(format!("{} is not a founder", self.name)))?;
+        }
+    }
+
+    /// Starts the Raft node as the agent decides. Returns the server and a description of the decision.
+    async fn start_raft(mut self) -> Result<(Server, String), ExampleError> {
+        let (decision, group) = self.await_decision().await?;
+        let id = group
+            .me
+            .ordinal
+            .ok_or_else(|| ExampleError::Raft(format!("{} has no member number", self.name)))?;
         let (log, machine) = (LogStore::default(), StateMachine::default());
         let state = machine.0.subscribe();
         let raft = Raft::new(id, Arc::new(raft_config()?), Network, log, machine)
@@ -280,18 +308,21 @@ impl Candidate {
             .map_err(ExampleError::raft)?;
         let (listener, served) = (self.listener, raft.clone());
         self.tasks.spawn(async move { Ok(serve(listener, served).await?) });
-        if initialise {
+        if decision == "bootstrap" {
             match raft.initialize(members(&group)?).await {
                 // `NotAllowed` means that another founder initialised the cluster first, with the same members.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
                 Err(error) => return Err(ExampleError::raft(error)),
             }
         }
-        report_established(&self.handle, &raft, &group).await?;
-        let founders: Vec<_> = group.founders.iter().map(|founder| founder.name.as_str()).collect();
-        let what = if initialise { "bootstrap" } else { "resume" };
-        let description =
-            format!("`{what}` cluster {}: {}; Raft id {id}", group.cluster_id, founders.join(", "));
+        let reports =
+            membership::follow_agent(self.handle.clone(), raft.clone(), state.clone(), group.cluster_id);
+        let node = raft.clone();
+        self.tasks.spawn(async move {
+            reports.await?;
+            Ok(node.shutdown().await?)
+        });
+        let description = format!("`{decision}` cluster {}; Raft id {id}", group.cluster_id);
         Ok((Server { name: self.name, id, handle: self.handle, raft, state, tasks: self.tasks }, description))
     }
 }
@@ -308,27 +339,13 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, ExampleError> {
     (1..).zip(&group.founders).map(member).collect()
 }
 
-/// Waits until the Raft membership is committed, then reports the voters to the agent. A server must report them again
-/// whenever they change.
-async fn report_established(
-    handle: &Handle,
-    raft: &Raft<KeyValue>,
-    group: &Group,
-) -> Result<(), ExampleError> {
-    let is_committed = |seen: &RaftMetrics<u16, BasicNode>| {
-        seen.last_applied.is_some() && seen.last_applied >= *seen.membership_config.log_id()
-    };
-    let seen = raft.wait(None).metrics(is_committed, "the voters are committed").await;
-    let voters = seen.map_err(ExampleError::raft)?.membership_config;
-    let report = EstablishedReport {
-        cluster_id: group.cluster_id,
-        // openraft's log indexes start at 0, but the agent treats 0 as "nothing reported".
-        config_index: Some(voters.log_id().map_or(0, |id| id.index) + 1),
-        adopt: false,
-        voters: voters.voter_ids().map(|id| VoterRef::Ordinal(id).into()).collect(),
-        highest_number: None,
-    };
-    Ok(handle.establish(report).await?)
+/// Creates the gossip key, without which the agents change no members by themselves.
+fn create_key(state_root: &Path) -> io::Result<()> {
+    fs::create_dir_all(state_root)?;
+    let key = Key::new(rand::random::<[u8; Key::LEN]>().into());
+    let mut file =
+        fs::File::options().write(true).create_new(true).mode(0o600).open(state_root.join(KEY_FILE))?;
+    writeln!(file, "{}", *key.to_text())
 }
 
 fn raft_config() -> Result<openraft::Config, ExampleError> {
@@ -347,7 +364,7 @@ struct TempStateRoot(PathBuf);
 
 impl Drop for TempStateRoot {
     fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).ok();
+        fs::remove_dir_all(&self.0).ok();
     }
 }
 
@@ -361,13 +378,11 @@ pub(crate) enum ExampleError {
     #[error(transparent)]
     Stopped(#[from] Stopped),
     #[error(transparent)]
-    NotDone(#[from] HandleError<ReportRefused>),
+    Status(#[from] HandleError<StatusRefused>),
     #[error("no decision: {0}")]
     Undecided(#[from] HandleError<Infallible>),
     #[error(transparent)]
     Name(#[from] InvalidName),
-    #[error("{name} expected to bootstrap a three-node cluster, but the decision was {decision:?}")]
-    Decision { name: String, decision: Box<Decision> },
     #[error("Raft: {0}")]
     Raft(String),
     #[error("a task failed: {0}")]

@@ -92,8 +92,8 @@ impl RaftLogStorage<KeyValue> for LogStore {
 /// The state produced by applying the committed entries. It is small, so a clone of it serves as the snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
-    applied: Option<LogId<u16>>,
-    voters: StoredMembership<u16, BasicNode>,
+    pub(crate) applied: Option<LogId<u16>>,
+    pub(crate) members: StoredMembership<u16, BasicNode>,
     pub(crate) values: BTreeMap<String, String>,
 }
 
@@ -105,7 +105,7 @@ impl RaftSnapshotBuilder<KeyValue> for StateMachine {
         let state = self.0.borrow().clone();
         let meta = SnapshotMeta {
             last_log_id: state.applied,
-            last_membership: state.voters.clone(),
+            last_membership: state.members.clone(),
             snapshot_id: state.applied.map_or_else(String::new, |applied| applied.to_string()),
         };
         Ok(Snapshot { meta, snapshot: Box::new(state) })
@@ -119,7 +119,7 @@ impl RaftStateMachine<KeyValue> for StateMachine {
         &mut self,
     ) -> Result<(Option<LogId<u16>>, StoredMembership<u16, BasicNode>), StorageError<u16>> {
         let state = self.0.borrow();
-        Ok((state.applied, state.voters.clone()))
+        Ok((state.applied, state.members.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, StorageError<u16>>
@@ -136,7 +136,7 @@ impl RaftStateMachine<KeyValue> for StateMachine {
                     EntryPayload::Blank => {}
                     EntryPayload::Normal(Put { key, value }) => drop(state.values.insert(key, value)),
                     EntryPayload::Membership(voters) => {
-                        state.voters = StoredMembership::new(Some(entry.log_id), voters);
+                        state.members = StoredMembership::new(Some(entry.log_id), voters);
                     }
                 }
                 answers.push(());

@@ -111,7 +111,7 @@ async fn stopped_agents_shut_down_cleanly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn example_bootstraps_raft_group_and_survives_leader_loss() {
+async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     let mut output = Vec::new();
     // The example has its own timeout.
     let ended = example::run_example(&mut output).await;
@@ -119,9 +119,11 @@ async fn example_bootstraps_raft_group_and_survives_leader_loss() {
     println!("{output}");
     ended.unwrap();
     let count = |what: &str| output.lines().filter(|line| line.contains(what)).count();
-    let started = count(": `bootstrap` cluster ") + count(": `resume` cluster ");
-    assert_eq!((started, count("decision is now `resume`; 3 of 3 voters are alive")), (3, 3));
-    assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 2));
-    assert_eq!(count("2 of 3 voters are alive, 2 required: quorum; missing: n"), 2);
-    assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 2));
+    assert_eq!(
+        (count(": `bootstrap` cluster "), count("n4: `join` cluster "), count("Raft id 4")),
+        (3, 1, 1)
+    );
+    assert_eq!((count("all 3 voters are alive"), count(", n4")), (6, 3));
+    assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 5));
+    assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 3));
 }
