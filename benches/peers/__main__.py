@@ -39,7 +39,7 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
-    p.add_argument("--baseline", help="another build, whose idle traffic server_list measures at the same time")
+    p.add_argument("--baseline", help="another build, whose idle traffic server_list measures first")
     p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[60], help="members, for join")
     p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash* and server_list")

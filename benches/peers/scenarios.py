@@ -125,33 +125,31 @@ class Bench:
         """Idle traffic, and the time until no agent lists a crashed server or a dead host."""
         for n in self.opt.crash_sizes:
             z = self.noise()
+            idle = {}
+            if self.opt.baseline:
+                adapter = copy.copy(self.ad)
+                adapter.bin = os.path.abspath(self.opt.baseline)
+                with Cluster(adapter, n) as cl:
+                    idle["baseline"] = self._idle_traffic(cl)
             with Cluster(self.ad, n) as cl:
-                cl.form()
-                idle = self._idle_traffic(cl)
+                idle["agent"] = self._idle_traffic(cl)
                 victims = [k % len(cl.servers) for k in range(self.opt.reps)]
                 server = [self._time_to_unlist(cl, v, host=False) for v in victims]
                 host = [self._time_to_unlist(cl, v, host=True) for v in victims]
             self.emit("server_list", n, z, idle_out_Bps=idle, server_s=mmm(server), host_s=mmm(host),
                       reps={"server_s": server, "host_s": host})
 
-    def _idle_traffic(self, cl: Cluster) -> dict[str, dict[str, int]]:
-        """Bytes sent per second and host, in this cluster and in one of --baseline beside it."""
-        clusters = {"agent": cl}
-        with contextlib.ExitStack() as stack:
-            if self.opt.baseline:
-                adapter = copy.copy(self.ad)
-                adapter.bin = os.path.abspath(self.opt.baseline)
-                clusters["baseline"] = stack.enter_context(Cluster(adapter, cl.n))
-                clusters["baseline"].form()
-            time.sleep(self.opt.settle)
-            before, start = {name: it.net.counters() for name, it in clusters.items()}, now()
-            time.sleep(self.opt.steady_s)
-            rates = {name: [(b[0] - a[0]) / (now() - start) for a, b in zip(before[name], it.net.counters())]
-                     for name, it in clusters.items()}
-        k = len(cl.servers)
-        groups = {"all": slice(None), "servers": slice(k), "observers": slice(k, None)}
-        return {name: {group: round(statistics.mean(sent[hosts])) for group, hosts in groups.items()}
-                for name, sent in rates.items()}
+    def _idle_traffic(self, cl: Cluster) -> dict[str, int]:
+        """Starts the cluster, and returns the bytes sent per second and host."""
+        cl.form()
+        time.sleep(self.opt.settle)
+        before, start = cl.net.counters(), now()
+        time.sleep(self.opt.steady_s)
+        sent = [(b[0] - a[0]) / (now() - start) for a, b in zip(before, cl.net.counters())]
+        groups = {"all": sent, "servers": sent[:len(cl.servers)], "observers": sent[len(cl.servers):]}
+        rates = {name: round(statistics.mean(group)) for name, group in groups.items()}
+        log("idle traffic of", cl.ad.bin, rates)
+        return rates
 
     def _time_to_unlist(self, cl: Cluster, v: int, host: bool) -> float | None:
         """An upper bound, because the agents are asked one after another."""
@@ -170,6 +168,7 @@ class Bench:
             cl.kill(v)
         cl.servers[v].kill()
         took = rnd(now() - t) if everywhere(cl.names[v], False) else None
+        log("host" if host else "server", cl.names[v], "unlisted after", took)
         cl.servers[v].wait(10)
         if host:
             cl.net.rules()

@@ -182,6 +182,20 @@ def test_list_omits_stalled_and_emptied_servers(new_cluster):
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["nats", "redis"])
+def test_observer_follows_a_failover(new_cluster, kind):
+    cluster = new_cluster(kind)
+    cluster.bootstrap()
+    leader, *followers = cluster.leader_first()
+    observer = add_observer(cluster)
+    wait_for_list([observer], [leader, *followers])
+    leader.destroy()
+    wait_for_list(cluster.hosts, followers)
+    eventually(lambda: observer.api("/v1/servers")["leader"] in names(followers))
+    assert_never_empty(observer)
+
+
+@pytest.mark.nightly
 def test_etcdctl_discovers_servers_with_tls(new_cluster):
     cluster = new_cluster("etcd", secure=True)
     cluster.agent_flags = "--endpoint etcd-client-ssl=:2379"
