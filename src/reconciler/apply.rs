@@ -205,6 +205,7 @@ impl ChangeApplier {
         poll: Poll<'_>,
     ) -> Result<(), ServerRequestError> {
         let (server, change) = (self.driver.kind().word(), &planned.step.change);
+        let started = now();
         let Err(error) = self.apply(planned, observation, poll).await else {
             tracing::info!(server, "{change}: done");
             self.refusals.clear();
@@ -213,7 +214,7 @@ impl ChangeApplier {
         tracing::debug!(server, %error, "{change}: refused");
         let all_voters_up =
             observation.list.members.values().all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
-        self.refusals.record(change, &error, all_voters_up, now());
+        self.refusals.record(change, &error, all_voters_up, started..now());
         if let Some(transfer) = self.driver.clear_stuck_leader(poll.response, &error)
             && self.refusals.take_transfer(now())
         {

@@ -1,6 +1,9 @@
 //! Tracks a membership change that the server keeps refusing.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use crate::{
     admission::Change,
@@ -10,6 +13,8 @@ use crate::{
 /// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely
 /// refuses changes for five seconds after a member connects.
 const STUCK_AFTER: u32 = 20;
+/// The same limit as a time, for attempts that fail slowly, such as a hook that times out.
+const STUCK_TIME: Duration = Duration::from_secs(10);
 /// Time without another attempt after which a refusal is forgotten, because the change is no longer wanted.
 const FORGET_AFTER: Duration = Duration::from_secs(20);
 /// Minimum time between two leadership transfers by this agent.
@@ -20,6 +25,8 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
 pub(super) struct RefusalTracker {
     last: Option<(Change, ServerRequestError, Instant)>,
     count: u32,
+    /// The start of the first refused attempt.
+    since: Option<Instant>,
     /// Number of consecutive refusals of a membership change during which every voter was up.
     count_while_healthy: u32,
     transferred: Option<Instant>,
@@ -31,14 +38,15 @@ impl RefusalTracker {
         change: &Change,
         error: &ServerRequestError,
         all_voters_up: bool,
-        now: Instant,
+        attempt: Range<Instant>,
     ) {
-        if self.current(now).is_none_or(|(last, ..)| last != change) {
+        if self.current(attempt.start).is_none_or(|(last, ..)| last != change) {
             self.clear();
         }
+        self.since.get_or_insert(attempt.start);
         self.count = self.count.saturating_add(1);
         self.count_while_healthy = if all_voters_up { self.count_while_healthy.saturating_add(1) } else { 0 };
-        self.last = Some((change.clone(), error.clone(), now));
+        self.last = Some((change.clone(), error.clone(), attempt.end));
     }
 
     pub(super) fn clear(&mut self) {
@@ -47,8 +55,10 @@ impl RefusalTracker {
 
     /// Describes the server's refusal of a membership change, if it persists or needs an operator.
     pub(super) fn problem(&self, now: Instant) -> Option<String> {
-        let (change, error, _) = self.current(now)?;
-        let persists = matches!(error.fault, Fault::Secret(_)) || self.count >= STUCK_AFTER;
+        let (change, error, at) = self.current(now)?;
+        let persists = matches!(error.fault, Fault::Secret(_))
+            || self.count >= STUCK_AFTER
+            || self.since.is_some_and(|since| *at >= since + STUCK_TIME);
         persists.then(|| format!("the leader cannot {change}: {error}"))
     }
 
@@ -83,7 +93,7 @@ mod tests {
         let error = ServerRequestError { place: String::new(), path: String::new(), fault };
         let mut refusals = RefusalTracker::default();
         let mut refuse = |times, all_up, at| {
-            (0..times).for_each(|_| refusals.record(&change, &error, all_up, at));
+            (0..times).for_each(|_| refusals.record(&change, &error, all_up, at..at));
             refusals.take_transfer(at)
         };
         assert!(!refuse(STUCK_AFTER, false, now));

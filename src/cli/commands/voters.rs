@@ -146,6 +146,7 @@ async fn execute_change(
             // A name can become unknown as soon as its member is removed.
             Err(ClientError::Refused { status: 409, .. }) if request.is_removed().await => break,
             Err(error) if now() < until && should_retry_plan(&error, has_begun, elected_by) => {
+                print_wait(error, &mut message, output)?;
                 request.switch_to_add_if_removed().await;
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -176,11 +177,7 @@ async fn execute_change(
                         print_progress(made.text.clone(), &mut message, output)?;
                         request.switch_to_add(made.newcomer);
                     }
-                    Err(ClientError::Refused { status: 409, detail, .. }) => {
-                        print_progress(format!("waiting: {detail}"), &mut message, output)?;
-                    }
-                    Err(error) if is_transient_error(&error) => {}
-                    Err(error) => return report_refusal(error, output),
+                    Err(error) => print_wait(error, &mut message, output)?,
                 }
             }
             (VoterChangeStatus::Plan | VoterChangeStatus::Made | VoterChangeStatus::Waits, _) => {
@@ -206,6 +203,15 @@ fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) 
         *previous = line;
     }
     Ok(())
+}
+
+/// Prints a temporary error as the reason to wait. Propagates any other error.
+fn print_wait(error: ClientError, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+    if !is_transient_error(&error) {
+        return Err(error.into());
+    }
+    let why = if let ClientError::Refused { detail, .. } = error { detail } else { error.to_string() };
+    print_progress(format!("waiting: {why}"), previous, output)
 }
 
 /// Returns how the kind of server named in `voters` recovers from permanent quorum loss, or `None` if it does not
@@ -384,32 +390,21 @@ pub(crate) async fn remove_local_server(
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
     let request = VoterChangeSession::new(client, "remove", myself.to_string());
-    let mut message = String::new();
+    let (mut plan, mut message) = (String::new(), String::new());
     loop {
-        let why = match request.send(None).await {
+        match request.send(None).await {
             Ok(VoterChangeResponse { verdict: VoterChangeStatus::Done, .. }) => return Ok(true),
             Ok(VoterChangeResponse {
                 verdict: VoterChangeStatus::Plan, ticket: Some(ticket), text, ..
             }) => {
-                if message != text {
-                    writeln!(output.err, "{text}")?;
-                    message = text;
-                }
-                match request.send(Some(ticket)).await {
-                    // The next request shows the result of this step.
-                    Ok(_) => String::new(),
-                    Err(error) if is_transient_error(&error) => String::new(),
-                    Err(error) => return Err(error.into()),
+                print_progress(text, &mut plan, output)?;
+                // The next request shows the result of a successful step.
+                if let Err(error) = request.send(Some(ticket)).await {
+                    print_wait(error, &mut message, output)?;
                 }
             }
-            Ok(response) => response.text,
-            Err(ClientError::Refused { status: 409, detail, .. }) => detail,
-            Err(error) if is_transient_error(&error) => error.to_string(),
-            Err(error) => return Err(error.into()),
-        };
-        if !why.is_empty() && why != message {
-            writeln!(output.err, "waiting: {why}")?;
-            message = why;
+            Ok(response) => print_progress(format!("waiting: {}", response.text), &mut message, output)?,
+            Err(error) => print_wait(error, &mut message, output)?,
         }
         if now() >= until {
             return Ok(false);
