@@ -71,7 +71,11 @@ class Store:
     def change(self, action: str, address: str) -> str | None:
         """Carries out a step, and returns its error, if any."""
         raft = self.raft
-        steps = {"add": raft.addNodeToCluster, "remove": raft.removeNodeFromCluster, "handover": raft.transferLeadership}
+        steps = {
+            "add": raft.addNodeToCluster,
+            "remove": raft.removeNodeFromCluster,
+            "handover": raft.transferLeadership,
+        }
         results: Queue[int] = Queue()
         steps[action](address, lambda _, code: results.put(code))
         try:

@@ -147,7 +147,13 @@ fn start_with_hook(script: &str) -> (AgentProcess, String) {
     fs::create_dir(&hooks).unwrap();
     write_hook(&hooks, "members", script);
     let flag = format!("hooks={}", hooks.display());
-    let agent = place.start(&["--bootstrap-expect", "1", "--endpoint", "raft=:2380", "--server", &flag]);
+    let agent = place.start(&[
+        "--bootstrap-expect=1",
+        "--endpoint=raft=:2380",
+        "--server-timeout=3s",
+        "--server",
+        &flag,
+    ]);
     (agent, own)
 }
 
@@ -282,7 +288,7 @@ fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
     troubles("gave no usable reply (missing field `member`");
     // The hook hangs, as does its child, whose pid it writes to a file.
     write_hook(&hooks, "members", "sleep 1000 & echo $! >$(dirname $0)/child; wait");
-    troubles("gave no answer within 3 s");
+    troubles("it ran longer than --server-timeout 3s");
     let child = fs::read_to_string(hooks.join("child")).unwrap();
     let state = format!("/proc/{}/stat", child.trim());
     poll_until(Duration::from_secs(10), || match fs::read_to_string(&state) {

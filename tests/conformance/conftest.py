@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster
 from hosts import shell
-from packages import VERSIONS
+from packages import HOOK_VERSIONS, VERSIONS
 
 CLONE_NEWNET = 0x40000000
 CLUSTERS = pytest.StashKey()
@@ -37,7 +37,7 @@ def new_cluster(request):
     with ExitStack() as cleanup:
 
         def create(kind, version="current", *, secure=False):
-            (version,) = (candidate for candidate in VERSIONS[kind] if candidate.name == version)
+            (version,) = (it for it in (VERSIONS | HOOK_VERSIONS)[kind] if it.name == version)
             if version.unavailable:
                 pytest.skip(f"NOT TESTED: {kind} {version.name}: {version.unavailable}")
             version.install()
@@ -55,9 +55,9 @@ def new_cluster(request):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    # Erlang and Java servers need a whole core to start, so their tests run one at a time.
+    # These servers need a whole core to start, so their tests run one at a time.
     for item in items:
-        if "rabbitmq" in item.nodeid or "zookeeper" in item.nodeid:
+        if any(kind in item.nodeid for kind in ("mongodb", "rabbitmq", "zookeeper")):
             item.add_marker(pytest.mark.xdist_group("heavy"))
 
 

@@ -117,3 +117,9 @@ VERSIONS = {
     "api": [Version("current", "system")],
     "chronik": [Version("current", "$CHRONIK_SERVER")],
 }
+
+# Servers that run through hooks. They have their own tests, and are not in the drivers' matrix.
+HOOK_VERSIONS = {
+    "hooks": [Version("current", "system")],
+    "mongodb": [Version("current", "conda-forge", ("mongodb=8.0",))],
+}
