@@ -12,7 +12,7 @@ use crate::{
     membership::{MemberStatus, datacenter},
     notice::HELD_BACK_FIX,
     os::kubernetes,
-    servers::ServerFlag,
+    servers::{LocalServerState, ServerFlag},
     snapshot::{ProviderReport, Snapshot, held_voters},
 };
 
@@ -285,7 +285,8 @@ fn local_problems(observations: Observations<'_>, phase: Phase) -> Vec<StatusPro
     let mut problems: Vec<_> = reasons.into_iter().map(|reason| reason_problem(reason, &me)).collect();
     let Some(seen) = server else { return problems };
     // A server that must wait or has yet to start is expected not to respond.
-    if seen.answers || waits.is_empty() && phase != Phase::Forming {
+    let is_unknown = observations.server_health.state == LocalServerState::Unknown;
+    if seen.answers || waits.is_empty() && (phase != Phase::Forming || is_unknown) {
         let troubles = seen.troubles.iter().map(|problem| format!("local server: {problem}"));
         problems.extend(troubles.map(|problem| StatusProblem::new("local_server", Some(&me), problem, None)));
     }

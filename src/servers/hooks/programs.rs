@@ -106,7 +106,13 @@ impl Programs {
         let founders: Vec<_> = founders()
             .map(|(ordinal, it)| json!({"ordinal": ordinal, "name": it.name, "endpoints": it.endpoints}))
             .collect();
-        self.run(INITIALIZE, json!({"cluster_id": config.id(), "founders": founders})).await.map(drop)
+        match self.run(INITIALIZE, json!({"cluster_id": config.id(), "founders": founders})).await {
+            // The server has just answered, so it is not down.
+            Err(ServerRequestError { fault: Fault::Program(why), .. }) => {
+                Err(self.error(INITIALIZE, Fault::NotUnderstood(why)))
+            }
+            result => result.map(drop),
+        }
     }
 
     async fn run(&self, name: &str, request: impl Serialize) -> Result<Vec<u8>, ServerRequestError> {
