@@ -206,6 +206,7 @@ impl ChangeApplier {
     ) -> Result<(), ServerRequestError> {
         let (server, change) = (self.driver.kind().word(), &planned.step.change);
         let started = now();
+        self.refusals.check_backoff(change, started)?;
         let Err(error) = self.apply(planned, observation, poll).await else {
             tracing::info!(server, "{change}: done");
             self.refusals.clear();

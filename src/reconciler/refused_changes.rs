@@ -62,6 +62,14 @@ impl RefusalTracker {
         persists.then(|| format!("the leader cannot {change}: {error}"))
     }
 
+    /// Returns the last error instead of another attempt, if a stuck change has just got no usable reply. Attempts that
+    /// time out back to back would leave no time to answer an operator.
+    pub(super) fn check_backoff(&self, change: &Change, now: Instant) -> Result<(), ServerRequestError> {
+        let Some((last, error, at)) = &self.last else { return Ok(()) };
+        let is_stuck = matches!(error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
+        if is_stuck && last == change && now < *at + STUCK_TIME { Err(error.clone()) } else { Ok(()) }
+    }
+
     /// Returns true if leadership should be transferred now, because the leader keeps refusing a membership change
     /// although every voter is up. Returns true at most once per [`TRANSFER_INTERVAL`].
     pub(super) fn take_transfer(&mut self, now: Instant) -> bool {

@@ -52,7 +52,6 @@ def test_waiting_host_shows_the_error_of_the_admit_hook(new_cluster, fault, erro
     eventually(lambda: error in new.log("server"))
     eventually(lambda: error in leader.run("chronik-agent status").text)
     eventually(lambda: error in new.run(f"chronik-agent voters add {new} --yes --timeout 20s").stderr)
-    print(new.log("server"), new.run("chronik-agent status").text)
     cluster.kind.install("admit")
     cluster.wait_for_voters()
 

@@ -69,7 +69,6 @@ def test_first_founder_dies_before_initialisation(cluster, returns):
         host.start()
     eventually(lambda: all(f"waiting for {first}" in host.run("chronik-agent status").text for host in others))
     consistently(lambda: all("setName" not in cluster.kind.command(host, "hello") for host in others), 3)
-    print(others[0].run("chronik-agent status").text)
 
     if returns:
         first.start()
