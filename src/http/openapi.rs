@@ -142,7 +142,11 @@ pub(super) fn document(routes: &[Route]) -> Value {
         path[route.method.as_str().to_lowercase()] = described;
     }
     let mut schemas = responses.take_definitions(true);
-    schemas.extend(requests.take_definitions(true));
+    for (name, schema) in requests.take_definitions(true) {
+        let is_unambiguous = schemas.get(&name).is_none_or(|response| *response == schema);
+        debug_assert!(is_unambiguous, "a request and a response have different schemas named {name}");
+        schemas.insert(name, schema);
+    }
     json!({
         "openapi": "3.1.0",
         "info": {

@@ -14,6 +14,7 @@ use crate::servers::{
 /// A running server's view of its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "ServerStatusRequest")]
 #[non_exhaustive]
 pub struct ServerStatus {
     /// The local server's member id.
