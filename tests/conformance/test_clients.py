@@ -249,7 +249,8 @@ def test_dns_and_checks_without_a_driver(new_cluster):
     assert host.api("/v1/servers/prometheus?port=9")[0]["targets"] == ["10.0.0.1:9"]
     for path in ("health", "health?for=x", *(f"servers/prometheus?{it}" for it in ("", "port=0", "endpoint=x"))):
         assert http_status(host, f"/v1/{path}") == 400, path
-    assert http_status(host, "/readyz?for=vote", 7947) == 400
+    assert http_status(host, "/readyz?for=vote", 7947) == 200
 
     eventually(lambda: report(False) and host.api("/v1/servers")["servers"] == [])
     assert (http_status(host, "/v1/health?for=vote"), dig(host, ZONE)) == (503, (*found, ["SOA"]))
+    assert http_status(host, "/readyz?for=vote", 7947) == 503

@@ -140,11 +140,10 @@ pub(crate) async fn livez() -> &'static str {
 }
 
 /// Handles the readiness probe, which succeeds if the agent has loaded its state and is not leaving. It does not check
-/// quorum, because that would deadlock a rolling deployment.
+/// quorum, because that would deadlock a rolling deployment. With `for`, it is `GET /v1/health`.
 pub(crate) async fn readyz(State(api): State<Api>, uri: Uri) -> Response {
     if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).any(|(key, _)| key == "for") {
-        return Problem::bad_request("/readyz checks only the agent; `for` belongs to /v1/health")
-            .into_response();
+        return super::health::get(State(api), uri).await.into_response();
     }
     if api.handle.snapshot().leaving {
         let leaving = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the agent is leaving");
