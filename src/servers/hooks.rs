@@ -179,10 +179,12 @@ impl Driver for Hooks {
 
     fn explain(&self, error: &ServerRequestError) -> String {
         let label = self.label();
-        match &error.fault {
-            Fault::Unreachable(_) => format!("{label} does not call PUT /v1/server/status: start the server"),
-            Fault::Leaderless => format!("{label} reports no members: wait until it is initialised or added"),
-            fault => format!("{label}{} {fault}", error.path),
+        if matches!(error.fault, Fault::Unreachable(_)) {
+            format!("{label} does not call PUT /v1/server/status: start the server")
+        } else if error.fault == Fault::Leaderless {
+            format!("{label} reports no members: wait until it is initialised or added")
+        } else {
+            format!("{label}{} {}", error.path, error.fault)
         }
     }
 

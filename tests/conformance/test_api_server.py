@@ -20,7 +20,7 @@ def test_invalid_reports_name_their_fault(new_cluster):
         return json.loads(host.check(f"curl -sS -X PUT --json {body} localhost:7947/v1/server/status"))
 
     eventually(lambda: "does not call PUT /v1/server/status" in host.troubles())
-    assert put() == {"step": None}
+    eventually(lambda: put() == {"step": None} and "reports no members" in host.troubles())
     assert '"a" twice' in put(members=[{"member": "a", "address": "a:1"}] * 2)["detail"]
     assert "too long" in put(member="a" * 999)["detail"]
     assert "send `applied`" in put(leader="a", supports=["promote"])["detail"]

@@ -567,9 +567,9 @@ impl Bootstrap {
         let unsaved = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
         let waiting = if self.wait_reasons.is_empty() { &[unsaved][..] } else { &self.wait_reasons };
         self.outcome = DecisionOutcome::decide(self.outbox.record(), &self.inputs, waiting);
-        let is_unlisted = self.cluster().is_some_and(|it| !it.has_voter(self.inputs.own_entry().id));
-        self.inputs.is_empty_since_removal |=
-            is_unlisted && self.inputs.server().is_some_and(|it| !it.has_state);
+        if self.cluster().is_some_and(|it| !it.has_voter(self.inputs.own_entry().id)) {
+            self.inputs.record_unlisted();
+        }
         if self.is_durable() {
             self.rollback_guard.mark_durable();
         }

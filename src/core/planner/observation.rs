@@ -88,6 +88,7 @@ impl Observer<'_> {
                 .collect()
         };
         let hosts = || self.evidence.reports.keys().filter_map(|node| Some((*node, self.host(*node)?)));
+        let rebuildable = hosts().filter(|(_, host)| host.can_rebuild).map(|(node, _)| node);
         let zones = by_agent(&|it| zone_of(&it.tags));
         let datacenters = by_agent(&|it| datacenter::of(&it.tags).map(str::to_owned));
         let shrink_target =
@@ -125,11 +126,7 @@ impl Observer<'_> {
                 .filter(|id| self.progress.is_slow(id, now))
                 .cloned()
                 .collect(),
-            rebuildable: hosts()
-                .filter(|(_, host)| host.can_rebuild)
-                .map(|(node, _)| node)
-                .chain(self.stranded())
-                .collect(),
+            rebuildable: rebuildable.chain(self.stranded()).collect(),
             unfit: unfit.collect(),
             failed_joins: failed_joins.iter().map(|(node, it)| (*node, it.count)).collect(),
             deadlines: hosts()

@@ -57,6 +57,14 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     let file = || Test("key_file_is_accepted_after_suggested_fixes");
     let strangers = || Test("agent_joins_once_given_gossip_key");
     vec![
+        // Status reports.
+        ("is not a duration from 1s to 5m", Flags("--server-timeout 0s", &["--server-timeout 30s"])),
+        ("takes no address, because the server calls", Flags("--server api=x", &["--server api"])),
+        ("this agent takes no status reports", Test("test_invalid_reports_name_their_fault")),
+        ("give each member its own id", Test("test_invalid_reports_name_their_fault")),
+        ("is too long or not printable", Test("test_invalid_reports_name_their_fault")),
+        ("does not call PUT /v1/server/status", Test("test_invalid_reports_name_their_fault")),
+        ("reports no members: wait until", Test("test_invalid_reports_name_their_fault")),
         // Old data.
         (
             "cannot tell whether this server has been removed",

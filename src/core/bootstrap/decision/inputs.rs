@@ -57,7 +57,7 @@ pub(crate) struct DecisionInputs {
     /// The latest admission status for the local server, from the leader's agent.
     admission_status: AdmissionStatusCache,
     /// True if the local server has had no data since the voter list last lacked it.
-    pub(crate) is_empty_since_removal: bool,
+    is_empty_since_removal: bool,
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
     /// The reason why the persistent state cannot be read, trusted or written.
@@ -235,6 +235,11 @@ impl DecisionInputs {
     /// Stores an admission status received from the leader's agent.
     pub(crate) fn set_admission_status(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
         self.admission_status.store(from, status, now);
+    }
+
+    /// Notes that the voter list lacks the local server.
+    pub(crate) fn record_unlisted(&mut self) {
+        self.is_empty_since_removal = self.server.as_ref().is_some_and(|it| !it.has_state);
     }
 
     /// Returns true if the local server was removed and added again, although neither its id nor a number shows that. The

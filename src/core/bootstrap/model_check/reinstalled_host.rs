@@ -4,6 +4,8 @@
 //! An empty server never starts as a member that has run, and a new member is not kept waiting. The leader reports each
 //! change at once, and gossip remembers failed agents while a voter is listed without an id.
 
+mod same_agent;
+
 use std::{
     collections::{BTreeSet, VecDeque},
     sync::LazyLock,
