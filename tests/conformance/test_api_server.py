@@ -97,3 +97,17 @@ def test_running_servers_without_a_leader_are_unavailable(new_cluster):
     for host in cluster.bootstrap():
         host.drop("tcp dport 5000")
     eventually(lambda: all(host.health() == "unavailable" and not host.votes() for host in cluster.hosts))
+
+
+@pytest.mark.nightly
+def test_restarted_agents_do_not_empty_the_list(new_cluster):
+    cluster = new_cluster("api")
+    hosts = cluster.bootstrap()
+    spare = cluster.add_spare()
+    eventually(lambda: len(spare.api("/v1/servers")["servers"]) == 3)
+    for _ in range(3):
+        for host in hosts:
+            host.kill("agent")
+        for host in hosts:
+            host.start()
+        consistently(lambda: bool(spare.api("/v1/servers")["servers"]), 6)

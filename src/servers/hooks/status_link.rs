@@ -17,6 +17,8 @@ use crate::servers::{driver::SERVER_POLL_TIMEOUT, error::Fault};
 const MAX_HOLD: Duration = Duration::from_secs(3);
 /// The age up to which a report counts as the server's present state.
 const FRESH: Duration = Duration::from_millis(100);
+/// Time in which a running server finds a restarted agent. It retries every second.
+const FIRST_CALL_GRACE: Duration = Duration::from_secs(3);
 /// Time in which a server may call again after its connection has closed.
 const RECONNECT_GRACE: Duration = Duration::from_millis(300);
 /// Time for which the agents must count a server as removed before it is told to stop. A restarted agent needs a few
@@ -49,8 +51,10 @@ struct State {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Connection {
-    /// The server has not called yet, or has failed to call again.
+    /// The agent has just started, and a running server has yet to retry its call.
     #[default]
+    Expected,
+    /// The server has not called in time.
     Silent,
     Open,
     /// The server has abandoned its last call, or was told to stop.
@@ -128,6 +132,13 @@ impl StatusLink {
 
     /// Returns the server's present state.
     pub(super) async fn status(&self) -> Result<ServerStatus, Fault> {
+        let mut states = self.0.subscribe();
+        if timeout(FIRST_CALL_GRACE, states.wait_for(|it| it.connection != Connection::Expected))
+            .await
+            .is_err()
+        {
+            self.0.send_modify(|state| state.connection = Connection::Silent);
+        }
         self.answer_if(|call| call.at.elapsed() >= FRESH, None);
         let reported = self.next_report(SERVER_POLL_TIMEOUT).await;
         if matches!(reported, Err(Fault::Silent(_))) {
@@ -232,6 +243,22 @@ mod tests {
         let (result, steps) = remove(status("a", "abc"), status("a", "abc")).await;
         assert!(result.unwrap_err().to_string().contains("--server-timeout 3s"));
         assert_eq!(steps, 1);
+    }
+
+    #[tokio::test]
+    async fn first_poll_waits_for_the_server_to_retry() {
+        let link = StatusLink::default();
+        let server = async {
+            sleep(2 * RECONNECT_GRACE).await;
+            loop {
+                link.report(status("a", "a"), false).await.unwrap();
+            }
+        };
+        let polled = tokio::select! {
+            polled = link.status() => polled,
+            polled = server => polled,
+        };
+        assert_eq!(polled, Ok(status("a", "a")));
     }
 
     #[tokio::test]
