@@ -269,7 +269,9 @@ fn one_command_readmits_founder_after_disk_loss() {
         });
         println!("the command took {took:?}: {did}");
         let plan = "first remove c, then start the server of c, then promote c to voter";
-        assert!(did.starts_with(plan), "{did}");
+        // If c was the leader, the command first waits for the election.
+        let first = did.lines().find(|line| !line.starts_with("waiting: "));
+        assert!(first.is_some_and(|line| line.starts_with(plan)), "{did}");
         limits::check(took < Duration::from_secs(20), &format!("the command took {took:?}"));
         assert_eq!(voters(&pairs[0]), Ok(["a", "b", "c"].map(str::to_owned).to_vec()));
         check_writes(writer, &pairs[2]);
