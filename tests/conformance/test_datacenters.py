@@ -59,7 +59,9 @@ def notices(host: Host, event: str) -> list[str]:
 def wait_for_one_voter_per_datacenter(host: Host) -> None:
     def check() -> None:
         assert failure_domains(host) == [(name, None, 1, 1, True) for name in DATACENTERS]
-        assert len(voters(host)) == len(DATACENTERS)
+        # An observer has no server to ask for the voters.
+        if "server" in host.commands:
+            assert len(voters(host)) == len(DATACENTERS)
 
     eventually(check)
 
