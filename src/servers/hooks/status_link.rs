@@ -248,17 +248,9 @@ mod tests {
     #[tokio::test]
     async fn first_poll_waits_for_the_server_to_retry() {
         let link = StatusLink::default();
-        let server = async {
-            sleep(2 * RECONNECT_GRACE).await;
-            loop {
-                link.report(status("a", "a"), false).await.unwrap();
-            }
-        };
-        let polled = tokio::select! {
-            polled = link.status() => polled,
-            polled = server => polled,
-        };
-        assert_eq!(polled, Ok(status("a", "a")));
+        let started = now();
+        assert!(matches!(link.status().await, Err(Fault::Unreachable(_))));
+        assert!(started.elapsed() >= FIRST_CALL_GRACE);
     }
 
     #[tokio::test]

@@ -39,7 +39,7 @@ enum Data {
 }
 
 /// Invariant: once the cluster is known, a server that never reports a cluster id is told to join unless its data is
-/// foreign.
+/// foreign. The voters have confirmed their list; `reinstalled_host` checks the wait for that.
 fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
     use DataStep::*;
     let cluster = bootstrapped_state(0..OUTSIDER);
@@ -59,6 +59,7 @@ fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
                 if mutant == Some(Mutant::ForgetsJoin) {
                     node = Node::start(config(OUTSIDER), node.disk);
                 }
+                (0..OUTSIDER).for_each(|voter| node.machine.rollback_guard.record_response(id(voter)));
                 let assumed = node.machine.cluster().filter(|_| mutant == Some(Mutant::AssumesCluster));
                 let report =
                     ServerReport::running("s".to_owned().try_into().unwrap(), assumed.map(|it| it.id), None);
