@@ -166,7 +166,8 @@ fn server_problem(response: &VotersResponse, what: HealthCheck, is_learner: bool
             cause
         });
     }
-    let is_leader_optional = |server: ServerFlag| server.kind().properties().is_status_optional;
+    let is_leader_optional =
+        |server: ServerFlag| !server.is_api() && server.kind().properties().is_status_optional;
     // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
     let has_leader = voters.leader.is_some() || is_learner && response.troubles.is_empty();
     if !has_leader && !voters.server.parse().is_ok_and(is_leader_optional) {

@@ -97,6 +97,7 @@ def test_running_servers_without_a_leader_are_unavailable(new_cluster):
     for host in cluster.bootstrap():
         host.drop("tcp dport 5000")
     eventually(lambda: all(host.health() == "unavailable" and not host.votes() for host in cluster.hosts))
+    eventually(lambda: all("no leader" in host.run("chronik-agent health --for vote").text for host in cluster.hosts))
 
 
 @pytest.mark.nightly
