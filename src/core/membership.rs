@@ -3,6 +3,7 @@
 mod coordinate;
 pub mod datacenter;
 pub mod former_id;
+#[doc(hidden)]
 pub mod held_back;
 mod metadata;
 

@@ -21,7 +21,7 @@ const FRESH: Duration = Duration::from_millis(100);
 const FIRST_CALL_GRACE: Duration = Duration::from_secs(3);
 /// Time in which a server may call again after its connection has closed.
 const RECONNECT_GRACE: Duration = Duration::from_millis(300);
-/// Time for which the agents must count a server as removed before it is told to stop. A restarted agent needs a few
+/// Time for which the agents must count a server as removed before it receives `stop`. A restarted agent needs a few
 /// seconds to hear from the leader that its server is a learner.
 const STOP_DELAY: Duration = Duration::from_secs(10);
 
