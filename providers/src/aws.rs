@@ -16,6 +16,7 @@ mod proxy;
 mod region;
 mod sdk_config;
 pub(crate) mod spec;
+mod volumes;
 
 use std::{
     collections::BTreeMap,
@@ -139,9 +140,13 @@ impl Provider {
         Ok(session)
     }
 
+    fn port(&self) -> u16 {
+        self.spec.port.map_or(self.default_port, u16::from)
+    }
+
     async fn poll(&self) -> Result<Seeds, AwsPollError> {
         let Session { client, endpoint_info, .. } = self.session().await?;
-        let port = self.spec.port.map_or(self.default_port, u16::from);
+        let port = self.port();
         match &client {
             Client::Ec2(client, filter) => instances::list(client, filter, port, &endpoint_info).await,
             Client::Ecs(client, filter) => ecs_tasks::list(client, filter, port, &endpoint_info).await,
@@ -166,7 +171,7 @@ impl Provider {
         for (id, instance) in groups.instances(None).await? {
             zones.entry(instance.zone).or_default().push(id);
         }
-        let port = self.spec.port.map_or(self.default_port, u16::from);
+        let port = self.port();
         Ok(instances::list_by_zone(&client, &filter, port, &zones, &endpoint_info).await)
     }
 
@@ -230,6 +235,38 @@ impl Discover for Provider {
 
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
         into_discover_result(self.run(Box::pin(self.look_up(ids))).await)
+    }
+
+    async fn volumes(&self, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+        let request = Box::pin(async {
+            let Session { client: Client::Ec2(client, _), endpoint_info, .. } = self.session().await? else {
+                return Ok(BTreeMap::new());
+            };
+            volumes::list(&client, ids, &endpoint_info).await
+        });
+        into_discover_result(self.run(request).await)
+    }
+
+    async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
+        let request = Box::pin(async {
+            let Session { client: Client::Ec2(client, filter), endpoint_info, .. } = self.session().await?
+            else {
+                return Ok(Some("ECS cannot confirm that its task and volumes are gone".to_owned()));
+            };
+            volumes::remains(&client, &filter, id, volumes, &endpoint_info).await
+        });
+        into_discover_result(self.run(request).await)
+    }
+
+    async fn inventory(&self) -> Result<Seeds, DiscoverError> {
+        let request = Box::pin(async {
+            let Session { client: Client::Ec2(client, filter), endpoint_info, .. } = self.session().await?
+            else {
+                return self.poll().await;
+            };
+            instances::list(&client, &filter.unless_terminated(), self.port(), &endpoint_info).await
+        });
+        into_discover_result(self.run(request).await)
     }
 }
 

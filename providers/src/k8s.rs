@@ -111,13 +111,24 @@ impl Discover for Provider {
     fn cadence(&self) -> Cadence {
         CADENCE
     }
+
+    async fn inventory(&self) -> Result<Seeds, DiscoverError> {
+        let pods = Box::pin(self.spec.query.list()).await?;
+        Ok(Seeds { warnings: pending(&pods), ..seeds(&pods, self.spec.host_network, self.port) })
+    }
+}
+
+/// Returns a warning for each pod that has yet to start. Its volume may hold data.
+fn pending(pods: &BTreeMap<String, Pod>) -> Vec<String> {
+    let pending = pods.iter().filter(|(_, pod)| pod.ip.is_none() && !pod.has_ended());
+    pending.map(|(name, _)| format!("the pod {name} has no address yet")).collect()
 }
 
 /// Returns the addresses of the pods that have one. A pod that has ended is skipped, because its address may have been
 /// given to another pod.
 fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
     let mut seeds = Seeds::default();
-    for pod in pods.values().filter(|pod| !matches!(pod.instance.state.as_str(), "Succeeded" | "Failed")) {
+    for pod in pods.values().filter(|pod| !pod.has_ended()) {
         let Some(ip) = (if host_network { pod.host_ip } else { pod.ip }) else { continue };
         let addr = SocketAddr::new(ip, port);
         if seeds.instances.insert(addr, pod.instance.clone()).is_none() {
@@ -153,6 +164,7 @@ mod tests {
         assert_eq!(shown(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
         assert_eq!(shown(&seeds(&pods, true, 1)), ["10.0.0.1:1"]);
+        assert_eq!(pending(&pods), ["the pod pod-2 has no address yet"]);
     }
 
     #[test]

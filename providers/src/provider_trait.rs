@@ -33,6 +33,33 @@ pub trait Discover: Send + Sync {
     async fn presence(&self, _ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
         Ok(BTreeMap::new())
     }
+
+    /// Returns, by [`Instance::id`], opaque references to everything that could outlive a live instance with its data.
+    /// They can be stored for [`Self::remains`]. The volumes of an id that is missing from the result are unknown.
+    ///
+    /// # Errors
+    /// As for [`Self::discover`].
+    async fn volumes(&self, _ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Returns `None` only if the instance and all that [`Self::volumes`] listed for it are confirmed to be gone.
+    /// Otherwise returns a clause such as `its volume vol-1 still exists`.
+    ///
+    /// # Errors
+    /// As for [`Self::discover`].
+    async fn remains(&self, _id: &str, _volumes: &[String]) -> Result<Option<String>, DiscoverError> {
+        Ok(Some("the provider cannot confirm that its instance and volumes are gone".to_owned()))
+    }
+
+    /// Lists every matching host that could still run, including stopped ones, without using a cache.
+    ///
+    /// # Errors
+    /// As for [`Self::discover`]. A provider that was made from a spec also fails if the list has a warning, because a
+    /// host may then be missing.
+    async fn inventory(&self) -> Result<Seeds, DiscoverError> {
+        self.discover().await
+    }
 }
 
 /// Whether an instance still exists.

@@ -122,6 +122,23 @@ impl Discover for ValidatingProvider {
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
         self.limit(self.provider.presence(ids)).await
     }
+
+    async fn volumes(&self, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+        self.limit(self.provider.volumes(ids)).await
+    }
+
+    async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
+        Ok(self.limit(self.provider.remains(id, volumes)).await?.as_deref().map(truncate_message))
+    }
+
+    async fn inventory(&self) -> Result<Seeds, DiscoverError> {
+        let unavailable = |problem: String| self.failure(FailureKind::Unavailable, &problem);
+        let seeds = check(self.limit(self.provider.inventory()).await?, self.reach).map_err(unavailable)?;
+        match seeds.warnings.first() {
+            Some(warning) => Err(unavailable(format!("the list may be incomplete: {warning}"))),
+            None => Ok(seeds),
+        }
+    }
 }
 
 /// Filters a provider's result, dropping duplicates and addresses that are invalid or in an unreachable address family.

@@ -9,7 +9,7 @@ use crate::{
     http_double::{HttpDouble, Identity, Reply},
 };
 
-fn provider(url: &str) -> Box<dyn Discover> {
+pub(crate) fn provider(url: &str) -> Box<dyn Discover> {
     let spec = format!("provider=aws tag.a=b endpoint={url} {REGION_AND_CREDENTIALS}");
     Spec::parse(&spec).unwrap().connect(7946).unwrap()
 }

@@ -10,6 +10,8 @@ mod aws_faults;
 #[cfg(feature = "aws")]
 mod aws_instances;
 #[cfg(feature = "aws")]
+mod aws_volumes;
+#[cfg(feature = "aws")]
 mod black_hole;
 #[cfg_attr(not(any(feature = "aws", feature = "dns")), expect(dead_code, reason = "static needs no server"))]
 mod daemon;

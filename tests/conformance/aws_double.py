@@ -221,16 +221,18 @@ class Group:
         self.image = self.ec2.describe_images()["Images"][0]["ImageId"]
         self.agent_flags = ""
 
-    def launch(self, zone=None):
+    def launch(self, zone=None, keep_volume=False):
         """Adds a host with the agent's command from the guide, and its instance. Nothing is started."""
         host = self.aws.connect(self.cluster.add_host())
         host.commands["agent"] = documented("docs/how-to/autoscaling.md", "## Use your own group").replace("\\\n", "")
         host.commands["agent"] = f"{host.commands['agent'].strip()} {self.agent_flags}"
         host.write("/etc/machine-id", uuid4().hex + "\n")
+        root_volume = {"DeviceName": "/dev/sda1", "Ebs": {"VolumeSize": 8, "DeleteOnTermination": not keep_volume}}
         (instance,) = self.ec2.run_instances(
             ImageId=self.image,
             MinCount=1,
             MaxCount=1,
+            BlockDeviceMappings=[root_volume],
             PrivateIpAddress=host.ip,
             Placement={"AvailabilityZone": zone or REGION + "abc"[len(self.instance_ids) % 3]},
             TagSpecifications=[{"ResourceType": "instance", "Tags": [{"Key": "chronik", "Value": "server"}]}],

@@ -114,7 +114,7 @@ pub(crate) async fn list_by_zone(
 }
 
 /// Describes the instances in `ids`, without those that EC2 does not know yet or any more.
-async fn by_id(
+pub(super) async fn by_id(
     client: &Client,
     mut ids: Vec<String>,
     filters: Option<Vec<Filter>>,
@@ -170,7 +170,7 @@ pub(crate) async fn presence(
     Ok(found.iter().filter_map(presence).collect())
 }
 
-fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
+pub(super) fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
     let tags =
         spec.tags.iter().map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
     let states = spec.states.iter().map(|state| state.as_str().to_owned()).collect();

@@ -87,6 +87,8 @@ pub(crate) enum Service {
     /// EC2, which lists instances.
     #[default]
     Ec2,
+    /// EC2 when asked for volumes, which needs another permission.
+    Ec2Volumes,
     /// ECS, which lists tasks.
     Ecs,
     /// Auto Scaling, which has the lifecycle hooks.
@@ -97,7 +99,7 @@ impl Service {
     /// Returns the service's name for use in messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Ec2 => "EC2",
+            Self::Ec2 | Self::Ec2Volumes => "EC2",
             Self::Ecs => "ECS",
             Self::AutoScaling => "Auto Scaling",
         }
@@ -107,6 +109,7 @@ impl Service {
     pub(crate) fn permission(self) -> &'static str {
         match self {
             Self::Ec2 => "ec2:DescribeInstances",
+            Self::Ec2Volumes => "ec2:DescribeVolumes",
             Self::Ecs => "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters",
             Self::AutoScaling => "for this Auto Scaling action",
         }
@@ -124,6 +127,14 @@ pub(crate) struct Ec2InstanceFilter {
     pub(crate) addr_type: AddrType,
     /// Number of instances requested per page.
     pub(crate) page_size: i32,
+}
+
+impl Ec2InstanceFilter {
+    /// Widens the filter to every state but `terminated`.
+    pub(crate) fn unless_terminated(self) -> Self {
+        use InstanceStateName::{Pending, Running, ShuttingDown, Stopped, Stopping};
+        Self { states: vec![Pending, Running, Stopping, Stopped, ShuttingDown], ..self }
+    }
 }
 
 /// A filter for running ECS tasks.

@@ -112,10 +112,15 @@ impl Cloud for DigitalOcean {
         let mut listing = Listing::default();
         for droplet in api.pages::<Droplets>(url).await?.iter().flat_map(|page| &page.droplets) {
             let region = &droplet.region.slug;
-            if droplet.status == "active" && self.region.as_ref().is_none_or(|wanted| wanted == region) {
+            if self.region.as_ref().is_some_and(|wanted| wanted != region) {
+                continue;
+            }
+            if droplet.status == "active" {
                 let private = droplet.networks.v4.iter().find(|network| network.r#type == "private");
                 let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
                 listing.add(private.map(|network| network.ip_address.as_str()), Some(instance));
+            } else {
+                listing.stopped += 1;
             }
         }
         Ok(listing)

@@ -214,11 +214,14 @@ impl Cloud for Gce {
             for (scope, found) in &page.items {
                 let zone = scope.trim_start_matches("zones/");
                 let is_wanted = |machine: &&Machine| {
-                    machine.status == "RUNNING"
-                        && self.selects_zone(zone)
+                    self.selects_zone(zone)
                         && self.network_tag.as_ref().is_none_or(|tag| machine.tags.items.contains(tag))
                 };
                 for machine in found.instances.iter().filter(is_wanted) {
+                    if machine.status != "RUNNING" {
+                        listing.stopped += 1;
+                        continue;
+                    }
                     let address = machine.network_interfaces.first().and_then(|it| it.address.as_deref());
                     let id = format!("{project}/{zone}/{}", machine.id);
                     listing.add(address, Some(instance(&id, &machine.status, Some(zone))));

@@ -101,10 +101,14 @@ impl Cloud for Hetzner {
         for server in pages.iter().flat_map(|page| &page.servers) {
             let text = |pointer| server.details.pointer(pointer).and_then(Value::as_str);
             let location = text("/location/name");
-            if server.status == "running" && (self.location.is_none() || self.location.as_deref() == location)
-            {
+            if self.location.is_some() && self.location.as_deref() != location {
+                continue;
+            }
+            if server.status == "running" {
                 let instance = instance(&server.id.to_string(), &server.status, location);
                 listing.add(text(self.address_pointer), Some(instance));
+            } else {
+                listing.stopped += 1;
             }
         }
         Ok(listing)

@@ -124,8 +124,9 @@ impl Cloud for Linode {
         let filtered = Api { header: Some(("X-Filter", self.filter.clone())), ..api.clone() };
         let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
         let machines = filtered.pages::<Machines>(url).await?.into_iter().flat_map(|page| page.data);
-        let running: Vec<_> = machines.filter(|machine| machine.status == "running").collect();
+        let (running, stopped): (Vec<_>, Vec<_>) = machines.partition(|machine| machine.status == "running");
         let mut listing = Listing::default();
+        listing.stopped = stopped.len();
         for batch in running.chunks(CONCURRENT_REQUESTS) {
             let networks = try_join_all(batch.iter().map(|machine| network(api, machine))).await?;
             for (machine, network) in batch.iter().zip(&networks) {

@@ -13,6 +13,8 @@ pub(super) struct Listing {
     addrs: Vec<(IpAddr, Option<Instance>)>,
     machines: usize,
     without_address: usize,
+    /// Number of matching machines that were left out because they are not running.
+    pub(super) stopped: usize,
     pub(super) warnings: Vec<String>,
 }
 

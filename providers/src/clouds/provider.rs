@@ -141,6 +141,15 @@ impl<C: Cloud> Provider<C> {
         })
     }
 
+    async fn list(&self) -> Result<Listing, DiscoverError> {
+        let listing = async { self.spec.cloud.list(&self.open().await?).await };
+        listing.await.map_err(|error| self.fail(error))
+    }
+
+    fn port(&self) -> u16 {
+        self.spec.port.map_or(self.default_port, NonZeroU16::get)
+    }
+
     fn fail(&self, error: ApiError) -> DiscoverError {
         if error.kind == FailureKind::Rejected {
             self.session.send_replace(None);
@@ -152,9 +161,17 @@ impl<C: Cloud> Provider<C> {
 #[async_trait]
 impl<C: Cloud> Discover for Provider<C> {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let listing = async { self.spec.cloud.list(&self.open().await?).await };
-        let listing = listing.await.map_err(|error| self.fail(error))?;
-        Ok(listing.into_seeds(self.spec.port.map_or(self.default_port, NonZeroU16::get)))
+        Ok(self.list().await?.into_seeds(self.port()))
+    }
+
+    async fn inventory(&self) -> Result<Seeds, DiscoverError> {
+        let mut listing = self.list().await?;
+        if listing.stopped > 0 {
+            listing
+                .warnings
+                .push(format!("it omits the machines that are not running ({})", listing.stopped));
+        }
+        Ok(listing.into_seeds(self.port()))
     }
 
     fn cadence(&self) -> Cadence {

@@ -19,6 +19,13 @@ pub(super) struct Pod {
     pub(super) instance: Instance,
 }
 
+impl Pod {
+    /// Returns true if the pod can never run again.
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.instance.state.as_str(), "Succeeded" | "Failed")
+    }
+}
+
 impl From<&DynamicObject> for Pod {
     fn from(pod: &DynamicObject) -> Self {
         let status = |field: &str| pod.data.get("status")?.get(field)?.as_str();

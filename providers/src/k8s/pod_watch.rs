@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, pin::pin, s
 
 use futures_util::StreamExt as _;
 use kube::{
-    Api, ResourceExt as _,
+    Api, Client, ResourceExt as _,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, WatchEvent, WatchParams},
 };
 use tokio::{
@@ -39,6 +39,25 @@ pub(super) struct PodQuery {
     pub(super) labels: Option<String>,
     pub(super) fields: Option<String>,
     pub(super) node_zones: bool,
+}
+
+impl PodQuery {
+    /// Lists the pods with a consistent read. A watch can lag behind, or hang unnoticed.
+    pub(super) async fn list(&self) -> Result<BTreeMap<String, Pod>, DiscoverError> {
+        let (api, namespace, params) = self.request(&client::connect(self.kubeconfig.as_deref()).await?);
+        let access = Access { verb: "list", resource: "pods", namespace: &namespace };
+        let list = access.request(api.list(&params)).await?;
+        Ok(list.items.iter().map(|pod| (pod.name_any(), Pod::from(pod))).collect())
+    }
+
+    /// Returns the API for the pods, their namespace and their selectors.
+    fn request(&self, client: &Client) -> (Api<DynamicObject>, String, ListParams) {
+        let namespace = self.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
+        let api = Api::namespaced_with(client.clone(), &namespace, &resource);
+        let (label_selector, field_selector) = (self.labels.clone(), self.fields.clone());
+        (api, namespace, ListParams { label_selector, field_selector, ..ListParams::default() })
+    }
 }
 
 /// The pods by name, or the reason why they are not known.
@@ -86,12 +105,8 @@ async fn list_and_watch(
 ) -> Result<(), DiscoverError> {
     // A new client picks up a changed kubeconfig.
     let client = client::connect(query.kubeconfig.as_deref()).await?;
-    let namespace = query.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
-    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), &namespace, &resource);
+    let (api, namespace, params) = query.request(&client);
     let access = |verb| Access { verb, resource: "pods", namespace: &namespace };
-    let (label_selector, field_selector) = (query.labels.clone(), query.fields.clone());
-    let params = ListParams { label_selector, field_selector, ..ListParams::default() };
     let list = access("list").request(api.list(&params)).await?;
     let mut version = list.metadata.resource_version.unwrap_or_default();
     let mut pods: BTreeMap<_, _> = list.items.iter().map(|pod| (pod.name_any(), Pod::from(pod))).collect();
