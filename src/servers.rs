@@ -23,6 +23,8 @@ mod redis;
 mod registry;
 pub(crate) mod running_settings;
 mod server_flag;
+pub(crate) mod snapshots;
+mod staging;
 mod status;
 mod subprocess;
 mod zookeeper;

@@ -1,6 +1,6 @@
 //! Defines the descriptor, which tells the rest of the agent everything that is specific to one kind of server.
 
-use std::{ffi::OsString, io, net::SocketAddr, path::Path};
+use std::{ffi::OsString, io, net::SocketAddr, path::Path, sync::Arc};
 
 use chronik_core::{node::Endpoints, signing::NodeKey};
 
@@ -11,18 +11,23 @@ use super::{
     error::Fault,
     kind::ServerKindProperties,
     launch::built_in_template::BuiltInTemplate,
+    snapshots::Snapshots,
 };
 
 /// Describes one kind of server. `A` is the type of the address in `--server KIND=ADDRESS`.
 pub(super) struct Descriptor<A> {
     pub(super) properties: Properties,
     pub(super) address: AddressSyntax<A>,
+    pub(super) new_snapshots: NewSnapshots<A>,
     pub(super) new_driver: NewDriver<A>,
 }
 
 /// Creates a driver from the server's address, the endpoints that the agent advertises, the TLS and credential files,
 /// and the agent's key.
 type NewDriver<A> = fn(&A, &Endpoints, &TlsFiles, Option<&NodeKey>) -> Box<dyn Driver>;
+
+/// Like [`NewDriver`], for the server's snapshots. Returns `None` if it has none.
+type NewSnapshots<A> = fn(&A, &Endpoints, &TlsFiles) -> Option<Arc<dyn Snapshots>>;
 
 /// The part of a [`Descriptor`] that does not depend on the server's address.
 #[derive(Debug)]

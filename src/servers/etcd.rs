@@ -2,16 +2,20 @@
 
 mod authenticated_client;
 mod cluster_id;
+mod database;
 pub(super) mod descriptor;
-mod detach;
 pub(super) mod enable_auth;
 mod grpc;
 mod local_member;
+mod log_tail;
 mod merge_user_config;
 mod messages;
 mod peer_client;
 mod progress;
 mod quota;
+mod restore;
+mod restore_tools;
+mod snapshots;
 mod status_from_metrics;
 mod takeover;
 mod wal;

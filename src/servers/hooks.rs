@@ -4,6 +4,7 @@
 pub(super) mod contract;
 pub(super) mod descriptor;
 mod programs;
+mod snapshots;
 pub(super) mod status_link;
 
 use std::{collections::BTreeSet, path::Path, time::Duration};

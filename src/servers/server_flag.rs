@@ -1,7 +1,7 @@
 //! Parses the value of `--server`, which gives the kind and address of the local server, and connects each kind to its
 //! descriptor.
 
-use std::{fmt, path::PathBuf, str::FromStr};
+use std::{fmt, path::PathBuf, str::FromStr, sync::Arc};
 
 use chronik_core::{node::Endpoints, signing::NodeKey, string_enum::StringEnum};
 use chronik_providers::nearest;
@@ -13,6 +13,7 @@ use super::{
     kind::{Kind, ServerKindProperties},
     launch::built_in_template::BuiltInTemplate,
     registry::with_kinds,
+    snapshots::Snapshots,
 };
 
 /// Defines `ServerFlag` and every method that dispatches on the kind of server.
@@ -55,6 +56,13 @@ macro_rules! define_dispatch {
             pub fn driver(&self, own: &Endpoints, tls: &TlsFiles, key: Option<&NodeKey>) -> Box<dyn Driver> {
                 match self {
                     $(Self::$variant(address) => ($module::DESCRIPTOR.new_driver)(address, own, tls, key),)*
+                }
+            }
+
+            /// Returns the server's snapshots, if it has any. Hooks are given the endpoints `own`.
+            pub(crate) fn snapshots_at(&self, own: &Endpoints, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
+                match self {
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.new_snapshots)(address, own, tls),)*
                 }
             }
 
@@ -122,6 +130,11 @@ impl ServerFlag {
     /// represented as hooks without a directory.
     pub fn api() -> Self {
         Self::Hooks(PathBuf::new())
+    }
+
+    /// Like [`Self::snapshots_at`], for a caller that does not query the running server.
+    pub(crate) fn snapshots(&self, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
+        self.snapshots_at(&Endpoints::new(), tls)
     }
 
     pub(crate) fn is_api(&self) -> bool {

@@ -7,10 +7,13 @@ use std::{
     time::Duration,
 };
 
+use bytes::{Bytes, BytesMut};
+use futures_util::{Stream, stream::try_unfold};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
-    process::{Child, Command},
+    process::{Child, ChildStdin, Command},
+    task::JoinSet,
 };
 
 use super::driver::Fault;
@@ -21,6 +24,8 @@ const STDERR_TAIL: usize = 4 << 10;
 const MAX_ERROR_CHARS: usize = 200;
 /// Interval between checks for the exit of a program that has closed its output, which it normally does by exiting.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The capacity of a pipe, and so the most that one read returns.
+const PIPE_BYTES: usize = 64 << 10;
 
 /// Exit codes that say nothing about the server: `EX_NOPERM`, and a shell's "not executable" and "not found".
 const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
@@ -59,6 +64,18 @@ struct SubprocessGroup {
 }
 
 impl SubprocessGroup {
+    fn spawn(mut command: Command) -> Result<Self, SubprocessError> {
+        let child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| SubprocessError::Inconclusive(error.to_string()))?;
+        Ok(Self { child })
+    }
+
     /// Returns the group's id, or `None` once the child is reaped, because the id may then belong to another process.
     fn id(&self) -> Option<Pid> {
         Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
@@ -99,22 +116,62 @@ impl Drop for SubprocessGroup {
 /// Runs a program with `input` on standard input, and returns its output, which may be at most `max` bytes. Kills the
 /// program if it does not finish within `within`.
 pub(crate) async fn run(
-    mut command: Command,
+    command: Command,
     input: &[u8],
     within: Duration,
     max: usize,
 ) -> Result<Vec<u8>, SubprocessError> {
-    let child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| SubprocessError::Inconclusive(error.to_string()))?;
-    let mut group = SubprocessGroup { child };
+    let mut group = SubprocessGroup::spawn(command)?;
     let result = tokio::time::timeout(within, run_to_completion(&mut group, input, max)).await;
     result.map_err(|_| SubprocessError::Late(within))?
+}
+
+/// Like [`run`], but yields output of any size as it arrives, and then an error unless the program succeeded. Kills the
+/// program if it is silent for `stall`, or if the stream is dropped.
+pub(super) fn stream(
+    command: Command,
+    input: Vec<u8>,
+    stall: Duration,
+) -> Result<impl Stream<Item = Result<Bytes, SubprocessError>>, SubprocessError> {
+    let mut group = SubprocessGroup::spawn(command)?;
+    let (stdin, stderr) = (group.child.stdin.take(), group.child.stderr.take());
+    let mut stderr_tail = JoinSet::new();
+    stderr_tail.spawn(async move { tokio::join!(write_input(stdin, &input), read_tail(stderr)).1 });
+    Ok(try_unfold((group, stderr_tail), move |(mut group, mut stderr_tail)| async move {
+        let chunk = tokio::time::timeout(stall, read_chunk(&mut group, &mut stderr_tail)).await;
+        let chunk = chunk.unwrap_or(Err(SubprocessError::Late(stall)));
+        chunk.map(|chunk| chunk.map(|chunk| (chunk, (group, stderr_tail))))
+    }))
+}
+
+/// Waits for a future that runs programs, from blocking code. It gets its own thread, because runtimes cannot nest.
+pub(super) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
+    let run = || Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future));
+    std::thread::scope(|scope| {
+        scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+async fn read_chunk(
+    group: &mut SubprocessGroup,
+    stderr_tail: &mut JoinSet<Vec<u8>>,
+) -> Result<Option<Bytes>, SubprocessError> {
+    let mut chunk = BytesMut::with_capacity(PIPE_BYTES);
+    if let Some(stdout) = &mut group.child.stdout
+        && stdout.read_buf(&mut chunk).await.map_err(|error| SubprocessError::Failed(error.to_string()))? > 0
+    {
+        // The copy keeps a short read from holding a whole buffer.
+        return Ok(Some(Bytes::copy_from_slice(&chunk)));
+    }
+    let stderr_tail = stderr_tail.join_next().await.and_then(Result::ok).unwrap_or_default();
+    check_exit(group, &stderr_tail).await.map(|()| None)
+}
+
+async fn write_input(stdin: Option<ChildStdin>, input: &[u8]) {
+    if let Some(mut stdin) = stdin {
+        // The program does not have to read its input.
+        stdin.write_all(input).await.ok();
+    }
 }
 
 async fn run_to_completion(
@@ -123,22 +180,24 @@ async fn run_to_completion(
     max: usize,
 ) -> Result<Vec<u8>, SubprocessError> {
     let Child { stdin, stdout, stderr, .. } = &mut group.child;
-    let write_input = async {
-        if let Some(mut stdin) = stdin.take() {
-            // The program does not have to read its input.
-            stdin.write_all(input).await.ok();
-        }
+    let write = async {
+        write_input(stdin.take(), input).await;
         Ok(())
     };
     // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
-    let ((), output, stderr_tail) = tokio::try_join!(write_input, read_limited(stdout.take(), max), async {
+    let ((), output, stderr_tail) = tokio::try_join!(write, read_limited(stdout.take(), max), async {
         Ok(read_tail(stderr.take()).await)
     })?;
+    check_exit(group, &stderr_tail).await.map(|()| output)
+}
+
+/// Waits for the program to exit, and fails with the last line of its standard error unless it succeeded.
+async fn check_exit(group: &mut SubprocessGroup, stderr_tail: &[u8]) -> Result<(), SubprocessError> {
     let status = group.wait().await.map_err(|error| SubprocessError::Failed(error.to_string()))?;
     if status.success() {
-        return Ok(output);
+        return Ok(());
     }
-    let stderr_tail = String::from_utf8_lossy(&stderr_tail);
+    let stderr_tail = String::from_utf8_lossy(stderr_tail);
     let last = stderr_tail.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
     let last: String = last.take(MAX_ERROR_CHARS).collect();
     let why = if last.is_empty() { status.to_string() } else { format!("{status}: {last}") };
@@ -169,6 +228,8 @@ async fn read_tail(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::StreamExt as _;
+
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
@@ -193,6 +254,13 @@ mod tests {
     async fn long_stderr_does_not_fail_the_program_and_its_last_line_is_reported() {
         assert_eq!(run_script("seq 50000 >&2; echo done", b"").await.unwrap(), "done\n");
         assert_eq!(run_script("seq 50000 >&2; exit 3", b"").await.unwrap_err(), "exit status: 3: 50000");
+    }
+
+    #[tokio::test]
+    async fn streamed_output_ends_with_the_failure_of_the_program() {
+        let output = stream(shell("cat; seq 50000 >&2; exit 3"), b"half".to_vec(), TIMEOUT).unwrap();
+        let items: Vec<_> = output.map(|item| item.map_err(|failure| failure.to_string())).collect().await;
+        assert_eq!(items, [Ok(Bytes::from("half")), Err("exit status: 3: 50000".to_owned())]);
     }
 
     #[tokio::test]

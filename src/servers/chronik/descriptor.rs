@@ -14,6 +14,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("chronik", "Chronik 2.10 or later", FACTS)
     },
     address: AddressSyntax::url(str::parse),
+    new_snapshots: |_, _, _| None,
     new_driver: |url, endpoints, tls, _| {
         Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret("x-api-key"), endpoints))
     },

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use hyper::{HeaderMap, header::HeaderValue};
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue},
+};
 use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, time::timeout};
@@ -56,13 +59,30 @@ impl Session {
         request: &(impl Message + Serialize),
         limit: Duration,
     ) -> Result<R, ServerRequestError> {
-        let rejection = match self.send(method, request, limit).await {
+        self.with_login(|| self.send(method, request, limit)).await
+    }
+
+    /// Like [`Self::call`], for a method without arguments that returns a stream. The gateway is not used.
+    pub(super) async fn open(
+        &self,
+        method: Method,
+        limit: Duration,
+    ) -> Result<grpc::Response, ServerRequestError> {
+        let open = || Box::pin(grpc::open(&self.client, method.grpc, self.metadata(), &[]));
+        self.with_login(|| self.attempt(method, limit, open())).await
+    }
+
+    async fn with_login<R, F: Future<Output = Result<R, ServerRequestError>>>(
+        &self,
+        send: impl Fn() -> F,
+    ) -> Result<R, ServerRequestError> {
+        let rejection = match send().await {
             Err(error @ ServerRequestError { fault: Fault::Secret(_), .. }) => error,
             result => return result,
         };
         let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
         self.log_in(&secret.ok_or(rejection)?).await?;
-        self.send(method, request, limit).await
+        send().await
     }
 
     /// Calls `method` on another member. If that requires a user, logs in to the local member and sends only the token,
@@ -115,7 +135,20 @@ impl Session {
         request: &(impl Message + Serialize),
         limit: Duration,
     ) -> Result<R, ServerRequestError> {
-        let result = timeout(limit, Box::pin(self.exchange(method, request, limit))).await;
+        self.attempt(method, limit, Box::pin(self.exchange(method, request, limit))).await
+    }
+
+    fn metadata(&self) -> HeaderMap {
+        self.token.borrow().iter().map(|token| (HeaderName::from_static("token"), token.clone())).collect()
+    }
+
+    async fn attempt<R>(
+        &self,
+        method: Method,
+        limit: Duration,
+        exchange: impl Future<Output = Result<R, Fault>>,
+    ) -> Result<R, ServerRequestError> {
+        let result = timeout(limit, exchange).await;
         let result = result.unwrap_or(Err(Fault::Silent(limit))).map_err(classify);
         // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting
         // it.
@@ -137,10 +170,7 @@ impl Session {
         limit: Duration,
     ) -> Result<R, Fault> {
         let token = self.token.borrow().clone();
-        let mut metadata = HeaderMap::new();
-        if let Some(token) = &token {
-            metadata.insert("token", token.clone());
-        }
+        let mut metadata = self.metadata();
         if method.grpc == LOGIN.grpc {
             // Makes a member without a leader fail the login immediately.
             metadata.insert("hasleader", HeaderValue::from_static("true"));

@@ -1,8 +1,8 @@
 //! Registers etcd: its `--server` address, default ports, driver, template and demo.
 
-use std::{ffi::OsString, path::Path};
+use std::{ffi::OsString, path::Path, sync::Arc};
 
-use super::{Etcd, PEER, detach, merge_user_config};
+use super::{Etcd, PEER, merge_user_config, restore, snapshots::EtcdSnapshots};
 use crate::servers::{
     admin_credential,
     client::{http::Client, url::Url},
@@ -21,13 +21,14 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
              OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \
              --initial-advertise-peer-urls PEER_URL` as etcd's user and with the same --wal-dir",
         ),
-        detach: Some(Detach { prepare: detach::prepare, install: detach::install }),
+        detach: Some(Detach { prepare: restore::prepare_detached, install: restore::install }),
         package_subdir: Some("default"),
         templates: &[TEMPLATE],
         demo: Some(DEMO),
         ..Properties::new("etcd", "etcd 3.4 or later", FACTS)
     },
     address: AddressSyntax::url(str::parse),
+    new_snapshots: |url, _, tls| Some(Arc::new(EtcdSnapshots::new(Client::new(url.clone(), tls.clone())))),
     new_driver: |url, endpoints, tls, _| {
         Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), endpoints))
     },

@@ -1,4 +1,4 @@
-//! Unary gRPC calls, one connection each.
+//! gRPC calls with one response or a stream of them, one connection each.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use hyper::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
@@ -17,6 +17,51 @@ use crate::servers::{
 };
 
 const GRPC: &str = "application/grpc";
+/// How far the server may send ahead of the reader. The default of 64 KiB would stall a snapshot every two messages.
+const WINDOW_BYTES: u32 = 4 << 20;
+/// The size of the prefix that [`frame`] adds.
+const PREFIX_BYTES: usize = 5;
+
+/// A response whose body is still arriving.
+pub(super) struct Response {
+    headers: HeaderMap,
+    body: h2::RecvStream,
+    received: BytesMut,
+    /// Dropping the set closes the connection.
+    _connection: JoinSet<Result<(), h2::Error>>,
+}
+
+impl Response {
+    /// Returns the next message of a stream, or `None` once it has ended successfully.
+    pub(super) async fn message(&mut self) -> Result<Option<Bytes>, Fault> {
+        loop {
+            if let Some(([0, length @ ..], rest)) = self.received.split_first_chunk::<PREFIX_BYTES>()
+                && let Some(length) = rest.get(..u32::from_be_bytes(*length) as usize).map(<[u8]>::len)
+            {
+                return Ok(Some(
+                    self.received.split_to(PREFIX_BYTES + length).freeze().slice(PREFIX_BYTES..),
+                ));
+            }
+            if !self.receive().await? {
+                check_status(&self.trailers().await?)?;
+                return self.received.is_empty().then_some(None).ok_or_else(invalid_framing);
+            }
+        }
+    }
+
+    /// Buffers the next chunk of the body. Returns false at its end.
+    async fn receive(&mut self) -> Result<bool, Fault> {
+        let Some(chunk) = self.body.data().await.transpose().map_err(broken)? else { return Ok(false) };
+        self.body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
+        self.received.extend_from_slice(&chunk);
+        if self.received.len() > MAX_BODY_BYTES { Err(Fault::TooLong(MAX_BODY_BYTES)) } else { Ok(true) }
+    }
+
+    async fn trailers(&mut self) -> Result<HeaderMap, Fault> {
+        // A response without a body may carry its status in the headers.
+        Ok(self.body.trailers().await.map_err(broken)?.unwrap_or_else(|| self.headers.clone()))
+    }
+}
 
 /// Sends an encoded message and returns the encoded response. The caller sets the timeout.
 ///
@@ -29,6 +74,18 @@ pub(super) async fn call(
     metadata: HeaderMap,
     message: &[u8],
 ) -> Result<Bytes, Fault> {
+    let mut response = open(client, path, metadata, message).await?;
+    while response.receive().await? {}
+    unframe(&response.trailers().await?, response.received.freeze())
+}
+
+/// Like [`call`], but returns as soon as the response's body begins.
+pub(super) async fn open(
+    client: &Client,
+    path: &str,
+    metadata: HeaderMap,
+    message: &[u8],
+) -> Result<Response, Fault> {
     let url = client.url();
     let request = Request::post(format!("{url}{path}")).header(CONTENT_TYPE, GRPC).header("te", "trailers");
     let mut request = request.body(()).map_err(Fault::not_understood)?;
@@ -48,34 +105,37 @@ pub(super) async fn call(
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-async fn exchange(stream: Box<dyn Stream>, request: Request<()>, message: &[u8]) -> Result<Bytes, Fault> {
-    let broken = |error: h2::Error| Fault::Broken(error.to_string());
+async fn exchange(stream: Box<dyn Stream>, request: Request<()>, message: &[u8]) -> Result<Response, Fault> {
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_header_list_size(16 << 10);
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     let (sender, connection) = builder.handshake(stream).await.map_err(broken)?;
-    // Dropping the set closes the connection.
     let mut tasks = JoinSet::new();
     tasks.spawn(connection);
     let mut sender = sender.ready().await.map_err(broken)?;
     let (response, mut upload) = sender.send_request(request, false).map_err(broken)?;
     upload.send_data(frame(message), true).map_err(broken)?;
-    let (head, mut body) = response.await.map_err(broken)?.into_parts();
+    let (head, body) = response.await.map_err(broken)?.into_parts();
     let is_grpc =
         head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
     if head.status != StatusCode::OK || !is_grpc {
         return Err(Fault::Broken(format!("HTTP {} instead of a gRPC response", head.status)));
     }
-    let mut received = BytesMut::new();
-    while let Some(chunk) = body.data().await {
-        let chunk = chunk.map_err(broken)?;
-        body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
-        received.put(chunk);
-        if received.len() > MAX_BODY_BYTES {
-            return Err(Fault::TooLong(MAX_BODY_BYTES));
-        }
+    let mut response =
+        Response { headers: head.headers, body, received: BytesMut::new(), _connection: tasks };
+    if !response.receive().await? {
+        check_status(&response.trailers().await?)?;
+        return Err(invalid_framing());
     }
-    // A response without a body may carry its status in the headers.
-    unframe(&body.trailers().await.map_err(broken)?.unwrap_or(head.headers), received.freeze())
+    Ok(response)
+}
+
+fn broken(error: h2::Error) -> Fault {
+    Fault::Broken(error.to_string())
+}
+
+fn invalid_framing() -> Fault {
+    Fault::not_understood("invalid gRPC framing")
 }
 
 /// Prefixes a message with a zero byte (uncompressed) and its length in four bytes.
@@ -89,14 +149,19 @@ fn frame(message: &[u8]) -> Bytes {
 
 /// Returns the single message of a successful response.
 fn unframe(trailers: &HeaderMap, body: Bytes) -> Result<Bytes, Fault> {
+    check_status(trailers)?;
+    let message = body.slice(body.len().min(PREFIX_BYTES)..);
+    if frame(&message) == body { Ok(message) } else { Err(invalid_framing()) }
+}
+
+fn check_status(trailers: &HeaderMap) -> Result<(), Fault> {
     let text = |name| trailers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let status =
         text("grpc-status").ok_or_else(|| Fault::not_understood("the gRPC response has no status"))?;
     if status != "0" {
         return Err(Fault::refused(&text("grpc-message").unwrap_or(format!("gRPC status {status}").into())));
     }
-    let message = body.slice(body.len().min(5)..);
-    if frame(&message) == body { Ok(message) } else { Err(Fault::not_understood("invalid gRPC framing")) }
+    Ok(())
 }
 
 #[cfg(test)]

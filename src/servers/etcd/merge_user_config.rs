@@ -67,6 +67,10 @@ impl EtcdSettings {
     fn peer_scheme(&self, renderer: &TemplateRenderer) -> Option<String> {
         let port =
             renderer.render("the peer endpoint", &format!("{{{{ port({PEER_ENDPOINT_EXPR}) }}}}")).ok()?;
+        self.listener_scheme(&port)
+    }
+
+    fn listener_scheme(&self, port: &str) -> Option<String> {
         let listen = self.get("listen-peer-urls")?;
         Some(urls(&listen.value).min_by_key(|url| url.port != port)?.scheme.to_owned())
     }
@@ -83,6 +87,11 @@ pub(super) fn read_directories(
 ) -> Result<Directories, ExecError> {
     let settings = EtcdSettings::load(launch, pending)?;
     Ok(Directories { data: settings.get("data-dir"), log: settings.get("wal-dir") })
+}
+
+/// Returns the URL scheme of etcd's peer listener, preferring the one on `port`.
+pub(super) fn listener_scheme(launch: &ServerCommandLine, port: &str) -> Option<String> {
+    EtcdSettings::load(launch, &[]).ok()?.listener_scheme(port)
 }
 
 /// Sets the default of the template variable `scheme` to `http` or `https`, whichever etcd's `listen-peer-urls` setting

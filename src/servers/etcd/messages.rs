@@ -1,6 +1,7 @@
 //! The subset of etcd's v3 API that the agent uses. Field numbers are the same from 3.4 to 3.7; the serde names are
 //! those of the JSON gateway and the peer port.
 
+use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,9 @@ pub(super) const SET_PASSWORD: Method =
     method("/etcdserverpb.Auth/UserChangePassword", "/v3/auth/user/changepw");
 pub(super) const GRANT_ROLE: Method = method("/etcdserverpb.Auth/UserGrantRole", "/v3/auth/user/grant");
 pub(super) const ENABLE_AUTH: Method = method("/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable");
+/// etcd 3.4 lacks this.
+pub(super) const AUTH_STATUS: Method = method("/etcdserverpb.Auth/AuthStatus", "/v3/auth/status");
+pub(super) const SNAPSHOT: Method = method("/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot");
 
 const fn method(grpc: &'static str, gateway: &'static str) -> Method {
     Method { grpc, gateway }
@@ -102,6 +106,23 @@ pub(super) struct GrantRequest {
 pub(super) struct Login {
     #[prost(string, tag = "2")]
     pub(super) token: String,
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct AuthStatus {
+    #[prost(bool, tag = "2")]
+    #[serde(default)]
+    pub(super) enabled: bool,
+    #[prost(uint64, tag = "3")]
+    #[serde(default, rename = "authRevision", deserialize_with = "number")]
+    pub(super) revision: u64,
+}
+
+#[derive(Message)]
+#[prost(skip_debug)]
+pub(super) struct SnapshotPart {
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) blob: Bytes,
 }
 
 #[derive(Message, Deserialize)]

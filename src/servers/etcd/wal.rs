@@ -19,8 +19,8 @@ use super::super::driver::{DataError, ServerDataDirs};
 const CHECKSUM: u64 = 4;
 const METADATA: u64 = 1;
 /// The record types that carry a Raft index: a log entry, and a snapshot that replaces all earlier entries.
-const ENTRY: u64 = 2;
-const SNAPSHOT: u64 = 5;
+pub(super) const ENTRY: u64 = 2;
+pub(super) const SNAPSHOT: u64 = 5;
 /// Number of bytes read from the start of a WAL file to find the ids. The first two records take about a hundred.
 const HEADER_READ_BYTES: u64 = 4_096;
 
@@ -106,7 +106,7 @@ fn member_from_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
 }
 
 /// Returns the contents of a length-delimited field of a protobuf message.
-fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
+pub(super) fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     fields(message).find_map(|field| match field {
         Field::Bytes(number, bytes) if number == wanted => Some(bytes),
         Field::Number(..) | Field::Bytes(..) => None,
@@ -130,7 +130,7 @@ fn last_index(mut log: impl Read, before: u64) -> u64 {
 }
 
 /// Reads the next record into `bytes`.
-fn read_next_record<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8])> {
+pub(super) fn read_next_record<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8])> {
     let mut head = [0; 8];
     log.read_exact(&mut head).ok()?;
     bytes.clear();
@@ -141,7 +141,7 @@ fn read_next_record<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(
 }
 
 /// Lists the WAL files in `dir`. Sorting them by name puts them in log order.
-fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
+pub(super) fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -178,14 +178,14 @@ fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
 }
 
 /// Decodes a record header into the lengths of the message and of the padding after it.
-fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
+pub(super) fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
     let [.., last] = head;
     let length = usize::try_from(u64::from_le_bytes(head) & ((1 << 56) - 1)).ok()?;
     Some((length, if last & 0x80 == 0 { 0 } else { usize::from(last & 7) }))
 }
 
 /// Returns the value of a varint field of a protobuf message.
-fn number(message: &[u8], wanted: u64) -> Option<u64> {
+pub(super) fn number(message: &[u8], wanted: u64) -> Option<u64> {
     fields(message).find_map(|field| match field {
         Field::Number(number, value) if number == wanted => Some(value),
         Field::Number(..) | Field::Bytes(..) => None,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use chronik_providers::expand_path;
 
-use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check};
+use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check, snapshots};
 use crate::servers::{
     descriptor::{AddressSyntax, Descriptor, Properties},
     kind::ServerKindProperties,
@@ -21,6 +21,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
         uses_tls: |_| false,
         check: |dir| if dir.as_os_str().is_empty() { Ok(()) } else { check(dir) },
     },
+    new_snapshots: |dir, endpoints, _| snapshots::of(dir, endpoints),
     new_driver: |dir, endpoints, _, _| {
         hooks_driver(dir, endpoints, Default::default(), DEFAULT_SERVER_TIMEOUT)
     },

@@ -24,6 +24,9 @@ use crate::servers::{
 
 const MEMBERS: &str = "members";
 const INITIALIZE: &str = "initialize";
+pub(super) const SNAPSHOT: &str = "snapshot";
+pub(super) const RESTORE: &str = "restore";
+pub(super) const STORED_INDEX: &str = "stored-index";
 const STEPS: [(StepAction, &str); 5] = [
     (StepAction::Add, "admit"),
     (StepAction::Remove, "remove"),
@@ -32,7 +35,7 @@ const STEPS: [(StepAction, &str); 5] = [
     (StepAction::Move, "move"),
 ];
 /// Maximum size of a hook's output. A list of a hundred members with long names takes a tenth of this.
-const MAX_OUTPUT_BYTES: usize = 256 << 10;
+pub(super) const MAX_OUTPUT_BYTES: usize = 256 << 10;
 /// Time that each founder leaves to the one before it to initialise the cluster.
 const INITIALIZE_DELAY: Duration = Duration::from_secs(10);
 
@@ -40,7 +43,7 @@ const INITIALIZE_DELAY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Programs {
     pub(super) dir: PathBuf,
-    own: Endpoints,
+    pub(super) own: Endpoints,
     timeout: Duration,
     /// The time at which the local server first waited to be initialised.
     uninitialized_since: watch::Sender<Option<Instant>>,
@@ -54,13 +57,25 @@ struct Input<'a, T> {
     request: T,
 }
 
-/// Checks that `members` is executable, and also the optional programs that exist.
+/// Checks that `members` is executable, and also the optional programs that exist, and that none lacks its counterpart.
 pub(super) fn check(dir: &Path) -> Result<(), String> {
-    let optional = STEPS.iter().map(|(_, name)| *name).chain([INITIALIZE]).map(|name| dir.join(name));
+    let optional = STEPS
+        .iter()
+        .map(|(_, name)| *name)
+        .chain([INITIALIZE, SNAPSHOT, RESTORE, STORED_INDEX])
+        .map(|name| dir.join(name));
     for path in [dir.join(MEMBERS)].into_iter().chain(optional.filter(|path| path.exists())) {
         let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
         let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
         executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
+    }
+    for (present, missing) in [(SNAPSHOT, RESTORE), (RESTORE, SNAPSHOT)] {
+        if dir.join(present).exists() && !dir.join(missing).exists() {
+            return Err(format!(
+                "the hook `{present}` needs `{missing}`: add {}",
+                dir.join(missing).display()
+            ));
+        }
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ const START_COUNTER_FILE: &str = ".chronik-server-starts";
 /// `--attest` directory early, before a disk is lost.
 const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 /// The directory that holds data that was moved aside, in one subdirectory for each move.
-pub(super) const ARCHIVE_DIR: &str = ".chronik-old-data";
+pub(crate) const ARCHIVE_DIR: &str = ".chronik-old-data";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
 const IGNORED_ENTRIES: [&str; 6] = [
     ARCHIVE_DIR,

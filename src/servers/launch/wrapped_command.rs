@@ -168,7 +168,8 @@ impl ServerCommandLine {
         self.locate(&words[self.program_index(&words)?])
     }
 
-    fn locate(&self, program: &str) -> Option<PathBuf> {
+    /// Looks up `program` in `PATH`, unless it is a path.
+    pub(crate) fn locate(&self, program: &str) -> Option<PathBuf> {
         if program.contains('/') {
             return Some(program.into());
         }

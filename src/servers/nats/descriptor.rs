@@ -14,6 +14,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("nats", "NATS with JetStream, 2.9 or later", FACTS)
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
+    new_snapshots: |_, _, _| None,
     new_driver: |url, _, tls, key| Box::new(Nats::new(url.clone(), tls.clone(), key)),
 };
 

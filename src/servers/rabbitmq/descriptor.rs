@@ -14,6 +14,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later", FACTS)
     },
     address: AddressSyntax::host_port(parse_address),
+    new_snapshots: |_, _, _| None,
     new_driver: |url, _, tls, _| Box::new(RabbitMq::new(url.clone(), tls.clone())),
 };
 

@@ -20,6 +20,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("redis", "Redis with Sentinel, 6.2 or later", FACTS)
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
+    new_snapshots: |_, _, _| None,
     new_driver: |url, endpoints, tls, _| Box::new(Redis::new(url.clone(), tls.clone(), endpoints)),
 };
 

@@ -19,6 +19,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("zookeeper", "ZooKeeper 3.5 or later", FACTS)
     },
     address: AddressSyntax::host_port(parse_address),
+    new_snapshots: |_, _, _| None,
     new_driver: |url, _, tls, _| Box::new(ZooKeeper::new(url.clone(), tls.clone())),
 };
 

@@ -1,0 +1,127 @@
+//! Takes snapshots of the local etcd member. They are the same files that `etcdctl snapshot save` writes.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
+use tokio::time::timeout;
+
+use super::{
+    authenticated_client::Session,
+    grpc,
+    local_member::METRICS,
+    messages::{AUTH_STATUS, AuthStatus, Empty, SNAPSHOT, STATUS, SnapshotPart, Status},
+    restore,
+};
+use crate::servers::{
+    client::http::Client,
+    driver::{Fault, Identity, ServerDataDirs},
+    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots},
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for the next part of a snapshot. Before the first, etcd flushes its database.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct EtcdSnapshots {
+    session: Session,
+}
+
+impl EtcdSnapshots {
+    pub(super) fn new(client: Client) -> Self {
+        Self { session: Session::new(client) }
+    }
+
+    async fn status(&self) -> Result<Status, String> {
+        self.session.call(STATUS, &Empty {}, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns a text that changes with the users and roles, which the revision does not cover.
+    async fn auth_version(&self, status: &Status) -> Option<String> {
+        if status.version.starts_with("3.4.") {
+            let metrics = self.session.client.get_prefix(METRICS, REQUEST_TIMEOUT).await.ok()?;
+            let metrics = String::from_utf8_lossy(&metrics);
+            let revision =
+                metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_auth_revision "));
+            return Some(revision.unwrap_or_default().to_owned());
+        }
+        // This request goes through the log.
+        if status.leader == 0 {
+            return None;
+        }
+        let auth: AuthStatus = self.session.call(AUTH_STATUS, &Empty {}, REQUEST_TIMEOUT).await.ok()?;
+        Some(format!("{}-{}", auth.revision, if auth.enabled { "on" } else { "off" }))
+    }
+}
+
+impl Snapshots for EtcdSnapshots {
+    fn position(&self) -> BoxFuture<'_, Result<DataPosition, String>> {
+        Box::pin(async {
+            let status = self.status().await?;
+            let auth = self.auth_version(&status).await;
+            let data_version = auth.map(|auth| format!("{}-{auth}", status.header.revision));
+            Ok(DataPosition { index: Some(status.applied), data_version })
+        })
+    }
+
+    fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
+        Box::pin(async {
+            if self.status().await?.errors.iter().any(|error| error.contains("CORRUPT")) {
+                return Err(
+                    "etcd has a CORRUPT alarm: replace the damaged member, then disarm the alarm".to_owned()
+                );
+            }
+            let client = self.session.client.clone();
+            let response = self.session.open(SNAPSHOT, STALL_TIMEOUT).await.map_err(|error| {
+                if let Fault::Broken(why) = &error.fault {
+                    format!(
+                        "{} does not serve gRPC ({why}): set --server to one of etcd's listen-client-urls",
+                        client.url()
+                    )
+                } else {
+                    error.to_string()
+                }
+            })?;
+            let download = Download { response, hash: Sha256::new(), is_verified: false };
+            let parts = stream::try_unfold(download, Download::next);
+            let explain = move |fault| io::Error::other(client.fault(SNAPSHOT.grpc, fault));
+            Ok(parts.map_err(explain).boxed())
+        })
+    }
+
+    fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>> {
+        restore::stored_index(dirs)
+    }
+
+    fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>> {
+        restore::prepare(job)
+    }
+
+    fn install(&self, dirs: &ServerDataDirs) -> io::Result<()> {
+        restore::install(dirs)
+    }
+}
+
+/// A snapshot in transit. Its last part is the SHA-256 of the others.
+struct Download {
+    response: grpc::Response,
+    hash: Sha256,
+    is_verified: bool,
+}
+
+impl Download {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Fault> {
+        let message = timeout(STALL_TIMEOUT, self.response.message()).await;
+        let Some(message) = message.unwrap_or(Err(Fault::Silent(STALL_TIMEOUT)))? else {
+            let unverified = || Fault::Broken("the snapshot does not end with its checksum".to_owned());
+            return self.is_verified.then_some(None).ok_or_else(unverified);
+        };
+        let SnapshotPart { blob } = SnapshotPart::decode(message).map_err(Fault::not_understood)?;
+        self.is_verified = blob.len() == Sha256::output_size() && blob == self.hash.clone().finalize()[..];
+        self.hash.update(&blob);
+        Ok(Some((blob, self)))
+    }
+}

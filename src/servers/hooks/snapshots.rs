@@ -1,0 +1,135 @@
+//! Takes and restores snapshots through the optional hooks `snapshot`, `restore` and `stored-index`.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{self, Path},
+    sync::Arc,
+    time::Duration,
+};
+
+use chronik_core::node::Endpoints;
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::programs::{MAX_OUTPUT_BYTES, Programs, RESTORE, SNAPSHOT, STORED_INDEX};
+use crate::servers::{
+    driver::{Identity, ServerDataDirs},
+    launch::data_dir::has_data,
+    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots},
+    staging::Staging,
+    subprocess,
+};
+
+const INDEX_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest wait for output from `snapshot`, which may first write the whole snapshot to a file.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+#[derive(Debug)]
+struct HookSnapshots {
+    programs: Programs,
+}
+
+/// Returns the snapshots of the hooks in `dir`, if they have any. The agent announces `own`.
+pub(super) fn of(dir: &Path, own: &Endpoints) -> Option<Arc<dyn Snapshots>> {
+    let has_hooks =
+        !dir.as_os_str().is_empty() && [SNAPSHOT, RESTORE].iter().all(|name| dir.join(name).exists());
+    has_hooks.then(|| Arc::new(HookSnapshots { programs: Programs::new(dir, own, INDEX_TIMEOUT) }) as _)
+}
+
+impl HookSnapshots {
+    fn run(&self, name: &str, input: &Value, timeout: Duration) -> io::Result<Vec<u8>> {
+        let (hook, input) = (self.programs.dir.join(name), input.to_string());
+        subprocess::block_on(subprocess::run(
+            Command::new(&hook),
+            input.as_bytes(),
+            timeout,
+            MAX_OUTPUT_BYTES,
+        ))?
+        .map_err(|why| failed(&hook, why))
+    }
+}
+
+impl Snapshots for HookSnapshots {
+    fn position(&self) -> BoxFuture<'_, Result<DataPosition, String>> {
+        Box::pin(async {
+            let index = self.programs.status().await.map_err(|error| error.to_string())?.applied;
+            Ok(DataPosition { index, data_version: index.map(|index| index.to_string()) })
+        })
+    }
+
+    fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
+        Box::pin(async {
+            let (hook, input) = (self.programs.dir.join(SNAPSHOT), json!({"endpoints": self.programs.own}));
+            let output = subprocess::stream(Command::new(&hook), input.to_string().into(), STALL_TIMEOUT);
+            let output = output.map_err(|why| failed(&hook, why).to_string())?;
+            Ok(output.map_err(move |why| failed(&hook, why)).boxed())
+        })
+    }
+
+    fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>> {
+        let hook = self.programs.dir.join(STORED_INDEX);
+        if !hook.exists() {
+            return Ok(None);
+        }
+        let input = json!({"endpoints": self.programs.own, "data_dir": path_value(&dirs.dir)?});
+        serde_json::from_slice(&self.run(STORED_INDEX, &input, INDEX_TIMEOUT)?)
+            .map_err(|_| failed(&hook, "it printed neither a number nor null"))
+    }
+
+    fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>> {
+        let fill = |work: &Path| {
+            let input = json!({
+                "endpoints": job.endpoints,
+                "name": job.name,
+                "cluster_id": job.token,
+                "snapshot": job.snapshot.as_deref().map(path_value).transpose()?,
+                "data_dir": path_value(&job.dirs.dir)?,
+                "staging_dir": path_value(work)?,
+                "set": job.set.iter().cloned().collect::<BTreeMap<_, _>>(),
+            });
+            self.run(RESTORE, &input, RESTORE_TIMEOUT)?;
+            let empty = || failed(&self.programs.dir.join(RESTORE), "it left staging_dir empty");
+            has_data(work, &[])?.then(|| work.to_owned()).ok_or_else(empty)
+        };
+        Staging::of(&job.dirs.dir)?.build(fill).map(|()| None)
+    }
+
+    fn install(&self, dirs: &ServerDataDirs) -> io::Result<()> {
+        let staging = Staging::of(&dirs.dir)?;
+        let ready = staging.ready();
+        if ready.try_exists()? {
+            merge(&staging, &ready, &dirs.dir)?;
+        } else if !has_data(&dirs.dir, &[])? {
+            return Err(io::Error::other(format!("the restored data is missing from {}", ready.display())));
+        }
+        staging.remove()
+    }
+}
+
+/// Moves the entries of `from` into `to`. Existing subdirectories stay, because they may hold generated configuration.
+fn merge(staging: &Staging, from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        let target = to.join(entry.file_name());
+        // A hook that copies the old directory also copies the old server's id.
+        if entry.file_name().as_encoded_bytes().starts_with(b".chronik-") {
+            continue;
+        }
+        if entry.file_type()?.is_dir() && target.is_dir() {
+            merge(staging, &entry.path(), &target)?;
+        } else {
+            staging.place(&entry.path(), &target)?;
+        }
+    }
+    Ok(())
+}
+
+fn path_value(path: &Path) -> io::Result<Value> {
+    Ok(serde_json::to_value(path::absolute(path)?)?)
+}
+
+fn failed(hook: &Path, why: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("hook {} failed ({why})", hook.display()))
+}
