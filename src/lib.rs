@@ -7,6 +7,7 @@
 
 pub mod agent;
 pub mod api;
+mod backup_store;
 pub mod cli;
 mod compat;
 pub mod config;

@@ -14,6 +14,7 @@ mod lifecycle;
 mod metadata;
 mod proxy;
 mod region;
+mod s3_access;
 mod sdk_config;
 pub(crate) mod spec;
 mod volumes;
@@ -34,7 +35,7 @@ use self::{
     sdk_config::ResolvedConfig,
     spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA, Service},
 };
-pub use self::{auto_scaling::GroupInstance, lifecycle::Ec2Lifecycle};
+pub use self::{auto_scaling::GroupInstance, lifecycle::Ec2Lifecycle, s3_access::S3Access};
 use crate::{
     provider_interface::{Registration, Source},
     provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},

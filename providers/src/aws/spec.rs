@@ -93,6 +93,8 @@ pub(crate) enum Service {
     Ecs,
     /// Auto Scaling, which has the lifecycle hooks.
     AutoScaling,
+    /// S3, which stores backups.
+    S3,
 }
 
 impl Service {
@@ -102,6 +104,7 @@ impl Service {
             Self::Ec2 | Self::Ec2Volumes => "EC2",
             Self::Ecs => "ECS",
             Self::AutoScaling => "Auto Scaling",
+            Self::S3 => "S3",
         }
     }
 
@@ -112,6 +115,7 @@ impl Service {
             Self::Ec2Volumes => "ec2:DescribeVolumes",
             Self::Ecs => "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters",
             Self::AutoScaling => "for this Auto Scaling action",
+            Self::S3 => "access to the bucket",
         }
     }
 }

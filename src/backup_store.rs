@@ -1,0 +1,285 @@
+//! The store behind `--backup`: a directory or a bucket that holds a cluster's records and backups.
+//!
+//! No object is ever changed. A backup exists once its manifest does, which is written last and deleted first.
+
+mod backend;
+#[cfg(feature = "backup")]
+mod bucket;
+#[cfg(feature = "backup")]
+mod bucket_client;
+#[cfg(feature = "backup")]
+mod bucket_error;
+mod directory;
+mod layout;
+mod manifest;
+mod retention;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod url;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use chronik_core::{bootstrap::ClusterId, escape, node::ClusterName};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use tokio::sync::watch;
+
+use self::{
+    backend::{Backend, Failure, Folder, REQUEST_TIMEOUT, within},
+    layout::{BackupKey, BackupObjects, Kind},
+    url::Location,
+};
+pub(crate) use self::{
+    manifest::{Backup, BackupOrigin},
+    url::StoreUrl,
+};
+
+/// A blank host waits for the record before it starts its server, and says why after this long.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads the 40 or so manifests that the default retention keeps in five round trips.
+const CONCURRENT_READS: usize = 8;
+
+/// A failed operation, as one line with the URL, the cause and the fix.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct StoreError(String);
+
+/// The part of a store that belongs to one cluster name. Clones share their connections and their cache.
+#[derive(Debug, Clone)]
+pub(crate) struct BackupStore {
+    url: Arc<str>,
+    backend: Arc<dyn Backend>,
+    cache: watch::Sender<Cache>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    latest_record: u64,
+    manifests: BTreeMap<BackupKey, Backup>,
+    /// Corrupt backups whose mark could not be written, as in a full store.
+    unmarked: BTreeSet<BackupKey>,
+}
+
+impl BackupStore {
+    /// Does no I/O: each operation connects if necessary.
+    pub(crate) fn open(url: &StoreUrl, cluster: &ClusterName) -> Self {
+        let folder = layout::cluster_folder(cluster);
+        let backend: Arc<dyn Backend> = match url.location() {
+            Location::Directory(root) => Arc::new(directory::Directory::new(root, &folder)),
+            #[cfg(feature = "backup")]
+            Location::Bucket(address) => Arc::new(bucket::Bucket::new(address, &folder)),
+            #[cfg(not(feature = "backup"))]
+            Location::Bucket(_) => unreachable!("no URL parses without the feature `backup`"),
+        };
+        Self { url: url.to_string().into(), backend, cache: watch::Sender::default() }
+    }
+
+    /// Tries each kind of request on a probe object, and leaves nothing behind.
+    pub(crate) async fn check(&self) -> Result<(), StoreError> {
+        // Read first, because some servers create a missing bucket on the first write.
+        self.read_record().await?;
+        let name = format!("chronik-probe-{}", layout::random_suffix());
+        let probed = self.probe(&name).await;
+        let deleted = self.request("delete a probe", self.backend.delete(Folder::Probes, &name)).await;
+        probed.and(deleted)
+    }
+
+    /// Returns the record with the highest number. A missing bucket or directory is an error.
+    pub(crate) async fn read_record(&self) -> Result<Option<(u64, Bytes)>, StoreError> {
+        let read = async {
+            let known = self.cache.borrow().latest_record;
+            let mut latest = self.latest_record_from(known).await?;
+            if latest.is_none() && known > 0 {
+                latest = self.latest_record_from(0).await?;
+            }
+            self.cache.send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
+            let Some(number) = latest else { return Ok(None) };
+            Ok(Some((number, self.backend.read(Folder::Records, &layout::record_name(number)).await?)))
+        };
+        within(RECORD_TIMEOUT, read).await.map_err(|it| self.error("read the cluster's record", &it))
+    }
+
+    /// Creates a record, and returns false if that number exists. If a response was lost, the record may be the
+    /// caller's own after false or an error, so read it again.
+    pub(crate) async fn write_record(&self, number: u64, body: Bytes) -> Result<bool, StoreError> {
+        let name = layout::record_name(number);
+        self.request("write the cluster's record", self.backend.create(Folder::Records, &name, body)).await
+    }
+
+    /// Returns the complete backups, ordered by cluster id and number. One with an invalid manifest counts as corrupt.
+    pub(crate) async fn list(&self) -> Result<Vec<Backup>, StoreError> {
+        let mut objects = self.backup_objects().await?;
+        objects.retain(|_, objects| objects.contains_key(&Kind::Manifest));
+        self.cache.send_modify(|cache| cache.manifests.retain(|key, _| objects.contains_key(key)));
+        let reads: Vec<_> = objects.iter().rev().map(|(key, objects)| self.describe(key, objects)).collect();
+        let mut reads = stream::iter(reads).buffered(CONCURRENT_READS);
+        let mut backups: Vec<Backup> = Vec::new();
+        for key in objects.keys().rev() {
+            let supersedes = |it: &Backup| it.origin.cluster_id == key.cluster_id && !it.is_corrupt;
+            match reads.next().await {
+                Some(Ok(backup)) => backups.push(backup),
+                // Leaving out the newest backup would make a recovery choose an older one.
+                Some(Err(failure)) if !backups.iter().any(supersedes) => {
+                    return Err(self.error(&format!("read the manifest of backup {}", key.id), &failure));
+                }
+                Some(Err(_)) | None => {}
+            }
+        }
+        backups.reverse();
+        Ok(backups)
+    }
+
+    /// Stores `data` as a new backup, unless it is empty or ends with an error.
+    pub(crate) async fn upload(
+        &self,
+        origin: BackupOrigin,
+        data: BoxStream<'_, io::Result<Bytes>>,
+    ) -> Result<Backup, StoreError> {
+        let objects = self.backup_objects().await?;
+        // Before the upload, because leftovers may be what fills the store.
+        for (key, kind) in retention::leftovers(&objects, origin.cluster_id, origin.unix_ms) {
+            if let Err(error) = self.delete(key, kind).await {
+                tracing::warn!(%error, "an interrupted backup still takes up space");
+            }
+        }
+        let key = BackupKey::next(origin.cluster_id, &objects);
+        let writer = self.backend.writer(&key.name(Kind::Snapshot), &key.name(Kind::Partial));
+        let (bytes, sha256) = match transfer::upload(data, writer).await {
+            Ok(written) => written,
+            Err(failure) => {
+                // If this fails too, a later upload removes the leftover.
+                self.delete(&key, Kind::Partial).await.ok();
+                return Err(self.error("write a backup", &failure));
+            }
+        };
+        let name = key.name(Kind::Manifest);
+        let backup = Backup { id: key.id, number: key.number, origin, bytes, sha256, is_corrupt: false };
+        // The name is unique, so a manifest that exists was written by an earlier attempt of this request.
+        self.request("write a backup", self.backend.create(Folder::Backups, &name, backup.to_manifest()))
+            .await?;
+        Ok(backup)
+    }
+
+    /// Streams a backup. One that is missing or differs from its manifest is marked as corrupt, and gives an error
+    /// before its last byte.
+    pub(crate) async fn download(
+        &self,
+        backup: &Backup,
+    ) -> Result<BoxStream<'static, Result<Bytes, StoreError>>, StoreError> {
+        let (store, key) = (self.clone(), backup.key());
+        let data = match transfer::download(&*self.backend, backup).await {
+            Ok(data) => data,
+            Err(failure) => return Err(store.download_error(key, failure).await),
+        };
+        let explain = move |failure| {
+            let error = store.clone().download_error(key.clone(), failure);
+            async { Err(error.await) }
+        };
+        Ok(data.or_else(explain).boxed())
+    }
+
+    /// Downloads a backup and discards it.
+    pub(crate) async fn verify(&self, backup: &Backup) -> Result<(), StoreError> {
+        let mut data = self.download(backup).await?;
+        while data.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// Deletes the backups of one cluster id that the retention rule does not keep.
+    pub(crate) async fn expire(&self, cluster_id: ClusterId, retention: Duration) -> Result<(), StoreError> {
+        let backups = self.list().await?;
+        for backup in retention::expired(&backups, cluster_id, retention) {
+            self.delete(&backup.key(), Kind::Manifest).await?;
+            self.delete(&backup.key(), Kind::Snapshot).await?;
+        }
+        Ok(())
+    }
+
+    async fn probe(&self, name: &str) -> Result<(), StoreError> {
+        self.request("write a probe", self.backend.require_exclusive_create(name)).await?;
+        self.request("read a probe", self.backend.read(Folder::Probes, name)).await?;
+        let listed = async {
+            if self.backend.list(Folder::Probes, None).await?.iter().any(|entry| entry.name == name) {
+                return Ok(());
+            }
+            Err(Failure::Other("a new object is not listed: use a store with consistent listings".to_owned()))
+        };
+        self.request("list a probe", listed).await
+    }
+
+    async fn latest_record_from(&self, first: u64) -> Result<Option<u64>, Failure> {
+        let after = first.checked_sub(1).map(layout::record_name);
+        let entries = self.backend.list(Folder::Records, after.as_deref()).await?;
+        Ok(entries.iter().filter_map(|entry| layout::record_number(&entry.name)).max())
+    }
+
+    async fn backup_objects(&self) -> Result<BTreeMap<BackupKey, BackupObjects>, StoreError> {
+        self.request("list the backups", self.backend.list(Folder::Backups, None)).await.map(layout::group)
+    }
+
+    async fn describe(&self, key: &BackupKey, objects: &BackupObjects) -> Result<Backup, Failure> {
+        let cached = self.cache.borrow().manifests.get(key).cloned();
+        let mut backup = if let Some(backup) = cached {
+            backup
+        } else {
+            let name = key.name(Kind::Manifest);
+            let parsed = match within(REQUEST_TIMEOUT, self.backend.read(Folder::Backups, &name)).await {
+                Ok(manifest) => Backup::from_manifest(key, &manifest),
+                Err(Failure::Corrupt(_)) => None,
+                Err(failure) => return Err(failure),
+            };
+            let Some(backup) = parsed else { return Ok(Backup::without_manifest(key, objects)) };
+            self.cache.send_modify(|cache| drop(cache.manifests.insert(key.clone(), backup.clone())));
+            backup
+        };
+        backup.is_corrupt = objects.contains_key(&Kind::CorruptMark)
+            || objects.get(&Kind::Snapshot).is_none_or(|snapshot| snapshot.bytes != backup.bytes)
+            || self.cache.borrow().unmarked.contains(key);
+        Ok(backup)
+    }
+
+    /// Marks the backup as corrupt if the failure proves that it is.
+    async fn download_error(self, key: BackupKey, failure: Failure) -> StoreError {
+        let action = format!("read backup {}", key.id);
+        if matches!(failure, Failure::Other(_)) {
+            return self.error(&action, &failure);
+        }
+        let name = key.name(Kind::CorruptMark);
+        let mark = self.backend.create(Folder::Backups, &name, format!("{failure}\n").into());
+        if within(REQUEST_TIMEOUT, mark).await.is_err() {
+            self.cache.send_modify(|cache| cache.unmarked.extend([key]));
+        }
+        self.error(&action, &Failure::Other(format!("it is corrupt, because {failure}: use another backup")))
+    }
+
+    async fn delete(&self, key: &BackupKey, kind: Kind) -> Result<(), StoreError> {
+        let (name, action) = (key.name(kind), format!("delete backup {}", key.id));
+        if kind == Kind::Partial {
+            self.request(&action, self.backend.abort(&key.name(Kind::Snapshot), &name)).await
+        } else {
+            self.request(&action, self.backend.delete(Folder::Backups, &name)).await
+        }
+    }
+
+    async fn request<T>(
+        &self,
+        action: &str,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, StoreError> {
+        within(REQUEST_TIMEOUT, request).await.map_err(|failure| self.error(action, &failure))
+    }
+
+    fn error(&self, action: &str, failure: &Failure) -> StoreError {
+        StoreError(escape::shown(&format!("cannot {action} in {}: {failure}", self.url)).into_owned())
+    }
+}

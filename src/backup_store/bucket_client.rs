@@ -1,0 +1,187 @@
+//! Builds the client for S3, GCS or Azure, with its credentials.
+
+use std::{
+    fmt,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use chronik_providers::{S3Access, async_trait, text};
+use object_store::{
+    Certificate, ClientOptions, CredentialProvider, ObjectStore, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential},
+    azure::MicrosoftAzureBuilder,
+    gcp::GoogleCloudStorageBuilder,
+    multipart::MultipartStore,
+};
+use tokio::{sync::watch, task::spawn_blocking};
+
+use super::{
+    backend::Failure,
+    url::{BucketAddress, Service, check_endpoint},
+};
+use crate::os::clock;
+
+/// Allows for one lost SYN packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// AWS credentials are looked up again this often, to follow rotated files and changed roles. EC2 offers new ones at
+/// least this long before the old ones expire.
+const RENEW_EVERY: Duration = Duration::from_secs(300);
+
+/// Longer than the retries of a signed request.
+const RENEW_BEFORE: Duration = Duration::from_secs(120);
+
+pub(super) trait Client: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Client for T {}
+
+pub(super) async fn connect(address: BucketAddress) -> Result<Arc<dyn Client>, Failure> {
+    // Building a client reads certificates and key files.
+    let built = match address.service {
+        Service::S3 => {
+            let access = resolve(address.region.as_deref(), address.endpoint.as_deref()).await?;
+            spawn_blocking(move || s3(&address, access))
+        }
+        Service::Gcs => spawn_blocking(move || gcs(&address)),
+        Service::Azure => spawn_blocking(move || azure(&address)),
+    };
+    built.await?
+}
+
+fn s3(address: &BucketAddress, access: S3Access) -> Result<Arc<dyn Client>, Failure> {
+    let mut builder = AmazonS3Builder::new();
+    // `from_env` would mistake an empty variable for a value.
+    for (name, value) in std::env::vars_os() {
+        let (name, value) = (name.to_string_lossy().to_lowercase(), value.to_string_lossy());
+        if name.starts_with("aws_")
+            && !value.trim().is_empty()
+            && let Ok(key) = name.parse()
+        {
+            builder = builder.with_config(key, value);
+        }
+    }
+    let mut options = options(access.endpoint.as_deref());
+    if let Some(endpoint) = &access.endpoint {
+        check_endpoint(endpoint).map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL: {rule}")))?;
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        options = options.with_no_system_certificates(endpoint.starts_with("http:"));
+    }
+    if let Some(path) = &access.ca_bundle {
+        let fix = "correct AWS_CA_BUNDLE";
+        let pem = text::read_pem(Path::new(path)).map_err(|error| setup_failure(&error, fix))?;
+        for certificate in
+            Certificate::from_pem_bundle(pem.as_bytes()).map_err(|it| setup_failure(&it, fix))?
+        {
+            options = options.with_no_system_certificates(true).with_root_certificate(certificate);
+        }
+    }
+    let builder = builder
+        .with_bucket_name(&address.bucket)
+        .with_region(&access.region)
+        .with_credentials(Arc::new(AwsChain(watch::Sender::new((clock::now(), Arc::new(access))))))
+        // Signing would hash each part a second time, on a thread of the runtime.
+        .with_unsigned_payload(true)
+        .with_disable_bulk_delete(true);
+    let built = builder.with_client_options(options).with_retry(retries()).build();
+    Ok(Arc::new(built.map_err(|error| setup_failure(&error, "correct the AWS_* variables"))?))
+}
+
+fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
+    let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(&address.bucket);
+    if let Some(endpoint) = &address.endpoint {
+        builder = builder.with_base_url(endpoint.trim_end_matches('/'));
+    }
+    let builder = builder.with_disable_bulk_delete(true).with_retry(retries());
+    // The metadata server speaks plain HTTP.
+    let built = builder.with_client_options(options(None).with_allow_http(true)).build();
+    Ok(Arc::new(built.map_err(|error| setup_failure(&error, "correct GOOGLE_APPLICATION_CREDENTIALS"))?))
+}
+
+fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
+    let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(&address.bucket);
+    if let Some(account) = &address.account {
+        builder = builder.with_account(account);
+    }
+    if let Some(endpoint) = &address.endpoint {
+        builder = builder.with_endpoint(endpoint.clone());
+    }
+    let has_account = builder.get_config_value(&object_store::azure::AzureConfigKey::AccountName).is_some();
+    let fix = if has_account { "correct the AZURE_* variables" } else { "add ?account=NAME to the URL" };
+    let built =
+        builder.with_client_options(options(address.endpoint.as_deref())).with_retry(retries()).build();
+    Ok(Arc::new(built.map_err(|error| setup_failure(&error, fix))?))
+}
+
+/// The default timeout covers a whole download. The callers detect stalls instead.
+fn options(endpoint: Option<&str>) -> ClientOptions {
+    let is_plain = endpoint.is_some_and(|url| url.starts_with("http:"));
+    ClientOptions::new()
+        .with_allow_http(is_plain)
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout_disabled()
+}
+
+/// Three retries wait for under a second in total, so that the cause is reported instead of a timeout.
+fn retries() -> RetryConfig {
+    RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(60), ..RetryConfig::default() }
+}
+
+fn setup_failure(error: &(dyn std::error::Error + 'static), fix: &str) -> Failure {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    if causes.any(|cause| cause.to_string().contains("No CA certificates")) {
+        return Failure::Other(
+            "this host has no CA certificates: install them, or set SSL_CERT_FILE".to_owned(),
+        );
+    }
+    Failure::Other(format!("{error}: {fix}"))
+}
+
+async fn resolve(region: Option<&str>, endpoint: Option<&str>) -> Result<S3Access, Failure> {
+    // The messages are worded for `--retry-join`.
+    let reword = |text: String| {
+        text.replace("in the spec, ", "in ").replace("add region=REGION", "add ?region=REGION to the URL")
+    };
+    Box::pin(S3Access::resolve(region, endpoint)).await.map_err(|text| Failure::Other(reword(text)))
+}
+
+/// The latest credentials from the chain of `provider=aws`, and when they were last looked up.
+struct AwsChain(watch::Sender<(Instant, Arc<S3Access>)>);
+
+impl fmt::Debug for AwsChain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AwsChain")
+    }
+}
+
+#[async_trait]
+impl CredentialProvider for AwsChain {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let (looked_up, mut access) = self.0.borrow().clone();
+        let must_renew = expires_soon(&access);
+        if must_renew || clock::now().duration_since(looked_up) > RENEW_EVERY {
+            // Other requests keep using valid credentials, even if this lookup hangs.
+            self.0.send_modify(|(looked_up, _)| *looked_up = clock::now());
+            match resolve(Some(&access.region), None).await {
+                Ok(renewed) => {
+                    access = Arc::new(renewed);
+                    self.0.send_replace((clock::now(), Arc::clone(&access)));
+                }
+                Err(failure) if must_renew => {
+                    return Err(object_store::Error::Generic { store: "S3", source: Box::new(failure) });
+                }
+                Err(failure) => tracing::debug!(%failure, "keeping the previous credentials for S3"),
+            }
+        }
+        let (key_id, secret_key) = (access.key_id.clone(), access.secret_key.clone());
+        Ok(Arc::new(AwsCredential { key_id, secret_key, token: access.token.clone() }))
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "credentials expire by the wall clock")]
+fn expires_soon(access: &S3Access) -> bool {
+    access.expiry.is_some_and(|expiry| expiry < SystemTime::now() + RENEW_BEFORE)
+}

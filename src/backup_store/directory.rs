@@ -1,0 +1,227 @@
+//! A store in a directory. The one in `object_store` cannot set file modes, and lists a missing directory as empty.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, ErrorKind, Read as _, Write as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use chronik_providers::async_trait;
+use futures_util::{StreamExt as _, stream};
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+use super::{
+    backend::{Backend, Chunks, Entry, Failure, Folder, Writer},
+    layout::random_suffix,
+};
+use crate::os::atomic_file::sync_dir;
+
+/// A call to a hung share cannot be cancelled. Without a limit, polling would use up the runtime's blocking threads.
+const MAX_THREADS: usize = 8;
+
+const CHUNK_BYTES: usize = 512 << 10;
+
+/// Syncing every 40 MiB keeps a backup from delaying the server's own syncs with one large flush.
+const PARTS_PER_SYNC: u64 = 8;
+
+#[derive(Debug, Clone)]
+pub(super) struct Directory {
+    /// Never created here, so that a share that is not mounted does not look like an empty store.
+    root: PathBuf,
+    cluster: PathBuf,
+    threads: Arc<Semaphore>,
+}
+
+impl Directory {
+    pub(super) fn new(root: &Path, cluster: &str) -> Self {
+        Self {
+            root: root.to_owned(),
+            cluster: root.join(cluster),
+            threads: Arc::new(Semaphore::new(MAX_THREADS)),
+        }
+    }
+
+    fn path(&self, folder: Folder) -> PathBuf {
+        match folder {
+            // A check run by root must not leave private directories that the agent's user cannot enter.
+            Folder::Probes => self.root.clone(),
+            Folder::Records | Folder::Backups => self.cluster.join(folder.name()),
+        }
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (this, permit) = (self.clone(), Arc::clone(&self.threads).acquire_owned().await);
+        spawn_blocking(move || {
+            let _permit = permit;
+            work(&this).map_err(|error| this.explain(&error))
+        })
+        .await?
+    }
+
+    fn explain(&self, error: &io::Error) -> Failure {
+        let kind = error.kind();
+        Failure::Other(if kind == ErrorKind::NotFound {
+            if self.root.is_dir() {
+                return Failure::Missing;
+            }
+            "the directory does not exist: mount or create it".to_owned()
+        } else if kind == ErrorKind::PermissionDenied {
+            let user = rustix::process::geteuid().as_raw();
+            format!("{error}: make user {user} the owner of the directory and its contents")
+        } else if matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            format!("the store is full: free some space or enlarge it ({error})")
+        } else {
+            format!("{error}: use a writable directory on a file system with hard links")
+        })
+    }
+
+    fn create_file(&self, folder: Folder, name: &str) -> io::Result<File> {
+        let dir = self.path(folder);
+        if dir != self.root {
+            for (parent, child) in [(&self.root, &self.cluster), (&self.cluster, &dir)] {
+                is_created(DirBuilder::new().mode(0o700).create(child))?;
+                sync_dir(parent)?;
+            }
+        }
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(name))
+    }
+
+    async fn read_chunk(self, file: File) -> Result<Option<(Bytes, File)>, Failure> {
+        self.run(move |_| {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let length = (&file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            Ok((length > 0).then(|| (chunk.into(), file)))
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl Backend for Directory {
+    async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
+        let after = after.unwrap_or_default().to_owned();
+        match self.run(move |this| list_files(&this.path(folder), &after)).await {
+            Err(Failure::Missing) => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+
+    async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks), Failure> {
+        let (this, path) = (self.clone(), self.path(folder).join(name));
+        let (bytes, file) =
+            self.run(|_| File::open(path).and_then(|it| Ok((it.metadata()?.len(), it)))).await?;
+        Ok((bytes, stream::try_unfold(file, move |file| this.clone().read_chunk(file)).boxed()))
+    }
+
+    async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
+        let (dir, name) = (self.path(folder), name.to_owned());
+        self.run(move |this| {
+            let temporary = format!(".{name}.{}", random_suffix());
+            let mut file = this.create_file(folder, &temporary)?;
+            let written = file.write_all(&body).and_then(|()| file.sync_all());
+            drop(file);
+            // Unlike a rename, a link fails if the name exists, also on NFS.
+            let linked = written.and_then(|()| fs::hard_link(dir.join(&temporary), dir.join(name)));
+            fs::remove_file(dir.join(temporary)).ok();
+            let created = is_created(linked)?;
+            sync_dir(&dir)?;
+            Ok(created)
+        })
+        .await
+    }
+
+    async fn delete(&self, folder: Folder, name: &str) -> Result<(), Failure> {
+        let path = self.path(folder).join(name);
+        match self.run(|_| fs::remove_file(path)).await {
+            Err(Failure::Missing) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    fn writer(&self, name: &str, partial: &str) -> Box<dyn Writer> {
+        let (name, partial) = (name.to_owned(), partial.to_owned());
+        Box::new(FileWriter { directory: self.clone(), name, partial, file: None, parts: 0 })
+    }
+
+    async fn abort(&self, _: &str, partial: &str) -> Result<(), Failure> {
+        self.delete(Folder::Backups, partial).await
+    }
+}
+
+struct FileWriter {
+    directory: Directory,
+    name: String,
+    partial: String,
+    file: Option<File>,
+    parts: u64,
+}
+
+impl FileWriter {
+    async fn append(&mut self, part: Bytes, syncs: bool) -> Result<File, Failure> {
+        let (file, partial) = (self.file.take(), self.partial.clone());
+        let append = move |directory: &Directory| {
+            let mut file = file.map_or_else(|| directory.create_file(Folder::Backups, &partial), Ok)?;
+            file.write_all(&part)?;
+            if syncs {
+                file.sync_all()?;
+            }
+            Ok(file)
+        };
+        self.directory.run(append).await
+    }
+}
+
+#[async_trait]
+impl Writer for FileWriter {
+    async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
+        self.parts += 1;
+        self.file = Some(self.append(part, self.parts.is_multiple_of(PARTS_PER_SYNC)).await?);
+        Ok(())
+    }
+
+    async fn finish(&mut self, last: Bytes) -> Result<(), Failure> {
+        self.append(last, true).await?;
+        let dir = self.directory.path(Folder::Backups);
+        let (from, to) = (dir.join(&self.partial), dir.join(&self.name));
+        self.directory.run(move |_| fs::rename(from, to).and_then(|()| sync_dir(&dir))).await
+    }
+}
+
+impl Drop for FileWriter {
+    fn drop(&mut self) {
+        // Closing a file on NFS waits until its data is written.
+        if let (Some(file), Ok(runtime)) = (self.file.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn_blocking(|| drop(file));
+        }
+    }
+}
+
+fn list_files(dir: &Path, after: &str) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.as_str() <= after {
+            continue;
+        }
+        let metadata = match fs::metadata(dir.join(&name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            metadata => metadata?,
+        };
+        let modified_unix_ms = u64::try_from(metadata.mtime()).unwrap_or(0).saturating_mul(1000);
+        entries.push(Entry { name, bytes: metadata.len(), modified_unix_ms });
+    }
+    Ok(entries)
+}
+
+fn is_created(result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        result => result.map(|()| true),
+    }
+}

@@ -1,0 +1,94 @@
+//! The description of a backup, and the format in which it is stored.
+
+use bytes::Bytes;
+use chronik_core::bootstrap::ClusterId;
+use serde::{Deserialize, Serialize};
+
+use super::layout::{BackupKey, BackupObjects, Kind};
+
+const VERSION: u32 = 1;
+
+/// Where and when a snapshot was taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BackupOrigin {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) node: String,
+    pub(crate) unix_ms: u64,
+    /// The server's applied index.
+    pub(crate) index: Option<u64>,
+    /// A text that changes whenever the server's data does.
+    pub(crate) data_version: Option<String>,
+}
+
+/// A backup whose upload has finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Backup {
+    pub(crate) id: String,
+    /// Rises within a cluster id, whatever the clocks do.
+    pub(crate) number: u64,
+    pub(crate) origin: BackupOrigin,
+    pub(crate) bytes: u64,
+    /// In hexadecimal. Empty if the manifest is invalid.
+    pub(crate) sha256: String,
+    pub(crate) is_corrupt: bool,
+}
+
+/// The cluster id and the backup's id are in the object's name.
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    version: u32,
+    node: String,
+    unix_ms: u64,
+    index: Option<u64>,
+    data_version: Option<String>,
+    bytes: u64,
+    sha256: String,
+}
+
+impl Backup {
+    /// Returns `None` if the manifest is damaged or has an unknown version.
+    pub(super) fn from_manifest(key: &BackupKey, json: &[u8]) -> Option<Self> {
+        let Manifest { version, node, unix_ms, index, data_version, bytes, sha256 } =
+            serde_json::from_slice(json).ok()?;
+        let origin = BackupOrigin { cluster_id: key.cluster_id, node, unix_ms, index, data_version };
+        let backup =
+            Self { id: key.id.clone(), number: key.number, origin, bytes, sha256, is_corrupt: false };
+        (version == VERSION && bytes > 0 && backup.has_manifest()).then_some(backup)
+    }
+
+    /// Describes a backup with an invalid manifest from the listing alone.
+    pub(super) fn without_manifest(key: &BackupKey, objects: &BackupObjects) -> Self {
+        let unix_ms = objects.get(&Kind::Manifest).map_or(0, |entry| entry.modified_unix_ms);
+        let bytes = objects.get(&Kind::Snapshot).map_or(0, |entry| entry.bytes);
+        let origin = BackupOrigin {
+            cluster_id: key.cluster_id,
+            node: String::new(),
+            unix_ms,
+            index: None,
+            data_version: None,
+        };
+        Self {
+            id: key.id.clone(),
+            number: key.number,
+            origin,
+            bytes,
+            sha256: String::new(),
+            is_corrupt: true,
+        }
+    }
+
+    pub(super) fn has_manifest(&self) -> bool {
+        !self.sha256.is_empty()
+    }
+
+    pub(super) fn to_manifest(&self) -> Bytes {
+        let Self { origin: BackupOrigin { node, unix_ms, index, data_version, .. }, bytes, sha256, .. } =
+            self.clone();
+        let manifest = Manifest { version: VERSION, node, unix_ms, index, data_version, bytes, sha256 };
+        (serde_json::to_string_pretty(&manifest).expect("strings and numbers serialise") + "\n").into()
+    }
+
+    pub(super) fn key(&self) -> BackupKey {
+        BackupKey { cluster_id: self.origin.cluster_id, number: self.number, id: self.id.clone() }
+    }
+}

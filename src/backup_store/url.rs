@@ -1,0 +1,136 @@
+//! Parses the value of `--backup`. No error quotes it, because a rejected value may contain a secret.
+
+use std::{fmt, path::PathBuf, str::FromStr};
+
+use chronik_core::escape::is_plain;
+
+const EXPECTED: &str =
+    "expected an absolute directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+const NO_CREDENTIALS: &str =
+    "the URL must not contain credentials: give them to the agent through a role or the environment";
+
+/// The address of a store. It never holds a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StoreUrl {
+    text: String,
+    location: Location,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Location {
+    Directory(PathBuf),
+    Bucket(BucketAddress),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    S3,
+    Gcs,
+    Azure,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BucketAddress {
+    pub(super) service: Service,
+    pub(super) bucket: String,
+    pub(super) prefix: String,
+    pub(super) endpoint: Option<String>,
+    pub(super) region: Option<String>,
+    pub(super) account: Option<String>,
+}
+
+impl StoreUrl {
+    pub(super) fn location(&self) -> &Location {
+        &self.location
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let location = match text.split_once("://") {
+            _ if !text.chars().all(is_plain) => return Err("the URL has an invisible character: remove it"),
+            None if text.starts_with('/') => Location::Directory(text.into()),
+            Some(("file", path)) if path.contains(['%', '?', '#']) => {
+                return Err(
+                    "a file URL takes no escapes or parameters: write the plain path, without file://",
+                );
+            }
+            Some(("file", path)) if path.starts_with('/') => Location::Directory(path.into()),
+            Some((_, rest)) if rest.contains('@') => return Err(NO_CREDENTIALS),
+            Some(("s3", rest)) => Location::Bucket(parse_bucket(Service::S3, rest)?),
+            Some(("gs", rest)) => Location::Bucket(parse_bucket(Service::Gcs, rest)?),
+            Some(("az", rest)) => Location::Bucket(parse_bucket(Service::Azure, rest)?),
+            Some(("http" | "https", _)) => {
+                return Err("write an S3-compatible server as s3://BUCKET?endpoint=https://HOST:PORT");
+            }
+            _ => return Err(EXPECTED),
+        };
+        Ok(Self { text: text.to_owned(), location })
+    }
+}
+
+impl FromStr for StoreUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if !cfg!(feature = "backup") {
+            return Err("this build does not support backups: use one with the feature `backup`".to_owned());
+        }
+        Ok(Self::parse(text)?)
+    }
+}
+
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static str> {
+    let (path, query) = text.split_once('?').unwrap_or((text, ""));
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    if !is_name(bucket) {
+        return Err("expected a bucket name after ://, of the characters a-z A-Z 0-9 - _ .");
+    }
+    if !prefix.split_terminator('/').all(|segment| is_name(&segment.replace('=', "-"))) {
+        return Err("expected a prefix like team/prod, with names of the characters a-z A-Z 0-9 - _ . =");
+    }
+    let (mut endpoint, mut region, mut account) = (None, None, None);
+    for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+        let parameter = match (service, &*key) {
+            (_, "endpoint") => check_endpoint(&value).map(|()| &mut endpoint)?,
+            (Service::S3, "region") if is_name(&value) => &mut region,
+            (Service::Azure, "account") if is_name(&value) => &mut account,
+            (Service::S3, _) => return Err("the only parameters are endpoint=URL and region=NAME"),
+            (Service::Gcs, _) => return Err("the only parameter is endpoint=URL"),
+            (Service::Azure, _) => return Err("the only parameters are endpoint=URL and account=NAME"),
+        };
+        if parameter.replace(value.into_owned()).is_some() {
+            return Err("a parameter is given twice: remove one");
+        }
+    }
+    Ok(BucketAddress {
+        service,
+        bucket: bucket.to_owned(),
+        prefix: prefix.to_owned(),
+        endpoint,
+        region,
+        account,
+    })
+}
+
+pub(super) fn check_endpoint(text: &str) -> Result<(), &'static str> {
+    if text.contains('@') {
+        return Err(NO_CREDENTIALS);
+    }
+    let is_http =
+        text.parse::<hyper::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    if is_http && !text.contains(['?', '#']) {
+        Ok(())
+    } else {
+        Err("expected an endpoint like https://HOST:PORT")
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    !matches!(text, "" | "." | "..")
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
