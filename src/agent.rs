@@ -3,6 +3,7 @@
 mod address_watch;
 #[cfg(feature = "aws")]
 mod aws_lifecycle;
+mod backup;
 mod change_events;
 mod cloud_region;
 mod core_settings;
@@ -54,12 +55,13 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-pub use self::{error::AgentError, event_loop::AgentExit};
 use self::{
+    backup::BackupTasks,
     event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
     quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
 };
+pub use self::{error::AgentError, event_loop::AgentExit};
 use crate::{
     config::{Config, sources::Sources},
     handle::{Command, Handle, live_config::LiveConfig},
@@ -180,6 +182,7 @@ pub struct Agent {
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
     clearance: Clearance,
+    backup: Option<BackupTasks>,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -243,7 +246,12 @@ impl Agent {
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let (link, planner) = mpsc::channel(1);
+        let (host_updates, host_updated) = mpsc::channel(1);
+        // A copy must not touch the original's store.
+        let backup =
+            quarantine.map_or_else(|| BackupTasks::new(&config, &mut machine, host_updates), |_| None);
         let inputs = EventLoopInputs {
+            backup: host_updated,
             datagrams,
             commands: queued,
             planner,
@@ -256,7 +264,7 @@ impl Agent {
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
         let (event_loop, snapshots) =
             EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
-        let handle = connect_handle(&event_loop, snapshots, commands, server.as_ref());
+        let handle = connect_handle(&event_loop, snapshots, commands, server.as_ref(), backup.as_ref());
         Ok(Self {
             configuration,
             event_loop: Box::new(event_loop),
@@ -270,6 +278,7 @@ impl Agent {
             changed_keys,
             handle,
             clearance,
+            backup,
         })
     }
 
@@ -322,6 +331,10 @@ impl Agent {
             tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
         }
         tasks.spawn(watch_environment(self.handle.clone(), self.configuration.clone(), self.clearance));
+        if let Some(backup) = self.backup {
+            let running = backup.run(self.handle.clone(), self.configuration.clone());
+            tasks.spawn(running.map(|()| FinishedTask::Other("backup")));
+        }
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
@@ -473,9 +486,11 @@ fn connect_handle(
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
     server: Option<&LocalServer>,
+    backup: Option<&BackupTasks>,
 ) -> Handle {
     let mut handle = Handle::new(snapshots, commands);
     handle.status_link = server.and_then(|server| server.link.clone());
+    handle.links.backup = backup.map(|tasks| tasks.link.clone());
     handle.server_health = event_loop.server_health();
     handle.versions = event_loop.versions();
     handle.shared = event_loop.shared();

@@ -1,6 +1,7 @@
 //! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
 pub(crate) mod all_settings;
+pub(crate) mod backup;
 pub mod bootstrap;
 pub mod configuration;
 pub(crate) mod diagnosis;

@@ -107,6 +107,9 @@ impl Config {
         check_features(&draft)?;
         check_datacenter(&draft)?;
         check_enable_auth(&draft)?;
+        if let Some(obstacle) = draft.backup.auto_recover.then(|| draft.recovery_obstacle()).flatten() {
+            return Err(ConfigError::Together(format!("--auto-recover {obstacle}")));
+        }
         Ok(Self {
             state_dir: state_dir(&draft, host)?,
             retry_join: retry_join(&draft)?,

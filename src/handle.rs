@@ -1,5 +1,6 @@
 //! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
 
+pub(crate) mod backup_link;
 pub(crate) mod change_request;
 mod config_command;
 mod error;
@@ -208,6 +209,13 @@ pub(crate) struct QuarantineLink {
     pub(crate) task: Option<CloneTask>,
 }
 
+/// The connections to the tasks that not every agent runs.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TaskLinks {
+    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
+    pub(crate) backup: Option<backup_link::BackupLink>,
+}
+
 /// A cheaply cloneable handle for querying and controlling a running agent.
 #[derive(Debug, Clone)]
 pub struct Handle {
@@ -237,7 +245,7 @@ pub struct Handle {
     pub(crate) unhealthy: watch::Sender<BTreeSet<NodeId>>,
     /// The reports of `exec`, and the termination notice.
     pub(crate) host: watch::Sender<host_facts::HostHistory>,
-    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
+    pub(crate) links: TaskLinks,
 }
 
 impl Handle {
@@ -259,7 +267,7 @@ impl Handle {
             terminations: Default::default(),
             unhealthy: Default::default(),
             host: Default::default(),
-            quarantine: Default::default(),
+            links: Default::default(),
         }
     }
 

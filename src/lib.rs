@@ -7,6 +7,7 @@
 
 pub mod agent;
 pub mod api;
+mod backup_state;
 mod backup_store;
 pub mod cli;
 mod compat;

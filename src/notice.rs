@@ -98,6 +98,8 @@ pub enum EventKind {
     VotersChanged,
     /// The usable servers, their endpoints or the leader changed.
     ServersChanged,
+    /// The cluster was rebuilt from one copy of its data.
+    Recovered,
 }
 
 impl StringEnum for EventKind {
@@ -114,6 +116,7 @@ impl StringEnum for EventKind {
         Self::Notice(EventName::ProviderBack),
         Self::VotersChanged,
         Self::ServersChanged,
+        Self::Recovered,
     ];
 
     fn word(self) -> &'static str {
@@ -121,6 +124,7 @@ impl StringEnum for EventKind {
             Self::Notice(name) => name.word(),
             Self::VotersChanged => "voters-changed",
             Self::ServersChanged => "servers-changed",
+            Self::Recovered => "recovered",
         }
     }
 
@@ -129,6 +133,7 @@ impl StringEnum for EventKind {
             Self::Notice(name) => name.meaning(),
             Self::VotersChanged => "The members of the server's cluster changed",
             Self::ServersChanged => "The usable servers, their endpoints or the leader changed",
+            Self::Recovered => "The cluster was rebuilt from one copy of its data",
         }
     }
 }
@@ -301,6 +306,14 @@ pub(crate) const VOTERS_CHANGED: EventTemplate = EventTemplate {
     sentence: "{names} {change}{why}",
     remedy: "",
 };
+/// Event for a committed recovery.
+pub(crate) const RECOVERED: EventTemplate = EventTemplate {
+    kind: EventKind::Recovered,
+    cause: None,
+    level: Level::WARN,
+    sentence: "the cluster was recovered {details}",
+    remedy: "check whether the applications depend on the lost writes",
+};
 /// Event for a new list of the servers that clients should use.
 pub(crate) const SERVERS_CHANGED: EventTemplate = EventTemplate {
     kind: EventKind::ServersChanged,
@@ -339,6 +352,7 @@ pub const TEMPLATES: &[EventTemplate] = &[
     VOTERS_CHANGED,
     SERVERS_CHANGED,
     NO_SERVERS,
+    RECOVERED,
 ];
 
 /// The [`TEMPLATES`] whose events have an [`EventName`].

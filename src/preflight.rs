@@ -3,6 +3,7 @@
 
 use crate::{
     agent::AgentError,
+    backup_store::BackupStore,
     config::{Config, HttpAddr},
     http,
     net::{
@@ -23,10 +24,11 @@ pub struct FileProblems {
     pub warnings: Vec<String>,
 }
 
-/// Opens the server's credential, certificates and hooks, and the seed files.
+/// Opens the server's credential, certificates and hooks, and the seed files, and tries out the backup store.
 pub fn check_files(config: &Config) -> FileProblems {
     let errors = servers::check_files(config.server.as_ref(), &config.server_tls);
     let mut problems = FileProblems { errors, warnings: Vec::new() };
+    problems.errors.extend(check_backup_store(config));
     for spec in &config.retry_join {
         let named = |problem| format!("--retry-join {spec}: {problem}");
         match spec.check_files() {
@@ -45,6 +47,19 @@ pub fn check_files(config: &Config) -> FileProblems {
         }
     }
     problems
+}
+
+/// Returns the reason why the store cannot be used. The check has its own thread, because the caller may be in a runtime.
+fn check_backup_store(config: &Config) -> Option<String> {
+    let store = BackupStore::open(config.draft.backup.url.as_ref()?, &config.cluster);
+    let check = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let checked = runtime.block_on(store.check());
+        runtime.shutdown_background();
+        checked.map_err(std::io::Error::other)
+    });
+    let result = check.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    result.err().map(|error| format!("--backup: {error}"))
 }
 
 /// Returns every problem with the state directory or the listen addresses that would prevent the agent from starting.

@@ -1,6 +1,7 @@
 //! The agent's own files: the state directory, the gossip key file and the API token.
 
 pub mod api_token;
+pub(crate) mod cluster_record;
 pub mod key_file;
 pub(crate) mod location;
 pub(crate) mod membership_history;

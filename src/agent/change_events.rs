@@ -25,6 +25,8 @@ type RecordId = ((u64, NodeId), u64);
 pub(super) struct ChangeEvents {
     /// Whether each record was done at the last update. The first update sees the stored history.
     known: Option<BTreeMap<RecordId, bool>>,
+    /// The event of a recovery, which replaces all members, until the next update.
+    pub(super) recovery: Option<Event>,
 }
 
 impl ChangeEvents {
@@ -49,7 +51,7 @@ impl ChangeEvents {
             let at = started.instant.checked_sub(age_at_start).filter(|_| is_past).unwrap_or(now);
             Some(Event { is_past, ..event(change, agents, at) })
         });
-        events.collect()
+        self.recovery.take().into_iter().chain(events).collect()
     }
 }
 

@@ -23,6 +23,7 @@ use tokio::{
 };
 
 use super::{
+    backup::local_host::HostUpdate,
     crash_watch::CrashWatch,
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
@@ -85,6 +86,7 @@ pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
+    pub(super) backup: mpsc::Receiver<HostUpdate>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
     /// `None` if a driver watches the server.
@@ -161,6 +163,7 @@ enum WakeReason {
     Stop,
     Command(Command),
     Planner(Box<PlannerMessage>),
+    Backup(Box<HostUpdate>),
     Request(Request),
     Update(Update),
     DialCompleted(CompletedDial),
@@ -242,6 +245,7 @@ impl EventLoop {
                 Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
                 Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
                 Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
+                Some(update) = self.inputs.backup.recv() => WakeReason::Backup(Box::new(update)),
                 Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
                 () = self.timer.wait(due, now()) => WakeReason::Timer,
             };
@@ -309,6 +313,13 @@ impl EventLoop {
             WakeReason::Command(command) => self.handle_command(command, now),
             WakeReason::Planner(message) => {
                 self.rpc_router.handle_planner_message(*message, &mut self.machine, now)
+            }
+            WakeReason::Backup(_) if self.leaving.deadline.is_some() => {}
+            WakeReason::Backup(update) => {
+                let by = self.author(None, now);
+                if let Some(event) = update.apply(&mut self.machine, &by, now) {
+                    self.publisher.change_events.recovery = Some(event);
+                }
             }
             WakeReason::Request(Request { from, mut frame, reply, reservation }) => {
                 if !self.cpu_limiter.allow(from.ip(), now) {
@@ -378,6 +389,9 @@ impl EventLoop {
     fn handle_local_input(&mut self, now: Instant) {
         if let Ok(message) = self.inputs.planner.try_recv() {
             self.rpc_router.handle_planner_message(message, &mut self.machine, now);
+        }
+        if let Ok(update) = self.inputs.backup.try_recv() {
+            self.handle_wake(WakeReason::Backup(Box::new(update)), now);
         }
         if let Ok(update) = self.inputs.provider_updates.try_recv() {
             self.handle_wake(WakeReason::Update(update), now);

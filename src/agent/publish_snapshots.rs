@@ -65,7 +65,7 @@ pub(super) struct Publisher {
     pub(super) servers: UsableServers,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
-    change_events: ChangeEvents,
+    pub(super) change_events: ChangeEvents,
     logs: ProblemLogs,
     refresh_at: Instant,
 }

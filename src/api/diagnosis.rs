@@ -6,6 +6,9 @@
 //! |---|---|
 //! | `agent_down` | A voter's agent is down, but its server is up |
 //! | `api_unrestricted` | The agent runs as a systemd service, and any local user can make changes |
+//! | `backup_conflict` | The backup store records another cluster of this name |
+//! | `backup_failed` | The backup store cannot be used, or this agent's last backup failed |
+//! | `backup_overdue` | Changes have gone without a backup for over two intervals |
 //! | `below_target` | There are fewer voters than desired |
 //! | `bootstrap_stalled` | A majority of the initial members is gone |
 //! | `config_rejected` | The last reload of the configuration failed |
@@ -25,6 +28,8 @@
 //! | `quorum_lost` | Too few voters are available |
 //! | `quota_nearly_full` | The local etcd's database has reached 80% of its quota |
 //! | `quorum_unknown` | Too little is known about the voters |
+//! | `recovered` | The cluster was rebuilt from one copy, and may have lost writes |
+//! | `recovery_blocked` | `--auto-recover` lacks proof that the old majority cannot return |
 //! | `removal_planned` | A member will be removed for the cause in `next_action` |
 //! | `repair_blocked` | A repair cannot proceed |
 //! | `replicas_unavailable` | A member stays until other replicas are current |
@@ -45,6 +50,7 @@
 //! | `writes_failing` | Writes time out or are refused, as with etcd's NOSPACE alarm |
 //! | `zone_imbalance` | A voter will be removed to spread the voters |
 
+pub(crate) mod backups;
 mod findings;
 pub(crate) mod problems;
 pub(crate) mod remedy;
@@ -63,7 +69,7 @@ use self::{
 };
 use super::{
     failure_domains::{self, FailureDomain},
-    status::{ClusterStatus, Health, Progress, ProviderStatus, StatusView, VoterStatus},
+    status::{AgentCounts, ClusterStatus, Health, Progress, ProviderStatus, StatusView, VoterStatus},
 };
 use crate::snapshot::Snapshot;
 
@@ -118,8 +124,11 @@ pub(crate) fn summarize(observations: Observations<'_>, index: u64) -> ClusterSt
             .map(|it| observations.progress(it)),
         failure_domains: failure_domains(observations, phase, &voters),
         voters,
-        agents: members().filter(|member| member.status != MemberStatus::Left).count(),
-        agents_alive: members().filter(|member| member.status.is_active()).count(),
+        backup: None,
+        counts: AgentCounts {
+            agents: members().filter(|member| member.status != MemberStatus::Left).count(),
+            agents_alive: members().filter(|member| member.status.is_active()).count(),
+        },
         discovery: providers.collect(),
         problems,
     }

@@ -51,6 +51,9 @@ pub(crate) struct DiskVerdict {
     pub(crate) allows_rebuild: bool,
     /// The work that `POST /v1/clone` has left for the launcher, if any.
     pub(crate) clone: Option<CloneTask>,
+    /// True if the launcher should report to `PUT /v1/server/recovery`, even while the server runs.
+    #[serde(default)]
+    pub(crate) can_recover: bool,
 }
 
 impl DiskVerdict {

@@ -9,7 +9,7 @@ use chronik_core::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Time, failure_domains::FailureDomain};
+use super::{Time, backup::BackupStatus, failure_domains::FailureDomain};
 
 /// The response to `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,14 +39,24 @@ pub(crate) struct ClusterStatus {
     /// The datacenters and zones that have voters.
     #[serde(default)]
     pub(crate) failure_domains: Vec<FailureDomain>,
-    /// The number of agents in the gossip member list, without those that left.
-    pub(crate) agents: usize,
-    /// The number of agents that are alive.
-    pub(crate) agents_alive: usize,
+    #[serde(flatten)]
+    pub(crate) counts: AgentCounts,
+    /// The backups and any recovery; absent without `--backup`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) backup: Option<BackupStatus>,
     /// The seed providers, in the order of the `--retry-join` flags.
     pub(crate) discovery: Vec<ProviderStatus>,
     /// The current problems, most urgent first.
     pub(crate) problems: Vec<StatusProblem>,
+}
+
+/// The size of the gossip pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AgentCounts {
+    /// The number of agents in the gossip member list, without those that left.
+    pub(crate) agents: usize,
+    /// The number of agents that are alive.
+    pub(crate) agents_alive: usize,
 }
 
 /// The source of a status, and whether its evidence is complete.

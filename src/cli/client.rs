@@ -42,6 +42,9 @@ pub(crate) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
 /// unresponsive addresses takes several seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The time allowed for a request that transfers a backup. The agent itself ends a transfer that stalls.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -130,6 +133,9 @@ pub(crate) struct RawApiResponse {
     pub(crate) body: Bytes,
 }
 
+/// A successful response whose body is unread, and its connection, which closes when it is dropped.
+type OpenResponse = (hyper::Response<hyper::body::Incoming>, JoinSet<hyper::Result<()>>);
+
 /// A client of the agent at one address.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
@@ -177,6 +183,35 @@ impl Client {
     /// Sends a `POST` request with a raw body, which may be empty.
     pub(crate) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<RawApiResponse, ClientError> {
         self.request(Method::POST, path, body, Duration::ZERO).await
+    }
+
+    /// Sends a `POST` request during which the agent may transfer a backup.
+    pub(crate) async fn post_slow<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        self.parse(path, &self.request(Method::POST, path, to_json_body(request), TRANSFER_TIMEOUT).await?)
+    }
+
+    /// Sends a `POST` request, and streams the response into `file`.
+    pub(crate) async fn download(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+        mut file: File,
+    ) -> io::Result<()> {
+        let transfer = async {
+            let (mut response, _connection) =
+                self.open(Method::POST, path, to_json_body(request)).await.map_err(io::Error::other)?;
+            while let Some(frame) = response.frame().await {
+                let frame = frame
+                    .map_err(|_| io::Error::other("the agent broke off the transfer; its log says why"))?;
+                io::Write::write_all(&mut file, &frame.into_data().unwrap_or_default())?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await?
     }
 
     pub(crate) async fn put<T: DeserializeOwned>(
@@ -236,20 +271,30 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait + RESPONSE_TIMEOUT;
         let response = async {
-            match &self.addr {
-                HttpAddr::Tcp(addr) => {
-                    let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
-                    self.exchange(stream, method, path, body).await
-                }
-                HttpAddr::Unix(socket) => {
-                    let stream =
-                        UnixStream::connect(socket).await.map_err(|error| self.unreachable(&error))?;
-                    self.exchange(stream, method, path, body).await
-                }
-            }
+            let (response, _connection) = self.open(method, path, body).await?;
+            let index = response.headers().get(INDEX_HEADER);
+            let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
+            let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
+            Ok(RawApiResponse {
+                index,
+                body: response.into_body().collect().await.map_err(broken)?.to_bytes(),
+            })
         };
         let timed_out = |_| ClientError::Silent { at: self.addr.clone(), within };
         tokio::time::timeout(within, response).await.map_err(timed_out)?
+    }
+
+    async fn open(&self, method: Method, path: &str, body: Bytes) -> Result<OpenResponse, ClientError> {
+        match &self.addr {
+            HttpAddr::Tcp(addr) => {
+                let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
+                self.exchange(stream, method, path, body).await
+            }
+            HttpAddr::Unix(socket) => {
+                let stream = UnixStream::connect(socket).await.map_err(|error| self.unreachable(&error))?;
+                self.exchange(stream, method, path, body).await
+            }
+        }
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
@@ -265,7 +310,7 @@ impl Client {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<RawApiResponse, ClientError> {
+    ) -> Result<OpenResponse, ClientError> {
         let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
         let host = match &self.addr {
             HttpAddr::Tcp(addr) => addr.to_string(),
@@ -284,17 +329,14 @@ impl Client {
         }
         let request = request.body(Full::new(body)).expect("request paths are URL-encoded");
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // Dropping the set at the end of this function aborts the connection task.
         let mut tasks = JoinSet::new();
         tasks.spawn(connection);
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
-        let index = response.headers().get(INDEX_HEADER);
-        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
-        let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
         if status == StatusCode::OK {
-            return Ok(RawApiResponse { index, body });
+            return Ok((response, tasks));
         }
+        let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
         let problem: api::Problem = serde_json::from_slice(&body)
             .map_err(|_| self.invalid_response(path, format!("status {status}")))?;
         let (at, path, status) = (self.addr.clone(), path.to_owned(), status.as_u16());

@@ -1,5 +1,6 @@
 //! Defines the command line and runs its subcommands, each of which has a module here.
 
+pub(crate) mod backup;
 pub mod bootstrap;
 pub mod check;
 pub(crate) mod clone;
@@ -30,8 +31,8 @@ use std::ffi::OsString;
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::{
-    clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs, servers::ServersArgs,
-    status::StatusArgs,
+    backup::BackupArgs, clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs,
+    servers::ServersArgs, status::StatusArgs,
 };
 use super::{
     error::CliError,
@@ -169,6 +170,7 @@ enum CommandKind {
     Status(StatusArgs),
     Servers(ServersArgs),
     Maintenance(MaintenanceArgs),
+    Backup(BackupArgs),
     Clone(CloneArgs),
     CopyBinary(CopyBinaryArgs),
     Other(Box<Command>),
@@ -180,6 +182,7 @@ pub(super) fn program() -> clap::Command {
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
         .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
+        .subcommand(BackupArgs::augment_args(clap::Command::new("backup")))
         .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
         .subcommand(CopyBinaryArgs::augment_args(clap::Command::new("copy-binary")))
 }
@@ -222,6 +225,7 @@ impl Invocation {
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
             }
+            Some(("backup", matches)) => CommandKind::Backup(BackupArgs::from_arg_matches(matches)?),
             Some(("clone", matches)) => CommandKind::Clone(CloneArgs::from_arg_matches(matches)?),
             Some(("copy-binary", matches)) => {
                 CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
@@ -249,6 +253,9 @@ impl AnyCommand {
             }
             CommandKind::Maintenance(args) => {
                 Ok(Completion { outcome: maintenance::run(&args, output).await?, degraded: false })
+            }
+            CommandKind::Backup(args) => {
+                Ok(Completion { outcome: backup::run(&args, output).await?, degraded: false })
             }
             CommandKind::Clone(args) => {
                 Ok(Completion { outcome: clone::run(&args, output).await?, degraded: false })
@@ -283,8 +290,10 @@ impl Command {
             Self::Discovery(args) => show_endpoint::run(&args, "/v1/discovery", output).await,
             Self::Myself(args) => show_endpoint::run(&args, "/v1/self", output).await,
             Self::Info(args) => show_endpoint::run(&args, "/v1/info", output).await,
-            Self::Wait(args) => wait_progress::run_interruptible(wait::run(&args, output), interrupt).await,
-            Self::Exec(args) => wait_progress::run_interruptible(exec::run(args, output), interrupt).await,
+            Self::Wait(args) => wait_progress::run_interruptible(wait::run(&args, output), interrupt)
+                .await
+                .unwrap_or(Ok(Outcome::Stopped)),
+            Self::Exec(args) => Box::pin(exec::run(args, output, interrupt)).await,
             Self::Join(args) => join_leave::join(args, output).await,
             Self::Voters(args) => voters::run(args, output).await,
             Self::Leave(args) => join_leave::leave(args, output).await,

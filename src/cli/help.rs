@@ -24,7 +24,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Start a server", &["wait", "exec", "health"]),
-    ("Change the cluster", &["join", "leave", "forget", "maintenance", "clone", "keys", "tags", "config"]),
+    (
+        "Change the cluster",
+        &["join", "leave", "forget", "maintenance", "backup", "clone", "keys", "tags", "config"],
+    ),
     ("Without an agent", &["discover", "keygen", "demo", "copy-binary", "completions", "man"]),
     ("When something is wrong", &["debug"]),
 ];
@@ -63,6 +66,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ("monitor", "monitor --since 1h", "shows the last hour's events, then streams new ones"),
     ("forget", "forget node-2", "removes a dead member from every agent's member list"),
     ("maintenance", "maintenance on --for 30m", "pauses automatic voter replacement for 30 minutes"),
+    ("backup", "backup restore", "shows the copy that a recovery would use, and what it would lose"),
     ("clone", "clone detach", "turns copies of a cluster's disks into an independent cluster"),
     ("tags", "tags set draining=true", "sets a tag until the agent restarts"),
     ("config", "config show", "each setting and where it comes from"),

@@ -52,3 +52,18 @@ pub enum ConfigError {
     #[error("{0}")]
     Together(String),
 }
+
+impl ConfigError {
+    /// Hides the parts of an invalid URL that may hold credentials.
+    pub(super) fn mask_url(mut self) -> Self {
+        if let Self::Value { value, .. } = &mut self {
+            let shown = if value.contains('@') {
+                value.find("//").map(|at| at + 2).or(Some(0))
+            } else {
+                value.find('?').map(|at| at + 1)
+            };
+            shown.into_iter().for_each(|length| value.replace_range(length.., "***"));
+        }
+        self
+    }
+}

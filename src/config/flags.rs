@@ -236,6 +236,40 @@ pub const FLAGS: &[Flag] = &[
         show: |draft| to_strings(draft.replace_failed),
     },
     Flag {
+        name: "backup",
+        arity: FlagArity::One("URL"),
+        help: "Shared directory or bucket (s3://, gs:// or az://) that holds backups and remembers the cluster",
+        default: None,
+        set: |draft, given| {
+            given.store_optional(&mut draft.backup.url, str::parse).map_err(ConfigError::mask_url)
+        },
+        show: |draft| to_strings(&draft.backup.url),
+    },
+    Flag {
+        name: "backup-interval",
+        arity: FlagArity::One("DURATION"),
+        help: "Time between backups while the data changes",
+        default: Some("5m"),
+        set: |draft, given| given.store_one(&mut draft.backup.interval, parse_value::backup_interval),
+        show: |draft| to_strings(Some(humantime::format_duration(draft.backup.interval))),
+    },
+    Flag {
+        name: "backup-retention",
+        arity: FlagArity::One("DURATION"),
+        help: "How long hourly and daily backups are kept",
+        default: Some("7days"),
+        set: |draft, given| given.store_one(&mut draft.backup.retention, parse_value::backup_retention),
+        show: |draft| to_strings(Some(humantime::format_duration(draft.backup.retention))),
+    },
+    Flag {
+        name: "auto-recover",
+        arity: FlagArity::Switch,
+        help: "Rebuild the cluster from its most advanced copy once a majority is proven to be lost",
+        default: None,
+        set: |draft, given| given.store_one(&mut draft.backup.auto_recover, parse_value::parse_bool),
+        show: |draft| to_strings(draft.backup.auto_recover.then_some(true)),
+    },
+    Flag {
         name: "datacenter",
         arity: FlagArity::One("NAME"),
         help: "The site where this host runs. Timeouts adapt to the links between datacenters, and voters are spread \
@@ -511,6 +545,10 @@ mod tests {
         ("aws-launch-hook", &["chronik-launch"]),
         ("aws-report-unhealthy", &["true"]),
         ("replace-failed", &["never"]),
+        ("backup", &["s3://backups/etcd"]),
+        ("backup-interval", &["1m"]),
+        ("backup-retention", &["30days"]),
+        ("auto-recover", &["true"]),
         ("datacenter", &["eu-central-1"]),
         ("tag", &["rack=", "zone=a=b"]),
         ("bind", &["[::]:1"]),

@@ -143,6 +143,17 @@ pub(super) fn server_timeout(text: &str) -> Result<std::time::Duration, String> 
     timeout.ok_or_else(|| "is not a duration from 1s to 5m: write 30s, for example".to_owned())
 }
 
+pub(super) fn backup_interval(text: &str) -> Result<std::time::Duration, String> {
+    let interval = humantime::parse_duration(text).ok().filter(|it| (1..=86_400).contains(&it.as_secs()));
+    interval.ok_or_else(|| "is not a duration from 1s to 24h: write 5m, for example".to_owned())
+}
+
+pub(super) fn backup_retention(text: &str) -> Result<std::time::Duration, String> {
+    let retention =
+        humantime::parse_duration(text).ok().filter(|it| (1..=3653 * 86_400).contains(&it.as_secs()));
+    retention.ok_or_else(|| "is not a duration from 1s to 10y: write 30d, for example".to_owned())
+}
+
 pub(super) fn lifecycle_hook(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/".contains(&byte);
     let is_name = (1..=255).contains(&text.len()) && text.bytes().all(is_allowed);

@@ -23,7 +23,10 @@ use super::{
     parse_value,
     replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
 };
-use crate::servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles};
+use crate::{
+    backup_store::StoreUrl,
+    servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles},
+};
 
 /// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
 ///
@@ -142,6 +145,7 @@ pub(crate) struct ParsedFlags {
     builder: ConfigBuilder,
     pub(super) server_timeout: Option<Duration>,
     pub(crate) etcd_enable_auth: bool,
+    pub(crate) backup: BackupSettings,
     /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
     pub(crate) statefulset: Option<String>,
     /// `--aws-lifecycle-hook`: the Auto Scaling hook to complete once the server has left its cluster.
@@ -160,7 +164,47 @@ pub(crate) struct ParsedFlags {
     other_hooks: Vec<AnyEventHook>,
 }
 
+/// `--backup` and the flags that go with it.
+#[derive(Debug, Clone)]
+pub(crate) struct BackupSettings {
+    pub(crate) url: Option<StoreUrl>,
+    pub(crate) interval: Duration,
+    pub(crate) retention: Duration,
+    pub(crate) auto_recover: bool,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        let (interval, retention) = (Duration::from_mins(5), Duration::from_hours(7 * 24));
+        Self { url: None, interval, retention, auto_recover: false }
+    }
+}
+
 impl ParsedFlags {
+    /// Returns the reason why the agents cannot recover the cluster with these settings, as the predicate of a sentence.
+    pub(crate) fn recovery_obstacle(&self) -> Option<&'static str> {
+        let has_snapshots = self.server.as_ref().is_some_and(|it| it.snapshots(&self.server_tls).is_some());
+        let obstacles = [
+            (self.backup.url.is_none(), "needs --backup URL"),
+            (!has_snapshots, "needs --server etcd, or the hooks `snapshot` and `restore`"),
+            (
+                self.encrypt_key_file.is_none(),
+                "needs --encrypt-key-file, because it trusts the other agents' reports",
+            ),
+            (
+                self.cluster_id.is_some(),
+                "gives the cluster a new id: use --join-only instead of --cluster-id",
+            ),
+            (
+                self.voters.is_none()
+                    && self.statefulset.is_none()
+                    && matches!(self.server, Some(ServerFlag::Hooks(_))),
+                "needs --voters with hooks, as the size to grow back to",
+            ),
+        ];
+        obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
+    }
+
     /// Returns `--server-timeout`.
     pub(crate) fn server_timeout(&self) -> Duration {
         self.server_timeout.unwrap_or(DEFAULT_SERVER_TIMEOUT)

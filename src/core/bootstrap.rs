@@ -116,6 +116,8 @@ pub struct Bootstrap {
     ever_unanswered_seeds: BTreeSet<SocketAddr>,
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     wait_reasons: Vec<Reason>,
+    /// A reason from the backup store to start neither a ballot nor the server.
+    hold: Option<Reason>,
     outcome: DecisionOutcome,
 }
 
@@ -135,6 +137,7 @@ impl Bootstrap {
             paxos: PaxosInstance::new(record),
             empty_data_check: EmptyDataCheck::default(),
             wait_reasons: Vec::new(),
+            hold: None,
             inputs,
         };
         bootstrap.finish_input(now);
@@ -200,6 +203,21 @@ impl Bootstrap {
     /// Records whether the seeds in the next peer view are incomplete.
     pub(crate) fn set_partial_seeds(&mut self, is_partial: bool) {
         self.inputs.set_partial_seeds(is_partial);
+    }
+
+    /// Sets or clears a reason to start neither a ballot nor the local server.
+    #[doc(hidden)]
+    pub fn set_hold(&mut self, hold: Option<Reason>, now: Instant) {
+        if self.hold != hold {
+            self.hold = hold;
+            self.finish_input(now);
+        }
+    }
+
+    /// Returns the cluster in which the local server was last started.
+    #[doc(hidden)]
+    pub fn started_cluster(&self) -> Option<ClusterId> {
+        self.paxos.record().notes.as_ref().filter(|it| it.may_have_started()).map(|it| it.cluster_id)
     }
 
     /// Returns the view of peers and seed addresses that was last passed in.

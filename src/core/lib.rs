@@ -7,6 +7,8 @@ pub mod backoff;
 pub mod bootstrap;
 mod compat;
 pub mod counters;
+#[doc(hidden)]
+pub mod disaster_recovery;
 pub mod escape;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -50,6 +50,12 @@ pub(crate) async fn forward(
     ticket: Option<u64>,
 ) -> Result<ChangeResponse, ForwardError> {
     let snapshot = handle.snapshot();
+    if let Some(link) = &handle.links.backup
+        && operation == ChangeOperation::Remove
+        && node == snapshot.about.id.to_string()
+    {
+        link.state.send_modify(|state| state.leaving_at = Some(crate::os::clock::now()));
+    }
     let send = async |agent: NodeId, ticket| {
         let response =
             timeout(LEADER_RESPONSE_TIMEOUT, handle.wish(agent, (operation, node.to_owned()), ticket));

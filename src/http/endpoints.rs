@@ -1,5 +1,6 @@
 //! The request handlers, one module for each group of routes.
 
+pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod clone;
 pub(crate) mod config;

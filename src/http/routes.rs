@@ -16,7 +16,7 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, clone, config, discovery, events, health, info, join_leave, keys, local_server,
+        backup, bootstrap, clone, config, discovery, events, health, info, join_leave, keys, local_server,
         maintenance, members, metrics, notices, old_data, quorum, reachability, rtt, server_disk,
         server_status, servers, statefulset, status, ui, voters,
     },
@@ -27,7 +27,7 @@ use super::{
     },
     state::Api,
 };
-use crate::{api, storage::location::request::CloneRequest};
+use crate::{api, backup_state, storage::location::request::CloneRequest};
 
 /// Creates a `GET` route, which also serves `HEAD`.
 fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
@@ -285,6 +285,38 @@ fn local_server_routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the routes that need `--backup`.
+fn backup_routes() -> Vec<Route> {
+    vec![
+        get("/v1/backups", "the backups in the store; requires --backup", backup::list)
+            .response_body::<api::backup::BackupList>(),
+        post("/v1/backups", "take a backup now", backup::take).response_body::<api::backup::BackupEntry>(),
+        post(
+            "/v1/recovery",
+            "plan a recovery from the most advanced copy or from one backup, or begin it",
+            backup::restore,
+        )
+        .request_body::<api::backup::RestoreRequest>()
+        .response_body::<backup_state::RecoveryPlan>(),
+        delete("/v1/recovery", "cancel a recovery that has not been committed", backup::cancel)
+            .response_body::<api::status::ClusterStatus>(),
+        put(
+            "/v1/server/recovery",
+            "describe the server's data, and get the next task of a recovery; sent by `exec`",
+            backup::report,
+        )
+        .request_body::<backup_state::LauncherReport>()
+        .response_body::<api::backup::LauncherInstruction>(),
+        post(
+            "/v1/server/recovery/backup",
+            "download the backup that this host is restoring; sent by `exec`",
+            backup::download,
+        )
+        .request_body::<chronik_core::disaster_recovery::Restoration>()
+        .text_response("application/octet-stream"),
+    ]
+}
+
 /// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -298,6 +330,7 @@ fn routes() -> Vec<Route> {
     routes.extend(voter_routes());
     routes.extend(maintenance_routes());
     routes.extend(local_server_routes());
+    routes.extend(backup_routes());
     routes.extend(vec![
         get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
             .response_body::<api::Discovery>()

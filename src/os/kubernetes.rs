@@ -11,6 +11,14 @@ pub(crate) fn namespace() -> Option<String> {
     Some(std::fs::read_to_string(file).ok()?.trim().to_owned())
 }
 
+/// Returns a text that tells this pod's namespace from those of the same name in other Kubernetes clusters.
+pub(crate) fn namespace_identity() -> Option<String> {
+    Some(
+        namespace()?
+            + &std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt").ok()?,
+    )
+}
+
 /// Returns the name of this pod's node, which the chart passes through the downward API.
 pub(crate) fn node_name() -> Option<String> {
     std::env::var_os("KUBERNETES_NODE_NAME")?.into_string().ok().filter(|name| !name.is_empty())

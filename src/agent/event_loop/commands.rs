@@ -178,7 +178,7 @@ impl EventLoop {
 
     /// Returns the author and timestamp for an operator's manual intervention, such as a bootstrap override, that is
     /// issued now.
-    fn author(&self, by: Option<PersonName>, now: Instant) -> Author {
+    pub(super) fn author(&self, by: Option<PersonName>, now: Instant) -> Author {
         let moment = Clock { instant: now, wall: self.about.started.wall_at(now) };
         Author { by: by.map(AuthorName), at_ms: moment.unix_ms() }
     }

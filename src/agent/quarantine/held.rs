@@ -87,7 +87,7 @@ impl Quarantine {
                 Some(Step::MoveAside) => Some(CloneTask { detach: None }),
                 Some(Step::Renew { .. } | Step::Join { .. }) | None => None,
             };
-            handle.quarantine.send_replace(Some(QuarantineLink { requests: requests.clone(), task }));
+            handle.links.quarantine.send_replace(Some(QuarantineLink { requests: requests.clone(), task }));
             let request = timeout(TICK, requested.recv()).await;
             let (config, snapshot) = (configuration.now().config.clone(), handle.snapshot());
             let is_search_due = last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);

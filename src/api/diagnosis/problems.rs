@@ -12,9 +12,10 @@ use super::{
 };
 use crate::{
     api::status::{Progress, ServerStatus, StatusProblem, VoterStatus},
+    backup_state::REPORT_TAG,
     notice::HELD_BACK_FIX,
     os::kubernetes,
-    servers::{LocalServerState, ServerFlag},
+    servers::{LocalServerState, ServerFlag, TlsFiles},
     snapshot::{ProviderReport, Snapshot, held_voters},
 };
 
@@ -149,6 +150,10 @@ fn replacement(snapshot: &Snapshot, name: &str, voters: &[VoterStatus]) -> Strin
 /// Returns the recovery instructions for the permanent loss of a majority.
 fn recovery(snapshot: &Snapshot, voters: &[VoterStatus]) -> String {
     let server = snapshot.server.as_ref().and_then(|seen| seen.server.parse::<ServerFlag>().ok());
+    let has_store = snapshot.myself().is_some_and(|me| me.tags.keys().any(|key| key.as_str() == REPORT_TAG));
+    if has_store && server.as_ref().is_some_and(|server| server.snapshots(&TlsFiles::default()).is_some()) {
+        return "run `chronik-agent backup restore`, which shows what a recovery would lose".to_owned();
+    }
     let can_recover = server.is_some_and(|server| server.kind().facts().recovery.is_some());
     let survivors = voters.iter().filter(|voter| has_agent(voter) && voter.server != ServerStatus::DataLost);
     match survivors.min_by_key(|voter| !voter.available).filter(|_| can_recover) {

@@ -43,6 +43,13 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
             if server.is_api() { "reports through the HTTP API".to_owned() } else { queried },
         ));
     }
+    if let Some(url) = &config.draft.backup.url {
+        let recovery = if config.draft.backup.auto_recover { "is automatic" } else { "is on request" };
+        rows.push((
+            "backup",
+            format!("{url}; a recovery {}", config.draft.recovery_obstacle().unwrap_or(recovery)),
+        ));
+    }
     if config.retry_join.is_empty() {
         rows.push(("seeds", "none: this agent waits for other agents to contact it".to_owned()));
     }

@@ -1,12 +1,14 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
-//! process with that command.
+//! process with that command. If the agent can recover the cluster, the command runs as a child instead.
 
 mod copied_data;
 mod disk_report;
 mod old_data;
 mod package_data;
+mod recovery;
 mod running_settings;
 pub(crate) mod server_config;
+mod supervisor;
 
 use std::{
     collections::BTreeMap,
@@ -26,12 +28,19 @@ use serde_json::Value;
 
 use super::clone;
 use crate::{
-    api::{self, bootstrap::ServerRequest, server_disk::LaunchStage},
+    api::{
+        self,
+        bootstrap::ServerRequest,
+        server_disk::{DiskVerdict, LaunchStage},
+    },
     cli::{
         api_flags::ApiFlags,
         client::{BOOTSTRAP_PEEK_PATH, Client},
         error::CliError,
-        output::{Outcome, Output, wait_progress::WaitProgress},
+        output::{
+            Outcome, Output,
+            wait_progress::{WaitProgress, run_interruptible},
+        },
         wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
     },
     servers::{
@@ -44,6 +53,7 @@ use crate::{
     },
 };
 use old_data::{OldDataMover, ServerArgs};
+use recovery::Restorer;
 use server_config::ServerConfigArgs;
 
 pub use crate::servers::launch::error::ExecError;
@@ -87,12 +97,37 @@ pub struct ExecArgs {
     /// `.chronik-server-id` in this directory.
     #[arg(long, value_name = "DIR")]
     attest: Option<PathBuf>,
+    /// Process id of the `exec` that has rendered the command and supervises it
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
     /// Command to run; `{{ }}` templates in its arguments and environment are rendered from the decision
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
-pub(crate) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(crate) async fn run(
+    mut args: ExecArgs,
+    output: &mut Output<'_>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Outcome, CliError> {
+    if let Some(parent) = args.parent {
+        let Err(error) = supervisor::exec_child(parent, &args.command);
+        return Err(ExecError::Start { command: args.command.swap_remove(0), error }.into());
+    }
+    let waited = run_interruptible(Box::pin(wait_for_launch(&mut args, output)), interrupt).await;
+    let Launch { mut command, supervised } = match waited.unwrap_or(Ok(Err(Outcome::Stopped)))? {
+        Ok(launch) => launch,
+        Err(unmet) => return Ok(unmet),
+    };
+    output.out.flush()?;
+    let Err(error) = match &supervised {
+        Some(dirs) => supervisor::run(&command, dirs, &args.at).await,
+        None => Err(command.exec()),
+    };
+    Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
+}
+
+async fn wait_for_launch(args: &mut ExecArgs, output: &mut Output<'_>) -> Result<CommandOrOutcome, CliError> {
     args.configuration.check()?;
     let decides = matches!(args.what, Condition::Bootstrap | Condition::Established);
     let named = match &args.attest {
@@ -106,23 +141,25 @@ pub(crate) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<O
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
     let started = match &dir {
-        Some(dir) => start_with_data_dir(&client, dir, &mut args, &mut waiting).await,
-        None if decides => start_without_data_dir(&client, &args, &mut waiting).await,
-        None => start_without_decision(&client, &args, &mut waiting).await,
+        Some(dir) => start_with_data_dir(&client, dir, args, &mut waiting).await,
+        None if decides => start_without_data_dir(&client, args, &mut waiting).await,
+        None => start_without_decision(&client, args, &mut waiting).await,
     };
-    let mut command = match started {
-        Ok(Ok(command)) => command,
-        Ok(Err(unmet)) => return Ok(unmet),
-        Err(CliError::Client(error)) if error.is_transient() => return Ok(waiting.report_timeout()?),
-        Err(error) => return Err(error),
-    };
-    output.out.flush()?;
-    let error = command.exec();
-    Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
+    match started {
+        Err(CliError::Client(error)) if error.is_transient() => Ok(Err(waiting.report_timeout()?)),
+        started => started,
+    }
+}
+
+/// A server that is ready to start.
+struct Launch {
+    command: Command,
+    /// The server's directories, if a recovery must be able to stop it.
+    supervised: Option<ServerDataDirs>,
 }
 
 /// The server command to execute, or the outcome with which `exec` exits instead.
-type CommandOrOutcome = Result<Command, Outcome>;
+type CommandOrOutcome = Result<Launch, Outcome>;
 
 /// Handles `exec --for` with a condition that does not depend on the local server's data. Waits for the condition, then
 /// returns the command to run.
@@ -219,6 +256,7 @@ async fn inspect_or_rebuild(
     // Data that only this user cannot read is probably intact.
     let is_denied = |path: &Path| File::open(path).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
     let mut mover = OldDataMover::default();
+    let mut restorer = Restorer::new(client, (dirs, data, info), args.server());
     loop {
         let error = match data.inspect() {
             Err(ExecError::Data(error)) if !is_denied(&error.path) && !waiting.is_expired() => error,
@@ -226,7 +264,13 @@ async fn inspect_or_rebuild(
         };
         let movable = old_data::check_movable(&dirs.dir, data, info, args.server());
         let disk = disk_report::send(client, dirs, LaunchStage::Unreadable, movable.is_ok(), waiting).await?;
-        if !disk.allows_rebuild {
+        if let Some(restorer) =
+            restorer.as_mut().filter(|_| disk.can_recover && disk.missing_volume.is_none())
+        {
+            if Box::pin(restorer.advance(waiting)).await? {
+                return Ok(None);
+            }
+        } else if !disk.allows_rebuild {
             return Err(ExecError::Data(error).into());
         }
         waiting.set_reason(match movable {
@@ -244,17 +288,15 @@ async fn inspect_or_rebuild(
 
 /// Waits until the bootstrap decision allows the server to start, and returns the command to run. While waiting, it
 /// regularly tells the agent whether the data directory has data. Returns `None` if it must be opened again.
-///
-/// Just before returning, it tells the agent that the server is starting. If the decision in the agent's reply no
-/// longer allows a start, the wait continues.
 async fn wait_for_decision(
     client: &Client,
-    OpenedData { dirs, data: server_data, info }: &OpenedData,
+    opened @ OpenedData { dirs, data: server_data, info }: &OpenedData,
     mut found: DataDirInspection,
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Option<CommandOrOutcome>, CliError> {
     let (dir, mut mover) = (&*dirs.dir, OldDataMover::default());
+    let mut restorer = Restorer::new(client, (dirs, server_data, info), args.server());
     report_server_state(client, &found, false, waiting).await?;
     loop {
         // Wake up regularly to repeat the report, so that other agents can see that the server has no data and is
@@ -269,6 +311,12 @@ async fn wait_for_decision(
         }
         let disk = disk_report::send(client, dirs, LaunchStage::Waiting, false, waiting).await?;
         if disk.missing_volume.is_some() || old_data::finish_move(dir, waiting)? {
+            return Ok(None);
+        }
+        let mut restorer = restorer.as_mut().filter(|_| disk.can_recover);
+        if let Some(restorer) = &mut restorer
+            && Box::pin(restorer.advance(waiting)).await?
+        {
             return Ok(None);
         }
         running_settings::keep_name(client, server_data, waiting).await?;
@@ -295,7 +343,7 @@ async fn wait_for_decision(
         }
         if matches!(waited, ConditionWaitResult::Met(_)) && allows_start(&decision) {
             let refusal = package_data::refusal(client, server_data, &decision, waiting).await?;
-            let blocker = match refusal.or(disk.start_refusal) {
+            let blocker = match refusal.or_else(|| disk.start_refusal.clone()) {
                 None => driver_blocker(server_data, found.has_state, &decision, args).await,
                 refusal => refusal,
             };
@@ -304,26 +352,44 @@ async fn wait_for_decision(
                 waiting.report_during(tokio::time::sleep(RECHECK_INTERVAL)).await;
                 continue;
             }
-            let data = |found: &DataDirInspection| found.has_state.then_some(server_data);
-            let command = prepare_command(client, &decision, data(&found), args, waiting).await?;
-            let stage =
-                if found.has_state { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty };
-            let can_move = disk.has_start_failed
-                && disk.allows_rebuild
-                && old_data::check_movable(dir, server_data, info, args.server()).is_ok();
-            if !disk_report::send(client, dirs, stage, can_move, waiting).await?.allows_start() {
+            let Some(launch) =
+                announce_start(client, opened, (&found, &disk), &decision, args, waiting).await?
+            else {
                 return Ok(None);
-            }
-            let starting = server_data.record_start()?;
-            let last = report_server_state(client, &starting, true, waiting).await?;
-            if is_same_decision(&decision, &last) {
-                return Ok(Some(Ok(command)));
-            }
-            // The decision changed, but the agent has already recorded the start, so start with the latest decision.
-            if allows_start(&last) {
-                return Ok(Some(Ok(prepare_command(client, &last, data(&starting), args, waiting).await?)));
-            }
+            };
+            let supervised = restorer.map(|it| it.finish().map(|()| dirs.clone())).transpose()?;
+            return Ok(Some(Ok(Launch { supervised, ..launch })));
         }
+    }
+}
+
+/// Prepares the command, and tells the agent that the server is starting. Returns `None` if that is no longer allowed.
+async fn announce_start(
+    client: &Client,
+    OpenedData { dirs, data: server_data, info }: &OpenedData,
+    (found, disk): (&DataDirInspection, &DiskVerdict),
+    decision: &Value,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Option<Launch>, CliError> {
+    let data = |found: &DataDirInspection| found.has_state.then_some(server_data);
+    let launch = prepare_command(client, decision, data(found), args, waiting).await?;
+    let stage = if found.has_state { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty };
+    let can_move = disk.has_start_failed
+        && disk.allows_rebuild
+        && old_data::check_movable(&dirs.dir, server_data, info, args.server()).is_ok();
+    if !disk_report::send(client, dirs, stage, can_move, waiting).await?.allows_start() {
+        return Ok(None);
+    }
+    let starting = server_data.record_start()?;
+    let last = report_server_state(client, &starting, true, waiting).await?;
+    if is_same_decision(decision, &last) {
+        Ok(Some(launch))
+    } else if allows_start(&last) {
+        // The decision changed, but the agent has already recorded the start, so start with the latest decision.
+        prepare_command(client, &last, data(&starting), args, waiting).await.map(Some)
+    } else {
+        Ok(None)
     }
 }
 
@@ -433,7 +499,7 @@ async fn prepare_command(
     data: Option<&DataDir>,
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
-) -> Result<Command, CliError> {
+) -> Result<Launch, CliError> {
     let node: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
     let voters = endpoints_by_ordinal(decision, &node);
     let previous = data.map(|_| args.configuration.outputs());
@@ -448,7 +514,7 @@ async fn prepare_command(
         }
     }
     waiting.notify_starting(decision["decision"].as_str().unwrap_or_default());
-    Ok(command)
+    Ok(Launch { command, supervised: None })
 }
 
 /// Reads the agent's `--server` setting, and uses it to select the default templates and the driver that inspects the

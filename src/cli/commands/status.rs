@@ -7,6 +7,7 @@ use clap::Args;
 
 use crate::{
     api::{
+        backup::BackupStatus,
         failure_domains::FailureDomain,
         status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem, VoterStatus},
     },
@@ -15,7 +16,7 @@ use crate::{
         error::CliError,
         output::{
             Completion, Format, Outcome, Output,
-            relative_time::{age, until},
+            relative_time::{age, ago, until},
             table,
             watch::WatchFlags,
         },
@@ -90,10 +91,11 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     let providers: Vec<_> = status.discovery.iter().map(provider).collect();
     let facts = [
         ("Cluster", format!("{}, as seen by {}", status.cluster, status.node)),
-        ("Agents", format!("{} of {} alive", status.agents_alive, status.agents)),
+        ("Agents", format!("{} of {} alive", status.counts.agents_alive, status.counts.agents)),
         ("Discovery", if providers.is_empty() { "no providers".to_owned() } else { providers.join(", ") }),
     ];
-    table::show(output, &facts.map(|(name, value)| vec![name.to_owned(), value]))?;
+    let facts = facts.into_iter().chain(status.backup.as_ref().map(|it| ("Backup", backup(it))));
+    table::show(output, &Vec::from_iter(facts.map(|(name, value)| vec![name.to_owned(), value])))?;
     if !status.voters.is_empty() {
         let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"].map(str::to_owned).to_vec();
         let rows: Vec<_> = std::iter::once(heading).chain(status.voters.iter().map(voter)).collect();
@@ -124,6 +126,14 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn backup(status: &BackupStatus) -> String {
+    match &status.latest {
+        Some(latest) => format!("{} ({})", ago(latest.taken), latest.id),
+        None if status.supported => "none known".to_owned(),
+        None => "not supported for this server; the store only records the cluster".to_owned(),
+    }
 }
 
 fn voter(voter: &VoterStatus) -> Vec<String> {

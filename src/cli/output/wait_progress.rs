@@ -11,7 +11,7 @@ use chronik_core::escape::shown;
 
 use super::{Outcome, Output};
 use crate::{
-    cli::{client::ClientError, error::CliError},
+    cli::client::ClientError,
     os::{clock::now, systemd},
 };
 
@@ -149,18 +149,18 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
     }
 }
 
-/// Runs `wait`, ending it on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
+/// Runs `wait`, and returns `None` on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
 /// unhandled signals to PID 1. Any other process is terminated by the signal itself.
-pub(crate) async fn run_interruptible(
-    wait: impl Future<Output = Result<Outcome, CliError>>,
+pub(crate) async fn run_interruptible<T>(
+    wait: impl Future<Output = T>,
     interrupt: impl Future<Output = ()>,
-) -> Result<Outcome, CliError> {
+) -> Option<T> {
     if std::process::id() != 1 {
-        return wait.await;
+        return Some(wait.await);
     }
     tokio::select! {
         biased;
-        done = wait => done,
-        () = interrupt => Ok(Outcome::Stopped),
+        done = wait => Some(done),
+        () = interrupt => None,
     }
 }

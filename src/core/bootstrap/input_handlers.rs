@@ -34,7 +34,7 @@ use super::{
         signed_server_report::{GroupReport, ListIndex},
         state::ReplicatedState,
     },
-    server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef},
+    server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
     storage::{
         data_progress,
         start_history::{EmptyServerClass, StartHistory},
@@ -309,6 +309,52 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// Abandons the clusters that a disaster recovery has `replaced`. If the local server has `restored` their data,
+    /// declares it the only voter of that new cluster.
+    #[doc(hidden)]
+    pub fn replace_clusters(
+        &mut self,
+        replaced: &BTreeSet<ClusterId>,
+        restored: Option<ClusterId>,
+        by: &Author,
+        now: Instant,
+    ) {
+        let active = self.paxos.record().active_clusters();
+        let restored = restored.filter(|id| !active.clusters.contains_key(id));
+        let mut ended: BTreeSet<_> = replaced
+            .iter()
+            .copied()
+            .filter(|id| restored.is_some() || active.clusters.contains_key(id))
+            .collect();
+        if ended.is_empty() || self.inputs.fault().is_some() {
+            return;
+        }
+        // A new directive overrules earlier ones, so what they gave up may have to be repeated.
+        ended.extend(active.directives.retired_clusters.difference(&active.directives.disputed_clusters));
+        for id in ended.iter().chain(&ended) {
+            let effects = self.paxos.record().active_clusters().directives;
+            if !effects.retired_clusters.contains(id) || effects.disputed_clusters.contains(id) {
+                self.paxos.issue_directive(DirectiveAction::Over(*id), by.clone());
+            }
+        }
+        if let Some(cluster_id) = restored {
+            let voters = vec![VoterReport { voter: VoterRef::Id(self.paxos.me()), number: Some(1) }];
+            let report = EstablishedReport {
+                cluster_id,
+                config_index: None,
+                voters,
+                highest_number: None,
+                adopt: true,
+            };
+            match self.apply_established_report(&report) {
+                Ok(()) => self.record_server_started(cluster_id, false),
+                Err(error) => tracing::warn!(%error, "cannot continue with the restored data"),
+            }
+        }
+        self.push_state(self.inputs.peer_ids());
+        self.finish_input(now);
+    }
+
     /// Returns the recovery that the local server has yet to carry out. To make it survive a restart, store it before
     /// each record from [`Self::poll_save`], and pass it to [`Self::restore_recovery`].
     pub fn pending_recovery(&self) -> Option<RecoveryRequest> {
@@ -411,9 +457,10 @@ impl Bootstrap {
         } else {
             self.recheck_server_limit();
             let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
-            let preconditions =
+            let mut preconditions =
                 id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, self.paxos.record());
             data_identity::claim(self.paxos.record(), &mut self.inputs, &preconditions.reasons);
+            preconditions.reasons.extend(self.hold.clone());
             let Self { inputs, paxos, timers, outbox, .. } = self;
             Proposer { inputs, paxos, timers, outbox, now }.drive(preconditions)
         };
@@ -575,6 +622,14 @@ impl Bootstrap {
         }
         self.rollback_guard.restrict(&mut self.outcome, self.outbox.record(), &self.inputs);
         self.hold_recovery();
+        // A server whose agent has lost its state waits anyway, and its other reasons say how to go on.
+        let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
+        let is_needless = |hold: &Reason| is_orphaned && hold.cause() == WaitCause::CLUSTER_EXISTS.code;
+        if let Some(hold) = self.hold.clone().filter(|hold| !is_needless(hold)) {
+            let reasons = self.inputs.fault().cloned().into_iter().chain([hold]).collect();
+            self.outcome.decision = Decision::Wait { reasons };
+            self.outcome.warnings.clear();
+        }
     }
 
     /// Stores an operator's command, such as `forget`, and broadcasts the updated state.

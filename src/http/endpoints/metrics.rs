@@ -29,12 +29,14 @@ use prometheus_client::{
 use super::{bootstrap, status::status};
 use crate::{
     api::Time,
+    api::backup::BackupStatus,
     api::bootstrap::DecisionName,
     api::status::{ClusterStatus, Health},
+    backup_state::timestamp,
     http::state::Api,
     notice::EventKind,
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
-    servers::{DatabaseUsage, PolledServerStatus},
+    servers::{DatabaseUsage, PolledServerStatus, launch::data_dir::unix_ms},
     snapshot::Snapshot,
 };
 
@@ -172,6 +174,7 @@ impl Collector for AgentMetricsCollector {
             "Size of the local database as a fraction of the quota at which writes stop; etcd only.",
             self.database.map(|usage| (NO_LABELS, usage.percent as f64 / 100.0)),
         )?;
+        write_backup_metrics(page, self.status.backup.as_ref())?;
         write_discovery_metrics(page, snapshot)?;
         write_quota_metrics(page, || snapshot.budgets.iter().chain([&self.unread_quota]))?;
         write_event_and_io_metrics(page, snapshot)?;
@@ -364,6 +367,24 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
     let took = reports()
         .filter_map(|(number, report)| Some((labels(number, report.provider), report.took?.as_secs_f64())));
     page.gauge("provider_poll_seconds", "Duration of the discovery provider's last poll, in seconds.", took)
+}
+
+fn write_backup_metrics(page: &mut MetricsPageWriter<'_>, status: Option<&BackupStatus>) -> fmt::Result {
+    let age = |taken: Time| timestamp(unix_ms()).duration_since(taken.0).as_secs_f64().max(0.0);
+    page.gauge(
+        "backup_age_seconds",
+        "Age of the latest intact backup. It grows for up to a day while the data is unchanged.",
+        status.and_then(|it| Some((NO_LABELS, age(it.latest.as_ref()?.taken)))),
+    )?;
+    let help = "1 if changes have gone without a backup for over two intervals.";
+    page.gauge("backup_overdue", help, status.map(|it| (NO_LABELS, i64::from(it.overdue))))?;
+    let help = "1 if the backup store's record can be read and written.";
+    page.gauge("backup_store_up", help, status.map(|it| (NO_LABELS, i64::from(it.store_up))))?;
+    page.gauge(
+        "last_recovery_timestamp_seconds",
+        "Time at which the cluster was last rebuilt from one copy, in seconds since the Unix epoch.",
+        status.and_then(|it| Some((NO_LABELS, it.last_recovery.as_ref()?.at.0.as_second()))),
+    )
 }
 
 fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(

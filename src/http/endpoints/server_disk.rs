@@ -50,13 +50,14 @@ pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) 
     let free_bytes = free_bytes.filter(|_| missing_volume.is_none());
     api.handle.host.send_modify(|host| host.handle_report(state, free_bytes, now));
     let has_start_failed = api.handle.host.borrow().has_start_failed(now);
-    let clone = api.handle.quarantine.borrow().as_ref().and_then(|link| link.task.clone());
+    let clone = api.handle.links.quarantine.borrow().as_ref().and_then(|link| link.task.clone());
     Ok(ok_response(json(&DiskVerdict {
         missing_volume,
         start_refusal,
         has_start_failed,
         allows_rebuild,
         clone,
+        can_recover: api.handle.links.backup.as_ref().is_some_and(|link| link.has_snapshots),
     })))
 }
 

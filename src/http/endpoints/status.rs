@@ -11,7 +11,7 @@ use axum::{
 use super::{maintenance, server_disk};
 use crate::{
     api::{
-        diagnosis::{scaled_away, summarize, voter_states::Observations},
+        diagnosis::{backups, scaled_away, summarize, voter_states::Observations},
         status::{ClusterStatus, StatusProblem},
     },
     config::{Config, HttpAddr},
@@ -21,7 +21,7 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    os::systemd,
+    os::{clock::now, systemd},
     snapshot::{ShownVerdict, Snapshot},
     storage::api_token::SYSTEM_FILE,
 };
@@ -76,6 +76,11 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
         config.draft.statefulset.as_ref().zip(*api.handle.replicas.borrow())
     {
         scaled_away::advise(&mut status, statefulset, replicas);
+    }
+    if let Some(link) = &api.handle.links.backup {
+        let state = link.state.borrow();
+        let backup = backups::describe(&state, link.has_snapshots, &status, now());
+        backups::add(&mut status, backup, &state);
     }
     status
 }

@@ -69,6 +69,29 @@ impl DataEntries {
         Ok(copies)
     }
 
+    /// Moves the data aside for a recovery. Unlike a repair, that cannot loop, and the data is of no further use in place, so
+    /// neither a recent move nor a lack of space delays it.
+    ///
+    /// # Errors
+    /// As for [`Self::move_aside`].
+    pub(crate) fn replace(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+        let _lock = lock(&self.dir)?;
+        self.check_replaceable(needed)?;
+        let copies = self.write_journal(now)?;
+        replay_journal(&self.dir)?;
+        Ok(copies)
+    }
+
+    /// Returns true if there are only empty directories.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.moved.iter().all(|(_, entry)| list_files(entry).is_ok_and(|files| files.is_empty()))
+    }
+
+    /// Checks the preconditions of [`Self::replace`], and changes nothing.
+    pub(crate) fn check_replaceable(&self, needed: &[PathBuf]) -> io::Result<()> {
+        self.check_movable(needed, 0)
+    }
+
     /// Checks the preconditions of [`Self::move_aside`], and changes nothing.
     ///
     /// # Errors
@@ -78,12 +101,16 @@ impl DataEntries {
             return Err(io::Error::other("another process is moving it"));
         }
         check_backoff(&self.dir.join(ARCHIVE_DIR), now)?;
-        self.check_movable(needed)
+        self.check_movable(needed, SPACE_PERCENT)
     }
 
     /// Checks the preconditions, creates the copies' directories and writes the journal.
     fn begin(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
         self.check(needed, now)?;
+        self.write_journal(now)
+    }
+
+    fn write_journal(&self, now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
         let name = humantime::format_rfc3339_seconds(now).to_string();
         let copy_in = |root: &Path| root.join(ARCHIVE_DIR).join(&name);
         let target = |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
@@ -108,7 +135,7 @@ impl DataEntries {
     }
 
     /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
-    fn check_movable(&self, needed: &[PathBuf]) -> io::Result<()> {
+    fn check_movable(&self, needed: &[PathBuf], space_percent: u64) -> io::Result<()> {
         let needed: Vec<PathBuf> = needed.iter().filter_map(|path| fs::canonicalize(path).ok()).collect();
         let mut sizes = Vec::new();
         for (root, entry) in &self.moved {
@@ -128,7 +155,7 @@ impl DataEntries {
         }
         for (root, device, _) in &sizes {
             let size: u64 = sizes.iter().filter(|(_, other, _)| other == device).map(|(.., size)| size).sum();
-            let wanted = size.saturating_mul(SPACE_PERCENT) / 100;
+            let wanted = size.saturating_mul(space_percent) / 100;
             if mounts::free_bytes(root)? < wanted {
                 let (root, wanted) = (root.display(), wanted.div_ceil(1 << 20));
                 return Err(io::Error::other(format!(

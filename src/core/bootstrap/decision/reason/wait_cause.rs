@@ -75,6 +75,27 @@ impl WaitCause {
         degrades: true,
         sentence: "this agent's state may be a copy, because it belongs to {}",
     };
+    /// The backup store has not been read.
+    pub const STORE_UNREAD: Self = Self {
+        code: "store_unread",
+        degrades: true,
+        sentence: "the backup store must first say whether the cluster exists{}",
+    };
+    /// The backup store records a cluster that this agent has not found.
+    pub const CLUSTER_EXISTS: Self = Self {
+        code: "cluster_exists",
+        degrades: true,
+        sentence: "no empty cluster is bootstrapped, because the backup store records the cluster {}",
+    };
+    /// The cluster is closed for a recovery.
+    pub const RECOVERING: Self =
+        Self { code: "recovering", degrades: true, sentence: "the cluster is being recovered{}" };
+    /// A recovery has replaced the cluster of the local data.
+    pub const CLUSTER_REPLACED: Self = Self {
+        code: "cluster_replaced",
+        degrades: true,
+        sentence: "a recovery has replaced the cluster of this server's data{}",
+    };
 
     /// Every cause.
     pub const ALL: &'static [Self] = &[
@@ -89,6 +110,10 @@ impl WaitCause {
         Self::PARTIAL_SEEDS,
         Self::STATE_COPIED,
         Self::STATE_DISPLACED,
+        Self::STORE_UNREAD,
+        Self::CLUSTER_EXISTS,
+        Self::RECOVERING,
+        Self::CLUSTER_REPLACED,
     ];
 
     /// Returns the cause from which `reason` was made, if any.

@@ -1,0 +1,103 @@
+//! Defines the requests and responses about backups and recovery.
+
+use chronik_core::{bootstrap::ClusterId, disaster_recovery::Task};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Time;
+use crate::{backup_state::timestamp, backup_store::Backup};
+
+/// The response to `GET /v1/backups`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BackupList {
+    /// The complete backups under this cluster name, oldest first.
+    pub(crate) backups: Vec<BackupEntry>,
+}
+
+/// One backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BackupEntry {
+    /// The id, for `backup restore`.
+    pub(crate) id: String,
+    /// The cluster that it was taken from.
+    pub(crate) cluster_id: ClusterId,
+    /// The name of the agent that took it.
+    pub(crate) node: String,
+    /// The time at which it was begun.
+    pub(crate) taken: Time,
+    /// The log index that the server had applied by then.
+    pub(crate) index: Option<u64>,
+    /// The snapshot's size.
+    pub(crate) bytes: u64,
+    /// The snapshot's SHA-256 digest, in hexadecimal.
+    pub(crate) sha256: String,
+    /// True if it has failed verification, and is never restored.
+    pub(crate) corrupt: bool,
+}
+
+/// The state of the backups and of any recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BackupStatus {
+    /// False if the agent cannot back up this kind of server, so that the store only records the cluster.
+    pub(crate) supported: bool,
+    /// False if the store's record cannot be read or written.
+    pub(crate) store_up: bool,
+    /// The cluster's latest intact backup.
+    pub(crate) latest: Option<BackupEntry>,
+    /// True if changes have gone without a backup for over two intervals. Only a working voter's agent can tell.
+    pub(crate) overdue: bool,
+    /// The cluster that the store records.
+    pub(crate) recorded_cluster_id: Option<ClusterId>,
+    /// True while that cluster is closed for a recovery.
+    pub(crate) recovering: bool,
+    /// The latest recovery.
+    pub(crate) last_recovery: Option<LastRecovery>,
+}
+
+/// A completed recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LastRecovery {
+    /// The time at which it was committed.
+    pub(crate) at: Time,
+    /// False if an operator asked for it.
+    pub(crate) automatic: bool,
+    /// The id of the backup that was restored; null for a host's data.
+    pub(crate) backup: Option<String>,
+    /// A description of the recovery and of its possible loss.
+    pub(crate) message: String,
+}
+
+/// The request of `POST /v1/recovery`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RestoreRequest {
+    /// The id of the backup to restore; null for the most advanced copy.
+    pub(crate) backup: Option<String>,
+    /// True to begin the recovery; false only returns the plan.
+    #[serde(default)]
+    pub(crate) i_will_lose_data: bool,
+}
+
+/// The response to `PUT /v1/server/recovery`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LauncherInstruction {
+    /// What the launcher must do; null if nothing.
+    pub(crate) task: Option<Task>,
+}
+
+impl From<&Backup> for BackupEntry {
+    fn from(backup: &Backup) -> Self {
+        let Backup { id, origin, bytes, sha256, is_corrupt, .. } = backup.clone();
+        let (cluster_id, taken) = (origin.cluster_id, Time(timestamp(origin.unix_ms)));
+        Self {
+            id,
+            cluster_id,
+            node: origin.node,
+            taken,
+            index: origin.index,
+            bytes,
+            sha256,
+            corrupt: is_corrupt,
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Adds the backups and any recovery to the status.
+
+use std::time::Instant;
+
+use chronik_core::disaster_recovery::Hold;
+
+use crate::{
+    api::{
+        Time,
+        backup::{BackupEntry, BackupStatus, LastRecovery},
+        status::{ClusterStatus, Health, StatusProblem},
+    },
+    backup_state::{BackupState, describe_recovery, timestamp},
+};
+
+/// The problems that a recovery causes itself, by stopping the servers.
+const EXPECTED_IN_RECOVERY: [&str; 7] =
+    ["quorum_lost", "no_contact", "no_leader", "server_down", "voter_failed", "data_lost", "local_server"];
+
+pub(crate) fn describe(
+    state: &BackupState,
+    supported: bool,
+    status: &ClusterStatus,
+    now: Instant,
+) -> BackupStatus {
+    let record = state.record();
+    let recorded_cluster_id = record.map(|record| record.cluster_id);
+    BackupStatus {
+        supported,
+        store_up: state.store_error.is_none(),
+        latest: status
+            .cluster_id
+            .or(recorded_cluster_id)
+            .and_then(|id| state.latest(id))
+            .map(BackupEntry::from),
+        overdue: state.overdue_at.is_some_and(|at| at <= now),
+        recorded_cluster_id,
+        recovering: record.is_some_and(|record| record.order.is_some()),
+        last_recovery: record.and_then(|it| it.last_recovery.as_ref()).filter(|_| !state.is_foreign).map(
+            |it| LastRecovery {
+                at: Time(timestamp(it.unix_ms)),
+                automatic: it.requested_at.is_none(),
+                backup: it.backup.clone().map(|(id, _)| id),
+                message: format!("the cluster was recovered {}", describe_recovery(it)),
+            },
+        ),
+    }
+}
+
+/// Adds `backup` to the status. Its problems are only notes, because rollouts wait for a healthy cluster, and the store must
+/// not hold them up.
+pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &BackupState) {
+    let summary = match state.duty.hold {
+        Some(Hold::Recovering) => {
+            status.problems.retain(|problem| !EXPECTED_IN_RECOVERY.contains(&problem.code.as_str()));
+            Some("The cluster is being recovered.")
+        }
+        Some(Hold::ClusterExists | Hold::Replaced) if status.health == Health::Forming => {
+            Some("The cluster exists, but none of its members is within reach.")
+        }
+        Some(_) | None => None,
+    };
+    if let Some(summary) = summary {
+        (status.health, status.summary, status.failures_tolerated) =
+            (Health::Unavailable, summary.to_owned(), None);
+        status.writable = backup.recovering.then_some(false);
+    }
+    let blocked =
+        state.waiting.as_ref().filter(|_| !backup.recovering && status.health == Health::Unavailable);
+    let mut note = |problem| status.problems.push(StatusProblem { degrades: false, ..problem });
+    if let Some(why) = blocked {
+        let message = format!("the cluster is not recovered automatically, because {why}");
+        note(StatusProblem::new("recovery_blocked", None, message, None));
+    }
+    if let Some(error) = state.store_error.as_ref().or(state.backup_error.as_ref()) {
+        note(StatusProblem::new("backup_failed", None, format!("backups are failing: {error}"), None));
+    }
+    if backup.overdue {
+        let fix = "run `chronik-agent backup now` on the leader's host to see why".to_owned();
+        note(StatusProblem::new(
+            "backup_overdue",
+            None,
+            "recent writes have no backup".to_owned(),
+            Some(fix),
+        ));
+    }
+    if let Some(other) = backup.recorded_cluster_id.filter(|_| state.is_foreign) {
+        let message = format!(
+            "the backup store records another cluster, {other}, so this one cannot be recovered from it"
+        );
+        let fix = "give this cluster its own --backup URL".to_owned();
+        note(StatusProblem::new("backup_conflict", None, message, Some(fix)));
+    }
+    if let Some(recovery) = &backup.last_recovery {
+        note(StatusProblem::new("recovered", None, recovery.message.clone(), None));
+    }
+    status.backup = Some(backup);
+}

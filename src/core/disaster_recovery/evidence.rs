@@ -1,0 +1,152 @@
+//! Defines what an agent knows about the hosts, the backups and the cloud.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::record::{ClusterRecord, RecordedMember};
+use crate::{bootstrap::ClusterId, node::NodeId};
+
+/// What an agent gossips about its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostReport {
+    /// The token of the record that the host obeys, and will still obey after a restart.
+    pub token: Option<u64>,
+    /// As in [`RecordedMember`].
+    pub host: Option<String>,
+    pub server: ServerState,
+    pub data: Option<DataCopy>,
+    /// The reason why this host has failed to restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServerState {
+    /// A voter that has a leader.
+    Serving,
+    /// Any other server that runs, or is about to.
+    Running,
+    /// The launcher has inspected the data since the record took effect, and is waiting.
+    Stopped,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataCopy {
+    pub cluster_id: Option<ClusterId>,
+    /// The last committed log index. A server that is still receiving writes reports none.
+    pub index: Option<u64>,
+    pub is_unreadable: bool,
+}
+
+/// A live agent that may have a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    pub name: String,
+    pub instance: Option<String>,
+    /// Empty if the agent has no `--backup`.
+    pub report: HostReport,
+}
+
+/// A complete backup that is not known to be corrupt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredBackup {
+    pub id: String,
+    pub cluster_id: ClusterId,
+    /// The position among that cluster's backups.
+    pub number: u64,
+    pub unix_ms: u64,
+    pub index: Option<u64>,
+}
+
+/// The providers' answers. They must be newer than the hosts' reports, or a host could pass its vote to a new one between
+/// the two.
+#[derive(Debug, Clone)]
+pub struct Census {
+    /// For each absent member's instance, what is left of it; `None` if it is confirmed to be gone with its volumes.
+    pub remains: BTreeMap<String, Option<String>>,
+    /// The listed hosts, including stopped ones, that have no live agent; or the reason why there is no complete list.
+    pub silent: Result<Vec<String>, String>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Evidence<'a> {
+    pub record: &'a ClusterRecord,
+    /// The time since this agent first read that record.
+    pub record_age: Duration,
+    pub me: NodeId,
+    /// The live agents, including this one.
+    pub peers: BTreeMap<NodeId, Peer>,
+    /// The current generation's voters according to gossip; empty if no agent remembers them.
+    pub voters: Vec<RecordedMember>,
+    pub backups: Vec<StoredBackup>,
+    pub census: Census,
+    pub unix_ms: u64,
+}
+
+impl HostReport {
+    pub(super) fn generation(&self, record: &ClusterRecord) -> Option<usize> {
+        record.generation(self.data?.cluster_id?)
+    }
+
+    pub(super) fn has_current_data(&self, record: &ClusterRecord) -> bool {
+        self.generation(record) == Some(record.generations.len())
+    }
+
+    pub fn has_foreign_data(&self, record: &ClusterRecord) -> bool {
+        self.data.is_some() && self.generation(record).is_none()
+    }
+
+    pub fn is_serving(&self, record: &ClusterRecord) -> bool {
+        self.server == ServerState::Serving && self.has_current_data(record)
+    }
+
+    pub fn is_running(&self) -> bool {
+        matches!(self.server, ServerState::Serving | ServerState::Running)
+    }
+}
+
+impl Evidence<'_> {
+    /// Returns the live agent on a member's host.
+    pub fn host_of(&self, member: &RecordedMember) -> Option<&Peer> {
+        let is_same_host = |peer: &&Peer| {
+            member.host.is_some() && (&peer.report.host, &peer.instance) == (&member.host, &member.instance)
+        };
+        member.node.and_then(|node| self.peers.get(&node)).or_else(|| self.peers.values().find(is_same_host))
+    }
+
+    /// Returns the members that neither report nor are proven to be gone, each with the reason.
+    pub fn unaccounted(&self) -> Vec<String> {
+        let unrecorded = self.voters.iter().filter(|voter| self.recorded(voter).is_none());
+        let describe = |member: &RecordedMember| {
+            let name = &member.name;
+            if let Some(peer) = self.host_of(member) {
+                return (peer.report.server == ServerState::Unknown).then(|| not_reporting(name));
+            }
+            let remains = member.instance.as_ref().and_then(|instance| self.census.remains.get(instance));
+            let why = remains.map_or(Some("no cloud confirms that its data is gone"), Option::as_deref)?;
+            Some(format!("{name} does not respond, and {why}"))
+        };
+        self.record.members.iter().chain(unrecorded).filter_map(describe).collect()
+    }
+
+    pub(super) fn recorded(&self, voter: &RecordedMember) -> Option<&RecordedMember> {
+        self.record.members.iter().find(|member| voter.node.is_some() && member.node == voter.node)
+    }
+
+    /// Checks that all live agents have read the record.
+    pub(super) fn check_acknowledged(&self) -> Result<(), String> {
+        let behind = self.peers.values().find(|peer| peer.report.token != Some(self.record.token));
+        behind.map_or(Ok(()), |Peer { name, .. }| {
+            Err(format!("{name} has not read the store's latest record, which takes the same --backup"))
+        })
+    }
+}
+
+pub(super) fn not_reporting(name: &str) -> String {
+    format!("no `exec` on {name} reports its data")
+}

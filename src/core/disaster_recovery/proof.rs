@@ -1,0 +1,49 @@
+//! Decides whether it is proven that the old majority cannot return. Silence proves nothing, however long it lasts.
+
+use super::{
+    evidence::{Evidence, Peer, ServerState, not_reporting},
+    record::RecordedMember,
+};
+
+/// Returns true if the live hosts hold the data of a majority, by either list of the voters.
+pub(super) fn is_majority_intact(evidence: &Evidence<'_>) -> bool {
+    let is_intact = |voter: &&RecordedMember| {
+        let host = evidence.host_of(evidence.recorded(voter).unwrap_or(voter));
+        host.is_some_and(|peer| peer.report.has_current_data(evidence.record))
+    };
+    [&evidence.record.members, &evidence.voters].into_iter().any(|members| {
+        let voters = members.iter().filter(|member| member.votes);
+        voters.clone().filter(is_intact).count() > voters.count() / 2
+    })
+}
+
+/// Checks that every copy of the data is either destroyed, or on a host that reports it.
+///
+/// A lost majority is not enough, because an absent member may have newer data than any backup. The recorded members
+/// are not enough either, because others may have joined while the store was unreachable.
+pub(super) fn check_all_copies_known(evidence: &Evidence<'_>) -> Result<(), String> {
+    let Evidence { record, peers, census, backups, .. } = evidence;
+    if record.members.is_empty() {
+        return Err("the store does not list the members".to_owned());
+    }
+    evidence.check_acknowledged()?;
+    if let Some(doubt) = evidence.unaccounted().into_iter().next() {
+        return Err(doubt);
+    }
+    for Peer { name, report, .. } in peers.values() {
+        if report.server == ServerState::Unknown {
+            return Err(not_reporting(name));
+        }
+        if report.has_foreign_data(record) || report.data.is_some_and(|data| data.is_unreadable) {
+            return Err(format!("the data on {name} is unreadable or belongs to another cluster"));
+        }
+    }
+    if let Some(host) = census.silent.clone()?.first() {
+        return Err(format!("a provider lists {host}, which does not respond and may have become a member"));
+    }
+    let newest = backups.iter().max_by_key(|backup| backup.unix_ms);
+    match newest.filter(|backup| record.generation(backup.cluster_id).is_none()) {
+        Some(backup) => Err(format!("the newest backup, {}, belongs to another cluster", backup.id)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides the next step of a recovery.
+
+use std::time::Duration;
+
+use super::{
+    choice::{Source, best_source},
+    evidence::{Evidence, Peer, ServerState},
+    local::{Restoration, Staged},
+    proof,
+    record::{ClusterRecord, Order, RecordedMember, Recovered},
+};
+
+/// The longest time between two reads of the record.
+pub const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a requested recovery without proof waits, so that a majority behind a partition can cancel it.
+pub const OBJECTION_PERIOD: Duration = RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// No recovery is needed.
+    Idle,
+    Wait(String),
+    /// The loss is proven. With `--auto-recover`, write this record.
+    Close(ClusterRecord),
+    /// Have the local launcher stage the new cluster.
+    Stage(Restoration),
+    /// Write this record, which commits or cancels the recovery.
+    End(ClusterRecord),
+}
+
+impl Evidence<'_> {
+    /// Returns false if the next step is [`Step::Idle`], whatever the backups and the census are.
+    pub fn may_need_recovery(&self) -> bool {
+        let is_served = self.peers.values().any(|peer| peer.report.is_serving(self.record));
+        self.record.order.is_some() || !is_served && !proof::is_majority_intact(self)
+    }
+
+    /// Returns true if a working cluster refutes the recovery that has begun.
+    pub fn is_refuted(&self) -> bool {
+        let mut serving = self.peers.iter().filter(|(_, peer)| peer.report.is_serving(self.record));
+        self.record.order.as_ref().is_some_and(|order| serving.any(|(node, _)| !order.overrules(*node)))
+    }
+
+    /// Returns this agent's next step. `staged` is what its launcher has staged.
+    pub fn next_step(&self, staged: Option<&Staged>) -> Step {
+        let with_order = |order| ClusterRecord { order, ..self.record.clone() };
+        let step = match &self.record.order {
+            _ if !self.may_need_recovery() => Ok(Step::Idle),
+            _ if self.is_refuted() => Ok(Step::End(with_order(None))),
+            Some(order) => self.continue_recovery(order, staged),
+            None => proof::check_all_copies_known(self)
+                .and_then(|()| best_source(self, None))
+                .map(|_| Step::Close(with_order(Some(Order::default())))),
+        };
+        step.unwrap_or_else(Step::Wait)
+    }
+
+    /// Returns the record that begins the recovery that an operator asks this agent for.
+    ///
+    /// # Errors
+    /// Returns the reason for a refusal.
+    pub fn request(&self, backup: Option<&str>) -> Result<ClusterRecord, String> {
+        let Self { record, peers, .. } = self;
+        let is_served = peers.values().any(|peer| peer.report.is_serving(record));
+        if is_served && !proof::is_majority_intact(self) {
+            return Err(
+                "most voters run without an agent that could stop them: start their agents".to_owned()
+            );
+        }
+        if is_served && backup.is_none() {
+            return Err("the cluster has a leader; to go back to a backup, name its id".to_owned());
+        }
+        self.check_acknowledged()?;
+        best_source(self, backup)?;
+        let holders = peers.iter().filter(|(_, it)| {
+            it.report.server != ServerState::Unknown && it.report.generation(record).is_some()
+        });
+        let order = Order {
+            requested_at: Some(peers.get(&self.me).map_or_else(|| self.me.to_string(), |me| me.name.clone())),
+            backup: backup.map(str::to_owned),
+            holders: holders.map(|(node, peer)| (*node, peer.name.clone())).collect(),
+        };
+        Ok(ClusterRecord { order: Some(order), ..(*record).clone() })
+    }
+
+    fn continue_recovery(&self, order: &Order, staged: Option<&Staged>) -> Result<Step, String> {
+        self.check_stopped(order)?;
+        let proof = proof::check_all_copies_known(self);
+        if order.requested_at.is_none() {
+            proof.clone()?;
+        }
+        let source = best_source(self, order.backup.as_deref())?;
+        let restorer = &self.peers[&source.node];
+        if source.node != self.me {
+            return Err(restorer.describe_progress());
+        }
+        let generations = self.record.generations.len() + 1 - source.generation;
+        let restoration = Restoration {
+            order: self.record.token,
+            backup: source.backup.map(|backup| backup.id.clone()),
+            generations: generations.try_into().unwrap_or(u32::MAX),
+        };
+        match staged.filter(|staged| staged.restoration == restoration) {
+            None => Ok(Step::Stage(restoration)),
+            Some(_) if proof.is_err() && self.record_age < OBJECTION_PERIOD => {
+                Err("the members that do not respond have a few seconds to object through the store"
+                    .to_owned())
+            }
+            Some(staged) => Ok(Step::End(self.commit(order, &source, staged))),
+        }
+    }
+
+    fn check_stopped(&self, order: &Order) -> Result<(), String> {
+        self.check_acknowledged()?;
+        let runs = |peer: &&Peer| peer.report.is_running() && !peer.report.has_foreign_data(self.record);
+        if let Some(Peer { name, .. }) = self.peers.values().find(runs) {
+            return Err(format!(
+                "the server of {name} is still running; if it was started before --backup was set, restart it"
+            ));
+        }
+        let has_stopped =
+            |node| self.peers.get(node).is_some_and(|it| it.report.server == ServerState::Stopped);
+        let missing = order.holders.iter().find(|(node, _)| !has_stopped(*node));
+        missing.map_or(Ok(()), |(_, name)| Err(format!("{name} has not reported its data yet")))
+    }
+
+    fn commit(&self, order: &Order, source: &Source<'_>, staged: &Staged) -> ClusterRecord {
+        let Peer { name, instance, report } = self.peers[&self.me].clone();
+        let mut generations = self.record.generations.clone();
+        generations.push([staged.cluster_id].into());
+        let last_recovery = Some(Recovered {
+            unix_ms: self.unix_ms,
+            requested_at: order.requested_at.clone(),
+            host: name.clone(),
+            backup: source.backup.map(|backup| (backup.id.clone(), backup.unix_ms)),
+            index: source.index,
+        });
+        let me = RecordedMember {
+            node: Some(self.me),
+            name,
+            votes: true,
+            host: report.host,
+            instance,
+            volumes: None,
+        };
+        let cluster_id = staged.cluster_id;
+        ClusterRecord {
+            cluster_id,
+            generations,
+            members: vec![me],
+            order: None,
+            last_recovery,
+            ..*self.record
+        }
+    }
+}
+
+impl Peer {
+    /// Describes how the restore on this host is going.
+    pub fn describe_progress(&self) -> String {
+        match &self.report.error {
+            Some(error) => format!("{} cannot restore the data: {error}", self.name),
+            None => format!("{} is restoring the data", self.name),
+        }
+    }
+}

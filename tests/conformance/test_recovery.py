@@ -1,0 +1,270 @@
+"""Recovery from a lost majority through the backup store: on request, and with --auto-recover."""
+
+import json
+import shutil
+import time
+from uuid import uuid4
+
+import pytest
+from aws_double import etcd_group
+from hosts import consistently, eventually
+
+RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
+
+
+def store_flag(cluster):
+    (cluster.dir / "store").mkdir()
+    return f"--backup {cluster.dir}/store"
+
+
+@pytest.fixture
+def group(new_cluster):
+    with etcd_group(new_cluster) as group:
+        group.aws.client("s3").create_bucket(Bucket="backups")
+        group.agent_flags = "--backup s3://backups --auto-recover"
+        yield group
+
+
+@pytest.fixture
+def cluster(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = f"--voters 3 {store_flag(cluster)}"
+    return cluster
+
+
+def record(host):
+    return json.loads(host.check("cat /var/lib/chronik-agent/cluster-record.json"))
+
+
+def wait_until_recorded(hosts, field):
+    eventually(lambda: [bool(member[field]) for member in record(hosts[0])["members"]] == [True] * len(hosts))
+
+
+def back_up(cluster):
+    return json.loads(eventually(lambda: cluster.leader().check("curl -sSfX POST 127.0.0.1:7947/v1/backups")))["id"]
+
+
+def revision(cluster, host):
+    return json.loads(cluster.kind.etcdctl(host, "get none -w json"))["header"]["revision"]
+
+
+def applied(cluster, host):
+    return set(map(int, cluster.kind.etcdctl(host, "get --consistency=s --prefix key- --print-value-only").split()))
+
+
+def cause(host):
+    return next((reason.get("cause") for reason in host.decision().get("reasons", [])), None)
+
+
+def wait_until_blocked(host, text):
+    def check():
+        assert text in host.problems().get("recovery_blocked", {}).get("message", ""), host.problems()
+
+    eventually(check)
+    assert len(record(host)["generations"]) == 1 and not record(host)["order"]
+
+
+def assert_recovered(cluster, text, recoveries=1):
+    eventually(lambda: all(len(record(host)["generations"]) == recoveries + 1 for host in cluster.hosts))
+    cluster.wait_for_voters()
+    for host in cluster.hosts:
+        eventually(lambda host=host: host.health() == "healthy")
+        assert text in host.problems()["recovered"]["message"]
+        assert text in json.dumps(host.api("/v1/notices"))
+
+
+def test_all_instances_are_terminated_and_then_two(group):
+    cluster, hosts = group.cluster, group.bootstrap()
+    writer = cluster.start_writer()
+    wait_until_recorded(hosts, "volumes")
+    saved = set(writer.acknowledged)
+    backup = back_up(cluster)
+    writer.wait_for_progress()
+    last_revision = revision(cluster, hosts[0])
+    successors = [group.launch() for _ in hosts]
+    for host in hosts:
+        group.terminate(host)
+    for host in successors:
+        host.start()
+    assert_recovered(cluster, backup)
+    assert all(saved <= cluster.kind.read(host) for host in successors)
+    assert revision(cluster, successors[0]) > last_revision
+
+    wait_until_recorded(successors, "volumes")
+    writer.wait_for_progress()
+    *lost, survivor = cluster.leader_first()
+    for host in lost:
+        host.destroy()
+    kept = applied(cluster, survivor)
+    for host in lost:
+        group.launch().start()
+        group.terminate(host)
+    assert_recovered(cluster, f"the data of {survivor}", recoveries=2)
+    assert kept > saved and all(kept <= cluster.kind.read(host) for host in cluster.hosts)
+    assert survivor.old_data()
+
+
+def test_only_destroyed_volumes_are_proof(group):
+    cluster = group.cluster
+    first, second, survivor = hosts = [group.launch(keep_volume=True), group.launch(), group.launch()]
+    cluster.bootstrap()
+    wait_until_recorded(hosts, "volumes")
+    cluster.kind.write(survivor, 1)
+    for host in (first, second):
+        host.network(up=False)
+    wait_until_blocked(survivor, "is running")
+    group.terminate(first)
+    group.terminate(second)
+    wait_until_blocked(survivor, "still exists")
+    stopped = group.launch()
+    group.ec2.stop_instances(InstanceIds=[group.instance_ids[stopped]])
+    for volume in group.ec2.describe_volumes(Filters=[{"Name": "status", "Values": ["available"]}])["Volumes"]:
+        group.ec2.delete_volume(VolumeId=volume["VolumeId"])
+    wait_until_blocked(survivor, stopped.ip)
+    survivor.check("chronik-agent maintenance on --for 30m")
+    group.terminate(stopped)
+    wait_until_blocked(survivor, "maintenance")
+    survivor.check("chronik-agent maintenance off")
+    eventually(lambda: cluster.kind.read(survivor) == {1})
+
+
+@pytest.mark.nightly
+def test_last_voter_backs_up_before_its_termination(group):
+    cluster, hosts = group.cluster, group.bootstrap()
+    first = eventually(lambda: cluster.leader().api("/v1/status")["backup"]["latest"] or False)
+    cluster.kind.write(hosts[0], 1)
+    hooks = {host: group.begin_termination(host) for host in hosts}
+    eventually(lambda: sum(hook.is_set() for hook in hooks.values()) == 2)
+    (last,) = (host for host in hosts if not hooks[host].is_set())
+    eventually(lambda: last.api("/v1/status")["backup"]["latest"] != first)
+    for host in hosts:
+        group.terminate(host)
+    successor = group.launch().start()
+    eventually(lambda: cluster.kind.read(successor) == {1})
+
+
+def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
+    cluster.agent_flags += " --auto-recover"
+    for _ in range(3):
+        cluster.add_host().write("/etc/machine-id", uuid4().hex)
+    hosts = cluster.bootstrap()
+    wait_until_recorded(hosts, "host")
+    cluster.kind.write(cluster.leader(), 1)
+    good = back_up(cluster)
+    cluster.kind.write(cluster.leader(), 2)
+    bad = back_up(cluster)
+    for host in hosts:
+        host.kill()
+        shutil.rmtree(host.path("/var/lib/etcd"))
+    snapshot = max(cluster.dir.glob(f"store/**/*{bad}*"), key=lambda path: path.stat().st_size)
+    snapshot.write_bytes(snapshot.read_bytes()[::-1])
+    for host in hosts[1:]:
+        shutil.rmtree(host.path("/var/lib/chronik-agent"))
+        host.start()
+    wait_until_blocked(hosts[1], "host-1 does not respond")
+    hosts[0].start()
+    assert_recovered(cluster, good)
+    assert cluster.kind.read(hosts[0]) == {1}
+    assert [it["id"] for it in hosts[0].api("/v1/backups")["backups"] if it["corrupt"]] == [bad]
+
+
+def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(cluster):
+    voters = cluster.bootstrap()
+    spare = cluster.add_host().start()
+    eventually(lambda: spare.run("chronik-agent health --for caught-up").ok)
+    assert "name its id" in spare.run(RESTORE).text
+    back_up(cluster)
+    cluster.kind.write(voters[0], 1)
+    eventually(lambda: applied(cluster, spare) == {1})
+    for host in voters:
+        host.kill()
+    voters.pop().destroy()
+    blank = cluster.add_host().start()
+    eventually(lambda: f"the data of {spare}" in blank.run("chronik-agent backup restore").text)
+    result = blank.run(RESTORE)
+    assert result.ok and "host-1 does not respond" in result.text, result.text
+    blank.check("chronik-agent leave --for-good")
+    blank.destroy()
+
+    spare.network(up=False)
+    for host in voters:
+        host.start()
+    eventually(lambda: all(cause(host) == "cluster_replaced" for host in voters))
+    consistently(lambda: not any(host.run("pgrep -x etcd").ok or host.old_data() for host in voters), 5)
+    spare.network(up=True)
+    assert_recovered(cluster, f"on a request made at {blank}")
+    assert all(cluster.kind.read(host) == {1} and host.old_data() for host in cluster.hosts)
+
+
+def test_majority_behind_a_partition_cancels_a_request(cluster):
+    cluster.bootstrap()
+    leader, _, isolated = cluster.leader_first()
+    wait_until_recorded(cluster.hosts, "node")
+    isolated.network(up=False)
+    eventually(lambda: "was cancelled" in isolated.run(RESTORE).text)
+    cluster.kind.write(leader, 1)
+    isolated.network(up=True)
+    cluster.wait_for_voters()
+    assert cluster.kind.read(isolated) == {1} and not isolated.old_data()
+
+
+def test_every_process_is_killed_at_each_step(cluster):
+    hosts = cluster.bootstrap()
+    cluster.kind.write(cluster.leader(), 1)
+    backup = back_up(cluster)
+    cluster.kind.write(hosts[0], 2)
+    eventually(lambda: "timed out" in hosts[0].run(f"{RESTORE} {backup} --timeout 0s").text)
+
+    def steps():
+        """Returns the number of records in the store, and of the steps that `exec` has logged."""
+        logs = "".join(host.log("server") for host in hosts)
+        return len(list(cluster.dir.glob("store/*/records/*"))), logs.count("the restored data")
+
+    while not any("installed the restored data" in host.log("server") for host in hosts):
+        before, deadline = steps(), time.monotonic() + 120
+        for host in hosts:
+            host.kill()
+        for host in hosts:
+            host.start()
+        while steps() == before:
+            assert time.monotonic() < deadline
+            time.sleep(0.02)
+    for host in hosts:
+        host.kill()
+        host.start()
+    assert_recovered(cluster, backup)
+    assert all(cluster.kind.read(host) == {1} and len(host.old_data()) == 1 for host in hosts)
+
+
+@pytest.mark.nightly
+def test_backups_without_a_record_are_not_ignored(cluster):
+    cluster.kind.write(cluster.bootstrap()[0], 1)
+    backup = back_up(cluster)
+    for host in cluster.hosts:
+        host.destroy()
+    shutil.rmtree(cluster.dir / "store/chronik/records")
+    hosts = [cluster.add_host().start() for _ in range(3)]
+    eventually(lambda: all(cause(host) == "cluster_exists" for host in hosts))
+    eventually(lambda: hosts[0].check(RESTORE))
+    assert_recovered(cluster, backup)
+    assert cluster.kind.read(hosts[0]) == {1}
+
+
+def test_blank_hosts_do_not_replace_a_cluster_without_backups(new_cluster):
+    cluster = new_cluster("nats")
+    cluster.agent_flags = store_flag(cluster)
+    for host in cluster.bootstrap():
+        eventually(lambda host=host: record(host))
+    for host in cluster.hosts:
+        host.destroy()
+    store = cluster.dir / "store"
+    store.rename(cluster.dir / "unmounted")
+    hosts = [cluster.add_host().start() for _ in range(3)]
+    eventually(lambda: all(cause(host) == "store_unread" for host in hosts))
+    consistently(lambda: not any(host.decision().get("cluster_id") for host in hosts), 4)
+    (cluster.dir / "unmounted").rename(store)
+    eventually(lambda: all(cause(host) == "cluster_exists" for host in hosts))
+    consistently(lambda: not any(host.decision().get("cluster_id") for host in hosts), 4)
+    assert hosts[0].health() == "unavailable"
+    shutil.rmtree(store / "chronik")
+    cluster.wait_for_voters()
