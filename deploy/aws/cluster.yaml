@@ -9,7 +9,7 @@ Parameters:
   SubnetA:
     Type: AWS::EC2::Subnet::Id
     Description: >-
-      A subnet with a route to the download URLs and to the EC2, Auto Scaling, CloudFormation, Secrets Manager and
+      A subnet with a route to the download URLs and to the EC2, Auto Scaling, CloudFormation, S3, Secrets Manager and
       Systems Manager APIs
   SubnetB:
     Type: AWS::EC2::Subnet::Id
@@ -61,8 +61,16 @@ Parameters:
     Description: Whether to replace an instance whose etcd cannot be repaired. auto is true, unless the stack was created by 0.2.0
     Default: auto
     AllowedValues: [auto, "true", "false"]
+  AutoRecover:
+    Type: String
+    Description: >-
+      Whether to recover from a lost majority without an operator. true deletes each volume with its instance, so losing
+      all instances loses the writes since the last backup. Needs the agent 0.3.0 or later
+    Default: "false"
+    AllowedValues: ["true", "false"]
 
 Conditions:
+  RecoversAutomatically: !Equals [!Ref AutoRecover, "true"]
   AgentIsInS3: !Equals [!Select [0, !Split ["://", !Ref AgentUrl]], s3]
   EtcdIsInS3: !Equals [!Select [0, !Split ["://", !Ref EtcdUrl]], s3]
 
@@ -77,6 +85,47 @@ Resources:
       GenerateSecretString:
         PasswordLength: 64
         ExcludePunctuation: true
+
+  BackupBucket:
+    Type: AWS::S3::Bucket
+    DeletionPolicy: Retain
+    UpdateReplacePolicy: Retain
+    Properties:
+      BucketEncryption:
+        ServerSideEncryptionConfiguration:
+          - ServerSideEncryptionByDefault:
+              SSEAlgorithm: AES256
+      OwnershipControls:
+        Rules:
+          - ObjectOwnership: BucketOwnerEnforced
+      PublicAccessBlockConfiguration:
+        BlockPublicAcls: true
+        BlockPublicPolicy: true
+        IgnorePublicAcls: true
+        RestrictPublicBuckets: true
+      # The agents expire backups. A rule by age would also delete the only backup of an idle or lost cluster.
+      LifecycleConfiguration:
+        Rules:
+          - Status: Enabled
+            AbortIncompleteMultipartUpload:
+              DaysAfterInitiation: 1
+
+  BackupBucketPolicy:
+    Type: AWS::S3::BucketPolicy
+    DeletionPolicy: Retain
+    UpdateReplacePolicy: Retain
+    Properties:
+      Bucket: !Ref BackupBucket
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Effect: Deny
+            Principal: "*"
+            Action: s3:*
+            Resource: [!GetAtt BackupBucket.Arn, !Sub "${BackupBucket.Arn}/*"]
+            Condition:
+              Bool:
+                aws:SecureTransport: "false"
 
   Role:
     Type: AWS::IAM::Role
@@ -121,6 +170,16 @@ Resources:
               - Effect: Allow
                 Action: [cloudformation:DescribeStacks, cloudformation:SignalResource]
                 Resource: !Ref AWS::StackId
+              - Effect: Allow
+                Action: [s3:ListBucket]
+                Resource: !GetAtt BackupBucket.Arn
+              - Effect: Allow
+                Action: [s3:GetObject, s3:PutObject, s3:AbortMultipartUpload]
+                Resource: !Sub ${BackupBucket.Arn}/*
+              # The records of the cluster's existence are never deleted.
+              - Effect: Allow
+                Action: [s3:DeleteObject]
+                Resource: [!Sub "${BackupBucket.Arn}/*/backups/*", !Sub "${BackupBucket.Arn}/*/probes/*"]
               # A failed installation gives up its empty volume.
               - Effect: Allow
                 Action: [ec2:ModifyInstanceAttribute]
@@ -285,8 +344,8 @@ Resources:
               VolumeType: gp3
               VolumeSize: !Ref VolumeSize
               Encrypted: true
-              # Any volume may hold the last copy of the data, and no hook can prevent every termination.
-              DeleteOnTermination: false
+              # Any volume may hold the latest writes. For that reason, a kept volume also prevents automatic recovery.
+              DeleteOnTermination: !If [RecoversAutomatically, true, false]
         TagSpecifications:
           - ResourceType: volume
             Tags:
@@ -399,6 +458,13 @@ Resources:
             aws-report-unhealthy = $(setting '${ReportUnhealthy}' true false)
             EOF
 
+            if [[ $flags == *--auto-recover* ]]; then
+                printf '%s\n' 'backup = "s3://${BackupBucket}"' 'auto-recover = ${AutoRecover}' >>/etc/chronik-agent.toml
+            elif ${AutoRecover}; then
+                echo "AutoRecover=true deletes volumes, but this agent takes no backups: set AgentUrl to 0.3.0 or later" >&2
+                exit 1
+            fi
+
             # Tarballs for another architecture have the right checksums too.
             /usr/bin/etcd --version
             systemctl daemon-reload
@@ -421,7 +487,7 @@ Resources:
 
   Group:
     Type: AWS::AutoScaling::AutoScalingGroup
-    DependsOn: [EtcdIngress, GossipTcpIngress, GossipUdpIngress, Listener]
+    DependsOn: [BackupBucketPolicy, EtcdIngress, GossipTcpIngress, GossipUdpIngress, Listener]
     CreationPolicy:
       ResourceSignal:
         Count: 3
@@ -474,3 +540,6 @@ Outputs:
   Servers:
     Description: Provider spec that lists etcd's client addresses, for `chronik-agent discover`
     Value: !Sub provider=aws region=${AWS::Region} tag_key=chronik tag_value=${AWS::StackName} port=2379
+  Backups:
+    Description: The agents' --backup, which outlives the stack
+    Value: !Sub s3://${BackupBucket}

@@ -15,6 +15,7 @@ from cluster import documented
 from hosts import AGENT, REPO, consistently, eventually
 
 RELEASE = os.environ.get("CHRONIK_AGENT_4ED6FEC8")
+BUCKET = "etcd-backups"
 UNITS = {"agent": "/usr/local/lib/systemd/system/chronik-agent.service", "server": "/etc/systemd/system/etcd.service"}
 STUB = """#!/bin/sh
 echo "${0##*/} $*" >>/var/log/calls
@@ -28,15 +29,20 @@ esac
 """
 
 
-def resources():
+def template():
     from cfnlint.decode import cfn_yaml
 
-    return cfn_yaml.load(str(TEMPLATE))["Resources"]
+    return cfn_yaml.load(str(TEMPLATE))
+
+
+def resources():
+    return template()["Resources"]
 
 
 def user_data(**parameters):
     values = {"AWS::Region": REGION, "AWS::StackName": GROUP, "GossipSecret": "secret-arn"}
-    values |= {"Compaction": "auto", "ReportUnhealthy": "auto"} | parameters
+    values |= {"Compaction": "auto", "ReportUnhealthy": "auto", "AutoRecover": "false", "BackupBucket": BUCKET}
+    values |= parameters
     script = resources()["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["UserData"]["Fn::Base64"]["Fn::Sub"]
     return re.sub(r"\$\{(.*?)}", lambda match: values[match[1]], script)
 
@@ -44,10 +50,9 @@ def user_data(**parameters):
 def tarballs(cluster, agent=AGENT):
     """Packs the agent and etcd as their releases do, and returns the template's parameters for them."""
     # Scripts stand in for the programs, which are large.
-    programs = {"chronik-agent": agent}
-    programs |= {
-        name: shutil.which(name, path=":".join(map(str, cluster.version.path))) for name in ("etcd", "etcdctl")
-    }
+    folders = ":".join(map(str, cluster.version.path))
+    etcd = {name: found for name in ("etcd", "etcdctl", "etcdutl") if (found := shutil.which(name, path=folders))}
+    programs = {"chronik-agent": agent} | etcd
     for name, program in programs.items():
         (cluster.dir / name).write_text(f'#!/bin/sh\nexec {program} "$@"\n')
         (cluster.dir / name).chmod(0o755)
@@ -58,7 +63,7 @@ def tarballs(cluster, agent=AGENT):
             "share/doc/chronik-agent/examples/etcd.service": REPO / "deploy/systemd/etcd.service",
             "share/doc/chronik-agent/examples/token.conf": REPO / "deploy/systemd/token.conf",
         },
-        "Etcd": {name: cluster.dir / name for name in ("etcd", "etcdctl")},
+        "Etcd": {name: cluster.dir / name for name in etcd},
     }
     if agent != AGENT:
         del contents["Agent"]["share/doc/chronik-agent/examples/token.conf"]
@@ -118,8 +123,10 @@ def test_user_data_installs_a_valid_configuration(new_cluster):
     assert "DeleteOnTermination" not in host.check("cat /var/log/calls")
     assert host.check("stat -c %a /etc/chronik-agent.keys /etc/chronik-agent/token") == "600\n600\n"
     with serve_aws() as aws:
+        aws.client("s3").create_bucket(Bucket=BUCKET)
         plan = aws.connect(host).check(unit_command(host, "agent") + " --check")
     assert "from /run/credentials/keys" in plan and "/run/credentials/token" in plan
+    assert f's3://{BUCKET}"\nauto-recover = false' in host.check("cat /etc/chronik-agent.toml")
     assert "TOKEN_FILE=/run/credentials/token" in unit_command(host, "server")
 
     group = resources()["Group"]["Properties"]
@@ -134,9 +141,18 @@ def test_user_data_installs_a_valid_configuration(new_cluster):
     assert "join-only = true" in host.check("cat /etc/chronik-agent.toml")
 
 
-def test_volumes_outlive_their_instances():
+def test_volumes_outlive_their_instances_by_default():
     (device,) = resources()["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["BlockDeviceMappings"]
-    assert device["Ebs"]["DeleteOnTermination"] is False
+    assert device["Ebs"]["DeleteOnTermination"] == {"Fn::If": ["RecoversAutomatically", True, False]}
+    assert template()["Conditions"]["RecoversAutomatically"] == {"Fn::Equals": [{"Ref": "AutoRecover"}, "true"]}
+    assert template()["Parameters"]["AutoRecover"]["Default"] == "false"
+
+
+def test_bucket_is_private_and_outlives_the_stack():
+    bucket = resources()["BackupBucket"]
+    assert bucket["DeletionPolicy"] == bucket["UpdateReplacePolicy"] == "Retain"
+    assert list(bucket["Properties"]["PublicAccessBlockConfiguration"].values()) == [True] * 4
+    assert "BucketEncryption" in bucket["Properties"] and "Expiration" not in str(bucket)
 
 
 @pytest.mark.nightly
@@ -170,6 +186,7 @@ def test_user_data_rejects_a_wrong_checksum(new_cluster):
 
 def boot(group, script, stack_status, count):
     """Launches instances, runs their user data, and starts the units that it installs."""
+    group.aws.client("s3").create_bucket(Bucket=BUCKET)
     hosts = [group.launch() for _ in range(count)]
     group.ec2.create_tags(Resources=list(group.instance_ids.values()), Tags=[{"Key": "chronik", "Value": GROUP}])
     for host in hosts:
@@ -232,3 +249,34 @@ def test_update_with_the_previous_agent_and_then_this_one(new_cluster):
                 eventually(lambda host=host: host.check("cat /var/log/calls").count("CONTINUE") == 2)
         (new,) = boot(group, user_data(**tarballs(group.cluster)), "UPDATE_IN_PROGRESS", 1)
         group.wait_in_service(new)
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not RELEASE, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to that release's binary")
+def test_agent_without_backups_does_not_run_on_a_disposable_volume(new_cluster):
+    cluster = new_cluster("etcd")
+    host = cluster.add_host()
+    result = host.run(prepare(host, user_data(**tarballs(cluster, Path(RELEASE).resolve()), AutoRecover="true")))
+    assert not result.ok and "takes no backups" in result.text
+    assert "systemctl" not in host.check("cat /var/log/calls")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("auto_recover", ["true", "false"])
+def test_stack_recovers_from_its_bucket(new_cluster, auto_recover):
+    with etcd_group(new_cluster) as group:
+        script = user_data(**tarballs(group.cluster), AutoRecover=auto_recover)
+        hosts = [group.wait_in_service(host) for host in boot(group, script, "CREATE_IN_PROGRESS", 3)]
+        leader = group.cluster.leader()
+        eventually(lambda: group.cluster.kind.write(leader, 7))
+        eventually(lambda: leader.check("chronik-agent backup now"))
+        for host in hosts:
+            group.terminate(host)
+
+        successors = boot(group, script, "CREATE_COMPLETE", 3)
+        if auto_recover == "false":
+            eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in successors))
+            successors[0].check(documented("docs/how-to/autoscaling.md", "## Recover the cluster").strip() + " --yes")
+        for host in successors:
+            group.wait_in_service(host)
+        eventually(lambda: group.cluster.kind.read(successors[2]) == {7})
