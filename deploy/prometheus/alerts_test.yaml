@@ -82,3 +82,27 @@ tests:
           - {labels: '{alertname="ChronikAgentQuotaNearlyFull"}', value: 1}
           - {labels: '{alertname="ChronikAgentServerUnknown"}', value: 1}
           - {labels: '{alertname="ChronikAgentDegraded"}', value: 1}
+  - interval: 1m
+    input_series:
+      # The backup of instance b is overdue because its store is down. The data of instance c is unchanged.
+      - {series: 'chronik_agent_backup_overdue{instance="a"}', values: "1x20 0x50"}
+      - {series: 'chronik_agent_backup_store_up{instance="a"}', values: "1x70"}
+      - {series: 'chronik_agent_backup_overdue{instance="b"}', values: "1x20 0x50"}
+      - {series: 'chronik_agent_backup_store_up{instance="b"}', values: "0x20 1x50"}
+      - {series: 'chronik_agent_backup_overdue{instance="c"}', values: "0x70"}
+      - {series: 'chronik_agent_backup_age_seconds{instance="c"}', values: "86400+60x70"}
+      - {series: 'chronik_agent_last_recovery_timestamp_seconds{instance="c"}', values: "_ 60x70"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="ChronikAgentRecentRecovery", instance="c"}', value: 1}
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="ChronikAgentBackupOverdue", instance="a"}', value: 1}
+          - {labels: '{alertname="ChronikAgentBackupStoreDown", instance="b"}', value: 1}
+          - {labels: '{alertname="ChronikAgentRecentRecovery", instance="c"}', value: 1}
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 62m
+        exp_samples: []

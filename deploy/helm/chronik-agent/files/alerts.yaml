@@ -79,6 +79,26 @@ groups:
         annotations:
           summary: "provider={{ $labels.provider }} on {{ $labels.instance }} is failing to discover agents"
           description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent discovery` shows the cause. Members that have already joined are not affected."
+      - alert: ChronikAgentBackupOverdue
+        expr: chronik_agent_backup_overdue == 1 unless on(instance) chronik_agent_backup_store_up == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the data has changed, but its backup is overdue"
+          description: "`kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent backup now` takes a backup, or prints the error."
+      - alert: ChronikAgentBackupStoreDown
+        expr: chronik_agent_backup_store_up == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the backup store"
+          description: "The cluster keeps running, but backups and recovery need the store. `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent status` shows the error."
+      - alert: ChronikAgentRecentRecovery
+        expr: time() - chronik_agent_last_recovery_timestamp_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster was recovered {{ $value | humanizeDuration }} ago"
+          description: "Writes may have been lost. `kubectl exec {{ $labels.pod }} --container agent -- /chronik-agent status` shows which copy was restored."
       - alert: ChronikAgentDown
         expr: up{job="chronik-agent"} == 0
         for: 1m
