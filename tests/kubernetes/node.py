@@ -122,7 +122,7 @@ class Node(Machine):
             path = self.dir / f"volume-{number}"
             path.mkdir()
             spec = {
-                "accessModes": ["ReadWriteOnce"],
+                "accessModes": ["ReadWriteOnce"] if only_on else ["ReadWriteOnce", "ReadWriteMany"],
                 "capacity": {"storage": "8Gi"},
                 "local": {"path": str(path)},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [nodes]}},

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+import images
 from clients import Etcd, Nats
 from cluster import documented
 from commands import TRANSIENT, apply, attempt, eventually, run
@@ -22,6 +23,16 @@ MAX_PODS = 5
 def is_ready(pod: dict[str, Any]) -> bool:
     conditions = {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+@contextlib.contextmanager
+def cordoned() -> Iterator[None]:
+    """Keeps new pods pending."""
+    run("kubectl", "cordon", *images.NODES)
+    try:
+        yield
+    finally:
+        run("kubectl", "uncordon", *images.NODES)
 
 
 class Release:
@@ -74,6 +85,12 @@ class Release:
 
     def scale(self, replicas: int) -> None:
         run("kubectl", "scale", "statefulset", self.name, f"--replicas={replicas}")
+
+    def move_leader(self, ordinal: int) -> None:
+        assert isinstance(self.client, Etcd)
+        member = self.client.call(self.address(ordinal), "maintenance/status", {})["header"]["member_id"]
+        endpoints = ",".join(f"{pod['status']['podIP']}:2379" for pod in self.pods().values())
+        run(images.server_binary("etcdctl"), f"--endpoints={endpoints}", "move-leader", f"{int(member):x}")
 
     def follow_guide(self, heading: str, stop_on_error: bool = True) -> str:
         """Runs the first block of commands in a section of the guide."""

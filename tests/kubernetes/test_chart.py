@@ -51,6 +51,10 @@ def test_chart_has_the_agents_version():
         ({"nameOverride": "A"}, "set fullnameOverride"),
         ({"preset": "chronik", "auth": {"enabled": True}}, "auth.enabled is not supported"),
         ({"snapshots": {"schedule": "@daily"}}, "snapshots.existingClaim"),
+        ({"backup": {"autoRecover": True}}, "backup.autoRecover needs a store"),
+        ({"backup": {"url": "s3://b", "existingClaim": "b"}}, "both set"),
+        ({"backup": {"url": "s3://b", "interval": "5"}}, "interval"),
+        ({"preset": "chronik", "backup": {"url": "s3://b", "autoRecover": True}}, "autoRecover is not supported"),
         (
             {"etcd": {"autoCompactionRetention": "1h"}, "server": {"extraArgs": ["--auto-compaction-mode=revision"]}},
             "already configures",
@@ -164,6 +168,17 @@ def test_names_and_metadata_reach_every_object(key, name):
         assert metadata["name"].startswith(name) and metadata["namespace"] == "prod"
         assert metadata["labels"].items() >= {"a": "b", "app.kubernetes.io/managed-by": "Helm"}.items()
         assert metadata["annotations"]["c"] == "d"
+
+
+def test_only_the_agent_gets_the_backup_store():
+    backup = {"url": "s3://b/p", "interval": "1m", "retention": "2d", "autoRecover": True, "existingSecret": "s3"}
+    found = objects({"backup": {**backup, "serviceAccountAnnotations": {"role": "r"}}, "auth": {"enabled": True}})
+    assert found["ServiceAccount"]["metadata"]["annotations"].keys() == {"role", "chronik-agent/installation"}
+    agent = found["StatefulSet"]["spec"]["template"]["spec"]["initContainers"][1]
+    flags = "--etcd-enable-auth --backup=s3://b/p --backup-interval=1m --backup-retention=2d --auto-recover"
+    assert agent["args"] == flags.split() and agent["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    for values in (backup, {"existingClaim": "backups"}):
+        assert pod_of({"backup": values})["containers"] == pod_of({})["containers"]
 
 
 def test_default_needs_no_cluster_role():

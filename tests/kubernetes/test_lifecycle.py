@@ -1,6 +1,5 @@
 """An operator's tasks, with kubectl and helm alone."""
 
-import contextlib
 import os
 import re
 import shutil
@@ -13,7 +12,7 @@ from pathlib import Path
 import images
 import pytest
 from commands import attempt, eventually, run
-from release import is_ready
+from release import cordoned, is_ready
 
 nightly = pytest.mark.nightly
 
@@ -24,16 +23,6 @@ def gossip_key():
 
 def pod_ids(release):
     return {name: pod["metadata"]["uid"] for name, pod in release.pods().items()}
-
-
-@contextlib.contextmanager
-def cordoned():
-    """Keeps new pods pending."""
-    run("kubectl", "cordon", *images.NODES)
-    try:
-        yield
-    finally:
-        run("kubectl", "uncordon", *images.NODES)
 
 
 def test_install_and_restart(etcd):
@@ -130,9 +119,7 @@ def test_key_rotation(installed):
 @nightly
 def test_lost_majority(installed):
     # Recovery keeps only what the survivor has. A leader has every acknowledged write.
-    survivor = installed.client.call(installed.address(0), "maintenance/status", {})["header"]["member_id"]
-    endpoints = ",".join(f"{installed.address(n)}:2379" for n in range(3))
-    run(images.server_binary("etcdctl"), f"--endpoints={endpoints}", "move-leader", f"{int(survivor):x}")
+    installed.move_leader(0)
     with installed.step("recover from a lost majority", 3):
         with cordoned():
             run("kubectl", "delete", "pvc/data-etcd-1", "pvc/data-etcd-2", "pod/etcd-1", "pod/etcd-2")

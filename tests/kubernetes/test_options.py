@@ -108,10 +108,12 @@ def test_snapshot_and_restore(etcd):
         # Without kube-proxy, only a headless Service can be reached.
         etcd.helm("--set=service.clusterIP=None")
     saved = etcd.acknowledged.copy()
-    etcd.follow_guide("Take snapshots")
+    etcd.helm("--reuse-values", "--set=snapshots.schedule=@daily,snapshots.existingClaim=snapshots")
+    run("kubectl", "create", "job", "backup", "--from=cronjob/etcd")
+    run("kubectl", "wait", "job/backup", "--for=condition=Complete", "--timeout=5m")
     run("helm", "uninstall", "etcd")
     run("kubectl", "delete", "pvc", "--selector=app=etcd")
     eventually("no pods", lambda: not etcd.addresses)
     etcd.acknowledged = saved
     with etcd.step("restore", 3):
-        etcd.follow_guide("Restore a snapshot")
+        etcd.follow_guide("Snapshot files")

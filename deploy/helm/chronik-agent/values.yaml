@@ -52,7 +52,23 @@ auth:
   # Turn on etcd's authentication, with root:PASSWORD from server.existingSecret or else from the generated Secret NAME-admin.
   enabled: false
 
-# A CronJob that saves etcd snapshots as JOB.db on a claim of yours. It deletes none.
+# Backups by the agents. Set url or existingClaim, and give each release its own.
+backup:
+  # The agent's --backup, such as s3://BUCKET/PREFIX.
+  url: ""
+  # Or a claim that all pods can mount at once (ReadWriteMany).
+  existingClaim: ""
+  # If unset, 5m and 7d.
+  interval: ""
+  retention: ""
+  # Recover from a lost majority without a command, once every pod is running and has reported what data it has.
+  autoRecover: false
+  # A Secret whose keys become the agent's variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
+  existingSecret: ""
+  # Or a workload identity for the service account NAME-agent, such as {eks.amazonaws.com/role-arn: ARN}.
+  serviceAccountAnnotations: {}
+
+# A CronJob that saves etcd snapshots as JOB.db on a claim of yours. It deletes none, and the agents do not use them: prefer `backup`.
 snapshots:
   schedule: ""
   existingClaim: ""

@@ -44,9 +44,11 @@ spec:
       {{- end }}
       # A native sidecar starts before the server and stops after it.
       restartPolicy: Always
-      {{- if (.Values.auth).enabled }}
-      # A flag, because an older agent would ignore a variable and leave etcd open.
-      args: [--etcd-enable-auth]
+      {{- with include "chronik.agentArgs" . | fromJsonArray }}
+      args: {{ toJson . }}
+      {{- end }}
+      {{- with (.Values.backup).existingSecret }}
+      envFrom: [{secretRef: {name: {{ quote . }}}}]
       {{- end }}
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -98,6 +100,9 @@ spec:
         {{- end }}
         {{- if $tls }}
         - {name: server-tls, mountPath: /etc/server-tls, readOnly: true}
+        {{- end }}
+        {{- if (.Values.backup).existingClaim }}
+        - {name: agent-backup, mountPath: /var/backups/chronik-agent}
         {{- end }}
         {{- range .Values.agent.extraVolumeMounts }}
         - {{ toJson . }}
@@ -163,9 +168,33 @@ spec:
     - name: server-tls
       secret: {secretName: {{ quote $tls }}, defaultMode: 0440}
     {{- end }}
+    {{- with (.Values.backup).existingClaim }}
+    - name: agent-backup
+      persistentVolumeClaim: {claimName: {{ quote . }}}
+    {{- end }}
     {{- range .Values.extraVolumes }}
     - {{ toJson . }}
     {{- end }}
+{{- end -}}
+
+{{/* Flags, because an older agent would ignore variables, and leave etcd open or without backups. */}}
+{{- define "chronik.agentArgs" -}}
+{{- $args := list -}}
+{{- if (.Values.auth).enabled }}{{ $args = append $args "--etcd-enable-auth" }}{{ end -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- if and $backup.url $backup.existingClaim }}{{ fail "backup.url and backup.existingClaim are both set: unset one" }}{{ end -}}
+{{- if and $backup.autoRecover (eq .Values.preset "chronik") }}{{ fail `backup.autoRecover is not supported with preset "chronik": unset it` }}{{ end -}}
+{{- if or $backup.url $backup.existingClaim -}}
+  {{- $args = append $args (print "--backup=" ($backup.url | default "/var/backups/chronik-agent")) -}}
+  {{- with $backup.interval }}{{ $args = append $args (print "--backup-interval=" .) }}{{ end -}}
+  {{- with $backup.retention }}{{ $args = append $args (print "--backup-retention=" .) }}{{ end -}}
+  {{- if $backup.autoRecover }}{{ $args = append $args "--auto-recover" }}{{ end -}}
+{{- else -}}
+  {{- range $key, $value := $backup -}}
+    {{- if $value }}{{ fail (printf "backup.%s needs a store: set backup.url or backup.existingClaim" $key) }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $args -}}
 {{- end -}}
 
 {{- define "chronik.securityContext" -}}

@@ -1,5 +1,5 @@
 {{- $name := include "chronik.name" . }}
-{{- $annotations := dict "chronik-agent/installation" (include "chronik.installation" .) }}
+{{- $annotations := merge (dict "chronik-agent/installation" (include "chronik.installation" .)) ((.Values.backup).serviceAccountAnnotations | default dict) }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
