@@ -143,14 +143,19 @@ def test_other_server_gets_the_token(package, new_cluster):
     assert_restricted(hosts[0])
 
 
-def test_dynamic_users_get_the_token_as_a_credential(package, new_cluster):
+def host_with_tarball(cluster):
     """The tarball's layout, which the AWS template uses too."""
-    cluster = new_cluster("etcd")
     host = BootedHost(cluster)
     shutil.copy(AGENT, host.path("/usr/local/bin/chronik-agent"))
     shutil.copytree(REPO / "deploy/systemd", host.path("/usr/local/share/doc/chronik-agent/examples"))
     host.check("cp /usr/local/share/doc/chronik-agent/examples/*.service /etc/systemd/system/")
     host.check("dpkg-deb --fsys-tarfile /srv/debs/etcd-server_*.deb | tar -x -C / ./usr/bin/etcd")
+    return host
+
+
+def test_dynamic_users_get_the_token_as_a_credential(package, new_cluster):
+    cluster = new_cluster("etcd")
+    host = host_with_tarball(cluster)
     host.write(CONFIG, 'server = "etcd"\nbootstrap-expect = 1\n')
     host.check("systemctl daemon-reload && systemctl start chronik-agent")
     wait_for_status(host, "Restrict changes")
@@ -158,6 +163,48 @@ def test_dynamic_users_get_the_token_as_a_credential(package, new_cluster):
     host.check("systemctl start etcd")
     cluster.wait_for_voters()
     assert_restricted(host)
+
+
+def test_exec_as_the_servers_parent(package, new_cluster):
+    cluster = new_cluster("etcd")
+    host = host_with_tarball(cluster)
+    host.check("dpkg-deb --fsys-tarfile /srv/debs/etcd-client_*.deb | tar -x -C / ./usr/bin/etcdctl")
+    host.check("set -e\n" + documented("docs/how-to/systemd-and-containers.md", "### Back up to a directory"))
+    host.write(KEY, cluster.key)
+    host.check(f"chown chronik-agent {KEY} && chmod 600 {KEY}")
+    settings = f'backup = "/mnt/shared/backups"\nencrypt-key-file = "{KEY}"\n'
+    host.write(CONFIG, f'server = "etcd"\nbootstrap-expect = 1\n{settings}')
+    follow(host, "With the tarball")
+
+    def unit(name):
+        return host.check(f"systemctl show --value --property {name} etcd").strip()
+
+    def server():
+        (child,) = host.check(f"grep -ls '^PPid:.{unit('MainPID')}$' /proc/[0-9]*/status || true").split()
+        return child.split("/")[2]
+
+    # systemctl waits for etcd's own notification.
+    for verb in ("start", "restart"):
+        host.check(f"systemctl {verb} etcd && curl -sSf http://127.0.0.1:2379/version")
+        assert host.check(f"cat /proc/{server()}/comm") == "etcd\n"
+    eventually(lambda: host.check("etcdctl put key saved && chronik-agent backup now"))
+
+    host.check(f"kill -KILL {server()}")
+    eventually(lambda: (unit("NRestarts"), unit("ActiveState")) == ("1", "active"))
+    eventually(lambda: "code=killed, status=9/KILL" in host.check("journalctl --unit etcd"))
+
+    stopped = server()
+    host.check(f"systemctl stop etcd && test ! -e /proc/{stopped}")
+    assert (unit("ActiveState"), unit("Result")) == ("inactive", "success")
+
+    host.check("rm -r /var/lib/etcd/member && systemctl start --no-block etcd")
+    eventually(lambda: host.check("chronik-agent backup restore --i-will-lose-data --yes"))
+    eventually(lambda: unit("ActiveState") == "active")
+    eventually(lambda: host.check("etcdctl get key --print-value-only") == "saved\n")
+
+    host.write("/etc/systemd/system/etcd.service.d/bad.conf", "[Service]\nRestart=no\nEnvironment=ETCD_MAX_WALS=x\n")
+    assert not host.run("systemctl daemon-reload && systemctl restart etcd").ok
+    assert unit("ExecMainStatus") == str(host.run("ETCD_MAX_WALS=x etcd").returncode)
 
 
 @pytest.mark.skipif(not OLD_AGENT, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to the binary of that release")
