@@ -201,6 +201,11 @@ def boot(group, script, stack_status, count):
     return hosts
 
 
+def restore(hosts):
+    eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in hosts))
+    hosts[0].check(documented("docs/how-to/autoscaling.md", "## Recover the cluster").strip() + " --yes")
+
+
 @pytest.mark.nightly
 def test_stack_bootstraps_once_and_recovers_from_a_volume(new_cluster):
     check = resources()["TargetGroup"]["Properties"]
@@ -222,17 +227,15 @@ def test_stack_bootstraps_once_and_recovers_from_a_volume(new_cluster):
 
         successors = boot(group, script, "CREATE_COMPLETE", 3)
         eventually(lambda: all(len(it.api("/v1/members")["members"]) == 3 for it in successors))
-        consistently(lambda: all("join_only" in it.reasons() for it in successors), 15)
+        consistently(lambda: all(it.decision()["decision"] == "wait" for it in successors), 15)
         assert {group.member(it).state for it in successors} == {"Pending:Wait"}
 
         new = successors[0]
         new.stop("server")
         shutil.copytree(last.dir / "var/lib/etcd", new.dir / "var/lib/etcd", dirs_exist_ok=True)
-        restore = documented("docs/how-to/disaster-recovery.md", "### Only an etcd spare is left")
-        tool = "etcdutl" if new.run("command -v etcdutl").ok else "etcdctl"
-        new.check(restore.replace("host-4", new.name).replace("10.0.0.4", new.ip).replace("etcdutl", tool))
         group.start(new)
-        eventually(lambda: new.check(f"chronik-agent bootstrap adopt --yes --voter {new.api('/v1/self')['id']}"))
+        eventually(lambda: (new.api("/v1/self")["server"] or {}).get("has_state") is True)
+        restore(successors)
         for host in successors:
             group.wait_in_service(host)
         eventually(lambda: group.cluster.kind.read(successors[2]) == {7})
@@ -275,8 +278,7 @@ def test_stack_recovers_from_its_bucket(new_cluster, auto_recover):
 
         successors = boot(group, script, "CREATE_COMPLETE", 3)
         if auto_recover == "false":
-            eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in successors))
-            successors[0].check(documented("docs/how-to/autoscaling.md", "## Recover the cluster").strip() + " --yes")
+            restore(successors)
         for host in successors:
             group.wait_in_service(host)
         eventually(lambda: group.cluster.kind.read(successors[2]) == {7})
