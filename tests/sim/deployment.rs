@@ -1,7 +1,7 @@
 //! Simulates a deployment: on each host an agent with its planner, a launcher and a model server.
 //!
-//! Gossip, bootstrap, the membership RPC and the planner are the shipped code. `reconciler`, `driver` and `launcher`
-//! stand in for the I/O around them.
+//! Gossip, bootstrap, the membership RPC, the planner and the rules of recovery are the shipped code. `reconciler`,
+//! `driver`, `launcher` and `recovery` stand in for the I/O around them.
 
 mod driver;
 pub(crate) mod faults;
@@ -9,12 +9,14 @@ mod launcher;
 pub(crate) mod oracle;
 pub(crate) mod raft;
 mod reconciler;
+mod recovery;
+mod store;
 
 use std::{fmt::Write as _, time::Duration};
 
 use chronik_agent::{
     admission::ReconfigCapabilities,
-    bootstrap::{ServerId, ServerJoinMethod},
+    bootstrap::{DirectiveScope, ServerId, ServerJoinMethod},
     gossip::Timing,
     node::NodeId,
     wire::{Key, Keyring},
@@ -27,6 +29,8 @@ use self::{
     oracle::Oracle,
     raft::{MemberId, Raft, TICK},
     reconciler::{OperatorCommand, Reconciler},
+    recovery::HostRecovery,
+    store::Store,
 };
 use super::{HostIndex, Simulation, record_cache, servers::SimBootstrapSettings};
 
@@ -44,6 +48,15 @@ pub(crate) enum ServerKind {
     Etcd,
     ZooKeeper,
     WithoutLearners,
+}
+
+/// Whether the agents have `--backup` and `--auto-recover`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    Off,
+    Automatic,
+    /// Injected bug: the cloud is asked only about the recorded members.
+    WithoutInventory,
 }
 
 /// The hosts and settings of a deployment.
@@ -68,6 +81,7 @@ pub(crate) struct Setup {
     pub(crate) restarts_at_each_step: bool,
     /// The rule that the planners run without.
     pub(crate) mutant: Option<Safeguard>,
+    pub(crate) recovery: Recovery,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -87,12 +101,14 @@ struct Host {
     restart_at: Duration,
     reconciler: Reconciler,
     launcher: Launcher,
+    recovery: HostRecovery,
 }
 
 pub(crate) struct Deployment {
     setup: Setup,
     world: Simulation,
     raft: Raft,
+    store: Store,
     /// The hosts with a server. The bystanders follow them in `world`.
     hosts: Vec<Host>,
     /// The faults that have begun, with their times counted from the start of the simulation.
@@ -142,6 +158,7 @@ impl Setup {
             repairs: true,
             restarts_at_each_step: false,
             mutant: None,
+            recovery: Recovery::Off,
         }
     }
 }
@@ -155,11 +172,13 @@ impl Deployment {
         world.history.is_paused = true;
         // Fewer probes make a run cheaper, and failure detection a second slower.
         world.timing = Timing { probe_period: Duration::from_secs(1), ..Timing::LAN };
-        let count = setup.voters + setup.spares + RESERVE;
+        let recovers = setup.recovery != Recovery::Off;
+        let count = setup.voters + setup.spares + if recovers { 2 * RESERVE } else { RESERVE };
         for host in 0..count + setup.bystanders {
             let settings = SimBootstrapSettings {
                 zone: Some(ZONES[host % setup.zones]),
                 join_method: ServerJoinMethod::Admitted,
+                directive_scope: if recovers { DirectiveScope::Everywhere } else { DirectiveScope::Here },
                 ..SimBootstrapSettings::expect(setup.voters.try_into().unwrap())
             };
             // As from a provider, a new host learns of all that were there before it.
@@ -171,7 +190,8 @@ impl Deployment {
         let mut deployment = Self {
             setup: Setup { restarts_at_each_step: false, ..setup.clone() },
             world,
-            raft: Raft::new(count, setup.kind, setup.snapshot_time),
+            raft: Raft::new(count, setup.kind, setup.snapshot_time, recovers.into()),
+            store: Store::default(),
             hosts: (0..count).map(|_| Host::default()).collect(),
             faults: Vec::new(),
             active_faults: Vec::new(),
@@ -281,6 +301,9 @@ impl Deployment {
                 self.run_launcher(host);
                 self.run_reconciler(host);
             }
+            if self.setup.recovery != Recovery::Off && self.has_agent(host) && self.now.subsec_nanos() == 0 {
+                self.run_recovery(host);
+            }
         }
         self.world.run_for(TICK);
         self.now += TICK;
@@ -308,10 +331,15 @@ impl Deployment {
             if self.has_agent(host) {
                 let status = self.status(host);
                 let (decision, reasons) = (self.world.decision_name(host), self.world.reasons(host));
-                writeln!(text, "n{host}: {decision} {reasons:?} {status:?}").unwrap();
+                let step = &self.hosts[host].recovery.step;
+                writeln!(text, "n{host}: {decision} {reasons:?} {step:?} {status:?}").unwrap();
             }
         }
         text
+    }
+
+    pub(crate) fn has_data(&self, host: HostIndex) -> bool {
+        self.raft.servers[host].data.is_some()
     }
 
     fn has_agent(&self, host: HostIndex) -> bool {
@@ -327,6 +355,11 @@ impl Deployment {
     }
 }
 
+/// With recovery on, clusters are numbered from 1, and the id names the cluster as etcd's does.
 fn server_id(member: MemberId) -> ServerId {
-    format!("model:cluster/{member}").try_into().unwrap()
+    let id = match raft::cluster_of(member) {
+        0 => format!("model:cluster/{member}"),
+        cluster => format!("etcd:{cluster}/{member}"),
+    };
+    id.try_into().unwrap()
 }

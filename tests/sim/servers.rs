@@ -32,6 +32,7 @@ pub(crate) struct SimBootstrapSettings {
     pub(crate) seed_gate: SeedGate,
     pub(crate) admission: BootstrapPolicy,
     pub(crate) join_method: ServerJoinMethod,
+    pub(crate) directive_scope: DirectiveScope,
     /// Ballot timeouts, as set by `--profile`.
     pub(crate) timing: BallotTiming,
     /// `--tag zone=…`.
@@ -47,6 +48,7 @@ impl SimBootstrapSettings {
             seed_gate: SeedGate::Patient,
             admission: BootstrapPolicy::Found,
             join_method: ServerJoinMethod::Free,
+            directive_scope: DirectiveScope::Here,
             timing: BallotTiming::LAN,
             zone: Some("a"),
         }
@@ -301,7 +303,7 @@ impl Simulation {
             admission: plan.admission,
             entry: plan.join_method,
             seed_gate: plan.seed_gate,
-            words: DirectiveScope::Here,
+            words: plan.directive_scope,
             timing: plan.timing,
         };
         let mut machine = Machine::new(gossip, config, record, rng, self.now);

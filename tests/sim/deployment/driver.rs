@@ -13,7 +13,8 @@ use super::{
     Deployment, ServerKind,
     faults::FaultKind,
     launcher::DATA_BYTES,
-    raft::{MemberId, Seat},
+    raft::{self, MemberId, Seat},
+    recovery::derived_id,
     server_id,
 };
 use crate::sim::{HostIndex, Simulation};
@@ -26,7 +27,7 @@ impl Deployment {
     /// Returns the server's view, if it responds.
     pub(super) fn poll_server(&mut self, host: HostIndex) -> Option<ServerView> {
         let cluster_id = self.world.machine(host).founding().cluster.as_ref()?.id;
-        let view = self.raft.answers(host).then(|| self.server_view(host));
+        let view = self.answers_in_known_cluster(host).then(|| self.server_view(host));
         self.world.drive_machine(host, |machine, now| {
             machine.council().note_applied(view.as_ref().and_then(|view| view.index));
             match &view {
@@ -39,7 +40,17 @@ impl Deployment {
         view.inspect(|view| self.report_voters(host, view))
     }
 
-    fn server_view(&self, host: HostIndex) -> ServerView {
+    /// Returns true if the server responds, and belongs to its agent's cluster.
+    pub(super) fn answers_in_known_cluster(&self, host: HostIndex) -> bool {
+        let cluster = self.world.machine(host).founding().cluster.as_ref();
+        cluster.filter(|_| self.raft.answers(host)).is_some_and(|cluster| {
+            let member = self.raft.data(host).member;
+            let is_restored = self.store.inherited.contains_key(&raft::cluster_of(member));
+            !is_restored && cluster.founding.is_some() || derived_id(member).is_none_or(|id| id == cluster.id)
+        })
+    }
+
+    pub(super) fn server_view(&self, host: HostIndex) -> ServerView {
         let (version, members) = self.raft.applied_configuration(host).unwrap();
         let listed = |(id, seat): (&MemberId, &Seat)| {
             let has_run = (self.setup.kind == ServerKind::Etcd).then(|| self.raft.has_run.contains(id));

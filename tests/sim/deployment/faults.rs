@@ -64,6 +64,8 @@ pub(crate) enum FaultKind {
     GossipBlocked,
     /// A third of the agent's packets are lost.
     PacketLoss,
+    /// The host cannot reach the backup store.
+    StoreOutage,
     /// An operator requests this change to the host's server.
     Request(ChangeOperation),
 }
@@ -106,6 +108,7 @@ impl Deployment {
                 self.clear_data_dir(host);
                 self.world.wipe(host);
                 self.hosts[host].history = History::default();
+                self.hosts[host].recovery.record = None;
             }
             FaultKind::Corruption => {
                 self.raft.servers[host].data.iter_mut().for_each(|data| data.is_corrupt = true)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_agent::bootstrap::{Decision, Reason, ServerReport};
 use chronik_core::planner::HostReport;
 
-use super::{Deployment, Lifecycle, faults::FaultKind, raft, server_id};
+use super::{Deployment, Lifecycle, Recovery, faults::FaultKind, raft, server_id};
 use crate::sim::HostIndex;
 
 /// The size of the server's data.
@@ -36,6 +36,7 @@ impl Deployment {
         {
             return;
         }
+        self.advance_recovery(host);
         let report = self.inspect_data_dir(host);
         let decision = self.world.drive_machine(host, |machine, now| {
             machine.server_attests(report.clone(), now);
@@ -68,6 +69,7 @@ impl Deployment {
             } else if !has_data {
                 self.raft.join(host);
             }
+            self.hosts[host].recovery.staged = None;
             self.raft.start(host);
         }
         let launcher = &mut self.hosts[host].launcher;
@@ -79,6 +81,8 @@ impl Deployment {
     fn inspect_data_dir(&self, host: HostIndex) -> ServerReport {
         let report = if let Some(data) = &self.raft.servers[host].data {
             let cluster = self.world.machine(host).founding().cluster.as_ref().map(|cluster| cluster.id);
+            // After a recovery, the data need not belong to the cluster that the agent knows.
+            let cluster = cluster.filter(|_| self.setup.recovery == Recovery::Off);
             ServerReport::running(server_id(data.member), cluster, None)
         } else {
             let id = format!("model:blank/{host}-{}", self.hosts[host].launcher.generation);
@@ -114,6 +118,7 @@ impl Deployment {
 
     pub(super) fn clear_data_dir(&mut self, host: HostIndex) {
         self.raft.servers[host].data = None;
+        self.hosts[host].recovery.staged = None;
         let launcher = &mut self.hosts[host].launcher;
         *launcher = Launcher { generation: launcher.generation + 1, ..Launcher::default() };
     }

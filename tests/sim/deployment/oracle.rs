@@ -22,7 +22,7 @@ pub(crate) const EVIDENCE_DELAY: Duration = Duration::from_secs(15);
 /// What must hold in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
-    /// There is one cluster.
+    /// One cluster is bootstrapped, and none is writable after a recovery has replaced it.
     SingleCluster,
     /// A promoted learner replicates, and so does a majority of the voters after each change.
     SafeChange,
@@ -30,6 +30,10 @@ pub(crate) enum Property {
     NeededChange,
     TruthfulStatus,
     Convergence,
+    /// No recovery begins or commits while a majority of the voters has its data.
+    NeededRecovery,
+    /// No disk or backup has more writes than the restored copy.
+    BestCopy,
 }
 
 /// A change of the voters that the server has accepted.
@@ -93,7 +97,11 @@ impl Deployment {
             self.note(format_args!("leader {:?}, working {:?} of {:?}", state.0, state.1, self.voters()));
             self.oracle.logged = state;
         }
-        if self.world.invariants.clusters.len() > 1 {
+        if self.raft.has_second_cluster {
+            self.violate(Property::SingleCluster, "a replaced cluster is writable");
+        }
+        let is_restored = |id| self.store.records.last().is_some_and(|it| it.generation(id) > Some(1));
+        if self.world.invariants.clusters.iter().filter(|id| !is_restored(**id)).count() > 1 {
             self.violate(Property::SingleCluster, "a second cluster was bootstrapped");
         }
         if self.now.subsec_nanos() == 0 {

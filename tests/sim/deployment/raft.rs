@@ -17,9 +17,13 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// Entries that a lagging member copies in a tick. A busy client writes one.
 const CATCH_UP_RATE: usize = 20;
+/// Each cluster has its own range of member ids, so the members of two clusters ignore each other.
+const IDS_PER_CLUSTER: MemberId = 1_000;
 
 /// A member's id, which is never reused.
 pub(super) type MemberId = u16;
+/// Distinguishes a restored cluster from the one that it replaces.
+pub(super) type ClusterNumber = u16;
 /// The members of the cluster.
 pub(super) type Configuration = BTreeMap<MemberId, Seat>;
 
@@ -87,6 +91,10 @@ pub(super) struct Raft {
     committed: Vec<Entry>,
     /// True if a leader has committed a log that lacks such an entry.
     has_diverged: bool,
+    /// The current cluster.
+    pub(super) cluster: ClusterNumber,
+    /// True if the leader of a replaced cluster has reached a majority.
+    pub(super) has_second_cluster: bool,
     /// The server that reached a majority in the last tick.
     pub(super) leader: Option<HostIndex>,
     term: u32,
@@ -105,7 +113,12 @@ impl Data {
 
 impl Raft {
     /// Creates the servers, none of which runs or has data.
-    pub(super) fn new(hosts: usize, kind: ServerKind, snapshot_time: Duration) -> Self {
+    pub(super) fn new(
+        hosts: usize,
+        kind: ServerKind,
+        snapshot_time: Duration,
+        cluster: ClusterNumber,
+    ) -> Self {
         Self {
             servers: (0..hosts).map(|_| Server::default()).collect(),
             kind,
@@ -116,6 +129,8 @@ impl Raft {
             configurations: vec![Configuration::new()],
             committed: vec![Entry { term: 0, version: 0 }],
             has_diverged: false,
+            cluster,
+            has_second_cluster: false,
             leader: None,
             term: 0,
             now: Duration::ZERO,
@@ -124,12 +139,28 @@ impl Raft {
 
     /// Initialises the data of one of the `founders`.
     pub(super) fn bootstrap(&mut self, host: HostIndex, founders: &[HostIndex]) {
-        let seats = (1..).zip(founders).map(|(id, host)| {
+        let seats = (first_member(self.cluster)..).zip(founders).map(|(id, host)| {
             (id, Seat { host: *host, is_voter: true, number: (self.kind != ServerKind::Etcd).then_some(id) })
         });
         self.configurations[0] = seats.collect();
         let member = member_at(&self.configurations[0], host).unwrap();
         let log = self.committed[..1].to_vec();
+        self.servers[host].data = Some(Data { member, log, applied: 1, term: 0, is_corrupt: false });
+    }
+
+    /// Makes `cluster`, whose only voter is on `host`, the current one. The old servers keep running.
+    pub(super) fn replace_cluster(&mut self, cluster: ClusterNumber, host: HostIndex) {
+        self.committed = vec![Entry { term: 0, version: self.configurations.len() }];
+        self.configurations
+            .push([(first_member(cluster), Seat { host, is_voter: true, number: None })].into());
+        (self.cluster, self.leader) = (cluster, None);
+    }
+
+    /// Initialises the data of a restored cluster's first member.
+    pub(super) fn install(&mut self, cluster: ClusterNumber, host: HostIndex) {
+        let member = first_member(cluster);
+        let version = self.configurations.iter().position(|it| it.contains_key(&member)).unwrap();
+        let log = vec![Entry { term: 0, version }];
         self.servers[host].data = Some(Data { member, log, applied: 1, term: 0, is_corrupt: false });
     }
 
@@ -169,7 +200,8 @@ impl Raft {
                 self.lead(host, is_writing && !self.is_out_of_space);
             }
             let member = self.data(host).member;
-            let is_removed = !self.configuration().contains_key(&member);
+            let is_removed =
+                cluster_of(member) == self.cluster && !self.configuration().contains_key(&member);
             if is_removed && self.voters().any(|(id, peer)| self.reaches(host, id, peer)) {
                 self.servers[host].process = None;
             }
@@ -223,6 +255,10 @@ impl Raft {
             self.process_mut(host).heard_at = self.now;
         }
         let Some(length) = length else { return };
+        if cluster_of(self.data(host).member) != self.cluster {
+            self.has_second_cluster = true;
+            return;
+        }
         self.leader = Some(host);
         let Data { log, applied, .. } = self.servers[host].data.as_mut().unwrap();
         if length > *applied && log[length - 1].term == term {
@@ -449,6 +485,14 @@ impl Raft {
     fn process_mut(&mut self, host: HostIndex) -> &mut Process {
         self.servers[host].process.as_mut().unwrap()
     }
+}
+
+pub(super) fn cluster_of(member: MemberId) -> ClusterNumber {
+    member / IDS_PER_CLUSTER
+}
+
+pub(super) fn first_member(cluster: ClusterNumber) -> MemberId {
+    cluster * IDS_PER_CLUSTER + 1
 }
 
 pub(super) fn member_at(members: &Configuration, host: HostIndex) -> Option<MemberId> {

@@ -17,7 +17,7 @@ use chronik_core::planner::{
 };
 
 use super::{
-    Deployment, LONG_TIMEOUT,
+    Deployment, LONG_TIMEOUT, Recovery,
     faults::FaultKind,
     raft::{Configuration, Seat},
     server_id,
@@ -86,6 +86,9 @@ impl Deployment {
         let planner = self.setup.mutant.map_or_else(Planner::default, Planner::without);
         self.hosts[host].reconciler = Reconciler { planner, ..Reconciler::default() };
         self.publish(host, Update { history: self.hosts[host].history.clone(), ..Update::default() });
+        if self.setup.recovery != Recovery::Off {
+            self.restart_recovery(host);
+        }
     }
 
     pub(super) fn submit(&mut self, operation: ChangeOperation, host: HostIndex, is_leaving: bool) {
@@ -117,7 +120,8 @@ impl Deployment {
         if stored.history != *history {
             stored.history = history.clone();
         }
-        let round = stored.reconciler.round.take().and_then(|round| self.continue_round(host, round));
+        let round = stored.reconciler.round.take().filter(|_| machine.founding().cluster.is_some());
+        let round = round.and_then(|round| self.continue_round(host, round));
         if self.has_agent(host) {
             self.hosts[host].reconciler.round = round.or_else(|| self.begin_round(host));
         }
@@ -191,11 +195,7 @@ impl Deployment {
         if std::mem::replace(&mut self.hosts[host].reconciler.shrink_target, plan.shrink_target)
             != plan.shrink_target
         {
-            let Metadata { endpoints, mut tags, .. } =
-                self.world.machine(host).gossip().own_metadata().clone();
-            tags.retain(|key, _| key.as_str() != SHRINK_TAG);
-            tags.extend(plan.shrink_target.map(|count| (SHRINK_TAG.parse().unwrap(), count.to_string())));
-            self.world.drive_machine(host, |machine, now| machine.announce(endpoints, tags, now).unwrap());
+            self.set_tag(host, SHRINK_TAG, plan.shrink_target.map(|count| count.to_string()));
         }
         if let Some(step) = &plan.step {
             self.survey(host, Some(step.announce_to.clone()), &BTreeSet::new());
@@ -303,6 +303,22 @@ impl Deployment {
         self.world.machine_mut(host).unwrap().council().replica().update(update, now);
     }
 
+    pub(super) fn set_tag(&mut self, host: HostIndex, name: &str, value: Option<String>) {
+        let own = self.world.machine(host).gossip().own_metadata();
+        let Metadata { endpoints, mut tags, .. } = own.clone();
+        tags.retain(|key, _| key.as_str() != name);
+        tags.extend(value.map(|value| (name.parse().unwrap(), value)));
+        if tags != own.tags {
+            self.world.drive_machine(host, |machine, now| machine.announce(endpoints, tags, now).unwrap());
+        }
+    }
+
+    /// Returns the hosts whose termination the cloud confirms.
+    pub(super) fn terminated(&self) -> impl Iterator<Item = HostIndex> {
+        let ended = self.faults.iter().filter(|it| it.kind == FaultKind::Termination);
+        ended.filter(|it| self.now >= it.at + TERMINATION_DELAY).map(|it| it.host)
+    }
+
     fn with_inputs<R>(
         &mut self,
         host: HostIndex,
@@ -312,11 +328,7 @@ impl Deployment {
     ) -> R {
         let shared = self.world.machine_mut(host).unwrap().council().replica().state().clone();
         let machine = self.world.machine(host);
-        let ended = self
-            .faults
-            .iter()
-            .filter(|it| it.kind == FaultKind::Termination && self.now >= it.at + TERMINATION_DELAY);
-        let ended: Vec<_> = ended.map(|it| Simulation::addr_of(it.host)).collect();
+        let ended: Vec<_> = self.terminated().map(Simulation::addr_of).collect();
         let terminated = machine
             .membership()
             .members

@@ -10,8 +10,8 @@ use crate::sim::{
     deployment::{Deployment, LONG_TIMEOUT, ServerKind, Setup, faults::FaultKind, oracle::DETECTION_DELAY},
 };
 
-const SECOND: Duration = Duration::from_secs(1);
-const FOREVER: Duration = Duration::from_secs(86_400);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 
 #[test]
 fn spare_replaces_dead_voter_within_20_seconds() {
@@ -251,7 +251,7 @@ fn replace_among(agents: usize) {
 }
 
 /// Checks that a scenario returns true and violates no property.
-fn check(setup: &Setup, scenario: impl Fn(&mut Deployment) -> bool) {
+pub(super) fn check(setup: &Setup, scenario: impl Fn(&mut Deployment) -> bool) {
     let run = &mut Deployment::new(1, setup);
     assert!(scenario(run) && run.oracle.violations.is_empty(), "{setup:?}\n{}", run.describe());
 }
@@ -264,7 +264,7 @@ fn check_needs(safeguard: Safeguard, setup: &Setup, scenario: impl Fn(&mut Deplo
 }
 
 /// Returns true if, within `limit`, these are the voters and all of them work.
-fn reaches(run: &mut Deployment, voters: &[HostIndex], limit: Duration) -> bool {
+pub(super) fn reaches(run: &mut Deployment, voters: &[HostIndex], limit: Duration) -> bool {
     run.run_until(limit, |run| run.voters() == voters && run.working_voters() == voters).is_some()
 }
 

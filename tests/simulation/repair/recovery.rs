@@ -1,0 +1,171 @@
+//! Runs disasters against a deployment with `--auto-recover`. `RECOVERY_SEEDS=0..500` runs more of the random ones.
+
+use std::time::Duration;
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::{
+    random_case,
+    scenarios::{FOREVER, SECOND, check, reaches},
+};
+use crate::{
+    sim::deployment::{
+        Deployment, LONG_TIMEOUT, Recovery, ServerKind, Setup,
+        faults::{Fault, FaultKind},
+        oracle::Property,
+    },
+    support::{environment, seed_count},
+};
+
+/// Number of seeds in a full test run.
+const SEEDS: u64 = 8;
+/// The time from a proven loss until the cluster must be writable.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+
+#[test]
+fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
+    check(&setup(3, 0), |run| {
+        [0..3, 3..6].into_iter().all(|hosts| {
+            hosts.for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+            recovers(run) && source(run) == "backup"
+        })
+    });
+}
+
+#[test]
+fn last_voter_or_spare_is_restored() {
+    for (spares, survivor) in [(0, "n2"), (1, "n3")] {
+        check(&setup(3, spares), |run| {
+            (0..2 + spares).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+            recovers(run) && source(run) == survivor
+        });
+    }
+}
+
+#[test]
+fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
+    for (fault, lagging, best) in [(FaultKind::DiskLoss, 3, "n4"), (FaultKind::Reimage, 4, "n3")] {
+        check(&setup(5, 0), |run| {
+            run.inject(FaultKind::PowerCut, lagging, 20 * SECOND);
+            run.run_for(5 * SECOND);
+            (0..3).for_each(|host| run.inject(fault, host, SECOND));
+            recovers(run) && source(run) == best
+        });
+    }
+}
+
+#[test]
+fn long_partition_starts_no_recovery() {
+    check(&setup(3, 0), |run| {
+        run.inject(FaultKind::Termination, 0, SECOND);
+        run.inject(FaultKind::Isolation, 1, 5 * LONG_TIMEOUT);
+        reaches(run, &[1, 2, 3], 7 * LONG_TIMEOUT) && run.record().last_recovery.is_none()
+    });
+}
+
+#[test]
+fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
+    check(&setup(3, 0), |run| {
+        (0..6).for_each(|host| run.inject(FaultKind::StoreOutage, host, 100 * SECOND));
+        run.inject(FaultKind::Termination, 2, SECOND);
+        run.run_for(60 * SECOND);
+        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+        run.run_for(40 * SECOND);
+        recovers(run) && source(run) == "n3"
+    });
+}
+
+#[test]
+fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
+    let scenario = |run: &mut Deployment| {
+        (0..6).for_each(|host| run.inject(FaultKind::StoreOutage, host, FOREVER));
+        let are_replaced = (0..3).all(|host| {
+            run.inject(FaultKind::Termination, host, SECOND);
+            reaches(run, &[host + 1, host + 2, host + 3], 2 * LONG_TIMEOUT)
+        });
+        run.inject(FaultKind::Isolation, 6, FOREVER);
+        run.add_host();
+        run.run_for(RECOVERY_LIMIT);
+        are_replaced
+    };
+    check(&setup(3, 0), scenario);
+    let mutant = &mut Deployment::new(1, &Setup { recovery: Recovery::WithoutInventory, ..setup(3, 0) });
+    scenario(mutant);
+    for property in [Property::SingleCluster, Property::NeededRecovery, Property::BestCopy] {
+        assert!(mutant.oracle.violations.contains_key(&property), "{property:?}\n{}", mutant.log);
+    }
+}
+
+#[test]
+fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
+    for step in ["n2 stages", "n2 commits", "n2 installs"] {
+        check(&setup(3, 1), |run| {
+            run.inject(FaultKind::PeerPortBlocked, 3, 5 * SECOND);
+            run.run_for(2 * SECOND);
+            (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+            let has_begun = run.run_until(RECOVERY_LIMIT, |run| run.log.contains(step)).is_some();
+            run.inject(FaultKind::Termination, 2, SECOND);
+            has_begun && recovers(run) && source(run) == "n3"
+        });
+    }
+}
+
+#[test]
+fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
+    check(&Setup { snapshot_time: 20 * SECOND, ..setup(3, 0) }, |run| {
+        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+        run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
+        run.inject(FaultKind::StoreOutage, 2, FOREVER);
+        let has_joined = run.run_until(RECOVERY_LIMIT, |run| run.has_data(3) || run.has_data(4)).is_some();
+        run.inject(FaultKind::Termination, 2, SECOND);
+        has_joined && recovers(run) && source(run) == "backup"
+    });
+}
+
+/// Every other seed also destroys the data of a majority of the founders.
+#[test]
+fn recovery_is_safe_among_random_faults() {
+    let fails = |seed: &u64| {
+        let ((setup, mut faults), rng) = (random_case(*seed), &mut StdRng::seed_from_u64(!seed));
+        let (losses, start) =
+            ([FaultKind::Termination, FaultKind::DiskLoss, FaultKind::Reimage], faults[1].at);
+        for host in (0..=setup.voters / 2).filter(|_| seed % 2 == 1) {
+            let at = start + SECOND * rng.random_range(0..20);
+            faults.push(Fault { kind: *losses.choose(rng).unwrap(), host, at, lasts: SECOND });
+        }
+        let setup = Setup { kind: ServerKind::Etcd, recovery: Recovery::Automatic, ..setup };
+        let run = &mut Deployment::new(*seed, &setup);
+        run.run_schedule(&faults);
+        let is_unproven =
+            faults.iter().any(|it| [FaultKind::HostLoss, FaultKind::Corruption].contains(&it.kind));
+        let has_data = run.run_until(2 * RECOVERY_LIMIT, |run| run.has_majority_of_data()).is_some();
+        run.converge();
+        let has_passed = (has_data || is_unproven) && run.oracle.violations.is_empty();
+        if !has_passed {
+            eprintln!("seed {seed} fails: {setup:?}\n{}", run.describe());
+        }
+        !has_passed
+    };
+    let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
+    let failed: Vec<_> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+fn setup(voters: usize, spares: usize) -> Setup {
+    Setup { recovery: Recovery::Automatic, ..Setup::etcd(voters, spares) }
+}
+
+/// Returns true if exactly one more recovery makes the cluster writable in time. It must then grow to its full size.
+fn recovers(run: &mut Deployment) -> bool {
+    let next = run.record().generations.len() + 1;
+    let took =
+        run.run_until(RECOVERY_LIMIT, |run| run.has_majority_of_data() && !run.working_voters().is_empty());
+    run.converge();
+    took.is_some() && run.has_majority_of_data() && run.record().generations.len() == next
+}
+
+/// Returns the name of the host whose data was last restored, or "backup".
+fn source(run: &Deployment) -> &str {
+    let recovery = run.record().last_recovery.as_ref().unwrap();
+    if recovery.backup.is_some() { "backup" } else { &recovery.host }
+}
