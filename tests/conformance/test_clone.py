@@ -70,7 +70,8 @@ def assert_undisturbed(originals):
 @pytest.mark.parametrize(
     ("version", "secure", "server_flags"),
     [
-        pytest.param("current", False, "", id="plain"),
+        # The last writes are then only in the log.
+        pytest.param("current", False, " --backend-batch-interval 1h", id="plain"),
         pytest.param("current", True, "", id="tls", marks=nightly),
         pytest.param("system", False, " --wal-dir /var/lib/wal", id="wal-dir", marks=nightly),
     ],

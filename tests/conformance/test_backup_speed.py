@@ -1,0 +1,126 @@
+"""Measures backups and unattended recovery for docs/performance.md. BACKUP_MB lists the sizes of the database."""
+
+import base64
+import http.client
+import json
+import os
+import re
+import statistics
+import tempfile
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from aws_double import REGION, etcd_group
+from hosts import children, eventually, time_limit
+
+SIZES_MB = [int(size) for size in os.environ.get("BACKUP_MB", "10").split(",")]
+VALUE_BYTES, VALUES_PER_MB = 10_000, 100
+REPETITIONS = 5
+
+pytestmark = [pytest.mark.nightly, pytest.mark.parametrize("megabytes", SIZES_MB, ids="{}MB".format)]
+
+
+@pytest.fixture
+def disk():
+    """A directory on a real disk, unlike those of the hosts."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+        yield Path(directory)
+
+
+@pytest.fixture
+def group(disk, new_cluster):
+    with etcd_group(new_cluster) as group:
+        yield group
+
+
+def launch(group, disk):
+    hosts = [group.launch() for _ in range(3)]
+    for host in hosts:
+        host.env["AWS_REGION"] = REGION
+        host.check(f"mkdir {disk}/{host} && mount --bind {disk}/{host} /var/lib")
+    return hosts
+
+
+def start_filled(group, disk, store, megabytes):
+    """Starts three instances, stores random values until the database has about this size, and returns the leader."""
+    group.agent_flags = f"--backup {store} --backup-interval 1h --auto-recover"
+    for host in launch(group, disk):
+        group.start(host)
+    group.cluster.wait_for_voters()
+    leader = group.cluster.leader()
+    eventually(lambda: leader.check("chronik-agent backup now"))
+
+    def put(number):
+        pair = {"key": b"fill-%08d" % number, "value": os.urandom(VALUE_BYTES)}
+        return {"request_put": {name: base64.b64encode(it).decode() for name, it in pair.items()}}
+
+    def commit(batch):
+        with closing(http.client.HTTPConnection(leader.ip, 2379)) as client:
+            puts = [put(batch * VALUES_PER_MB + number) for number in range(VALUES_PER_MB)]
+            client.request("POST", "/v3/kv/txn", json.dumps({"success": puts}))
+            assert client.getresponse().status == 200
+
+    for batch in range(megabytes):
+        eventually(lambda batch=batch: commit(batch))
+    group.cluster.wait_for_voters()
+    return group.cluster.leader()
+
+
+def seconds(host, command):
+    start = time.monotonic()
+    host.check(command)
+    return time.monotonic() - start
+
+
+def memory_mib(process, field):
+    return int(re.search(rf"{field}:\s*(\d+)", (process / "status").read_text())[1]) / 1024
+
+
+@pytest.mark.parametrize("store", ["directory", "s3"])
+def test_backup_cost(group, disk, record_property, megabytes, store):
+    group.aws.client("s3").create_bucket(Bucket="backups")
+    leader = start_filled(group, disk, disk if store == "directory" else "s3://backups", megabytes)
+    agents = [Path(f"/proc/{children(host.services['agent'].process.pid)[0]}") for host in group.cluster.hosts]
+    for agent in agents:
+        assert (agent / "comm").read_text() == "chronik-agent\n"
+        # Resets the peak to the current size.
+        (agent / "clear_refs").write_text("5")
+    idle = {agent: memory_mib(agent, "VmRSS") for agent in agents}
+    ours, theirs = [], []
+    # moto's speed says nothing about S3, so that run only measures memory.
+    for number in range(REPETITIONS if store == "directory" else 1):
+        group.cluster.kind.write(leader, number)
+        ours.append(seconds(leader, "chronik-agent backup now"))
+        theirs.append(seconds(leader, f"etcdctl snapshot save {disk}/reference.db"))
+        size = (disk / "reference.db").stat().st_size
+        (disk / "reference.db").unlink()
+    added = max(memory_mib(agent, "VmHWM") - before for agent, before in idle.items())
+    record_property("snapshot_mb", round(size / 1e6))
+    record_property("added_memory_mib", round(added, 1))
+    if store == "directory":
+        record_property("backup_now_s", round(statistics.median(ours), 3))
+        record_property("etcdctl_s", round(statistics.median(theirs), 3))
+        record_property("ratio", round(statistics.median(ours) / statistics.median(theirs), 2))
+    assert added < 64
+
+
+@pytest.mark.limits
+def test_recovery_time(group, disk, record_property, megabytes):
+    cluster = group.cluster
+    start_filled(group, disk, disk, megabytes).check("chronik-agent backup now")
+    for host in cluster.hosts:
+        group.terminate(host)
+    hosts = launch(group, disk)
+    start = time.monotonic()
+    with time_limit(60):
+        for host in hosts:
+            group.start(host)
+        put = """curl -sf -m 2 -d '{"key": "eA=="}' http://127.0.0.1:2379/v3/kv/put"""
+        eventually(lambda: any(host.run(put).ok for host in hosts))
+    record_property("writable_s", round(time.monotonic() - start, 1))
+    cluster.wait_for_voters()
+    record_property("three_voters_s", round(time.monotonic() - start, 1))
+    found = eventually(lambda: cluster.kind.etcdctl(hosts[0], "get --prefix fill- --limit 1 -w json"))
+    assert json.loads(found)["count"] == megabytes * VALUES_PER_MB

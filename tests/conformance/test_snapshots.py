@@ -1,0 +1,208 @@
+"""Snapshots of real servers: what a backup holds, and what a cluster restored from it or from a survivor has."""
+
+import json
+import re
+
+import pytest
+from hosts import REPO, consistently, eventually
+
+nightly = pytest.mark.nightly
+HOOKS = "/etc/chronik-agent/hooks"
+
+
+def backed_up(new_cluster, version="current", *, secure=False, size=3, interval="1h"):
+    cluster = new_cluster("etcd", version, secure=secure)
+    (cluster.dir / "backups").mkdir()
+    cluster.size = size
+    cluster.agent_flags = f"--voters {size} --backup {cluster.dir}/backups --backup-interval {interval}"
+    return cluster
+
+
+def add_hosts(cluster, layout):
+    """Adds and starts hosts up to the cluster's size. `layout` changes each host's commands."""
+    while len(cluster.hosts) < cluster.size:
+        host = cluster.add_host()
+        if cluster.size == 1:
+            host.commands["agent"] = re.sub(r'--retry-join ".*?"', "", host.commands["agent"])
+        layout(host)
+    return [host.start() for host in cluster.hosts]
+
+
+def back_up(host):
+    eventually(lambda: host.check("chronik-agent backup now"))
+
+
+def backups(host):
+    return json.loads(host.check("chronik-agent backup list --json"))["backups"]
+
+
+def restore(cluster, layout):
+    """Replaces the destroyed hosts, and restores the cluster from its most advanced copy."""
+    hosts = add_hosts(cluster, layout)
+    eventually(lambda: hosts[0].check("chronik-agent backup restore --i-will-lose-data --yes"))
+    cluster.wait_for_voters()
+    cluster.kind.check_replicas()
+    return hosts
+
+
+def header(host):
+    return json.loads(eventually(lambda: host.cluster.kind.etcdctl(host, "get x -w json")))["header"]
+
+
+def applied(host):
+    """Returns the numbers that the etcd on `host` has applied, with or without a quorum."""
+    values = host.cluster.kind.etcdctl(host, "get --prefix key- --print-value-only --consistency s")
+    return set(map(int, values.split()))
+
+
+def scheme_from_listener(host):
+    host.edit("server", "--set scheme=https", "")
+    host.commands["server"] += " --bcrypt-cost 4"
+
+
+def separate_log(host):
+    """Puts the log on another file system, and sets variables that the restore tool would reject."""
+    host.env |= {"ETCD_WAL_DIR": "/run/wal", "ETCDCTL_API": "2", "ETCDCTL_DATA_DIR": "/run/other"}
+
+
+def unprivileged(host):
+    host.check("install -d -o nobody -m 700 /var/lib/etcd /var/log/etcd")
+    host.edit("server", "-- etcd", "-- setpriv --reuid=nobody etcd --wal-dir /var/log/etcd/wal")
+
+
+def lagging_database(host):
+    host.commands["server"] += " --backend-batch-interval 1h"
+
+
+def documented_hooks(host):
+    page = (REPO / "docs/servers/hooks.md").read_text()
+    for script, path in re.findall(r"```sh\n(#!/bin/sh\n# (\S+)\n.*?)```", page, re.DOTALL):
+        host.write(path, script, 0o755)
+    host.edit("agent", "--server etcd", f"--server hooks={HOOKS} --endpoint peer=:2380")
+    host.edit("server", "exec --", "exec --template etcd --attest /var/lib/etcd --")
+
+
+def test_backup_with_tls_restores_users_and_keeps_revisions_rising(new_cluster):
+    cluster = backed_up(new_cluster, secure=True)
+    add_hosts(cluster, scheme_from_listener)
+    first, *_ = cluster.bootstrap()
+    etcd, writer = cluster.kind, cluster.start_writer()
+    writer.verify()
+    back_up(first)
+    eventually(lambda: etcd.write(first, 9001))
+    old = header(first)
+    for host in cluster.hosts:
+        host.destroy()
+
+    *_, last = restore(cluster, scheme_from_listener)
+    writer.verify()
+    new = header(last)
+    assert new["cluster_id"] != old["cluster_id"] and new["revision"] > old["revision"]
+    assert "Status: true" in eventually(lambda: etcd.etcdctl(last, "auth status"))
+    # A watcher that saw the lost write must start again.
+    watch = f"watch --prefix key- --rev {old['revision'] + 1} 2>&1 || true"
+    eventually(lambda: "required revision has been compacted" in etcd.etcdctl(last, watch))
+
+
+@pytest.mark.parametrize(
+    ("version", "layout"),
+    [
+        ("system", unprivileged),
+        pytest.param("system", separate_log, marks=nightly),
+        pytest.param("trixie", separate_log, marks=nightly),
+    ],
+)
+def test_backup_of_a_full_database_restores_to_a_writable_one(new_cluster, version, layout):
+    cluster = backed_up(new_cluster, version, size=1)
+    (old,) = add_hosts(cluster, layout)
+    writer = cluster.start_writer()
+    writer.verify()
+    alarm = json.dumps({"action": "ACTIVATE", "memberID": header(old)["member_id"], "alarm": "NOSPACE"})
+    eventually(lambda: old.check(f"curl -sSf -d '{alarm}' http://127.0.0.1:2379/v3/maintenance/alarm"))
+    back_up(old)
+    old.destroy()
+    (new,) = restore(cluster, layout)
+    eventually(lambda: cluster.kind.write(new, 9001))
+    writer.verify()
+
+
+@nightly
+@pytest.mark.parametrize("version", ["current", "system"])
+def test_idle_cluster_is_backed_up_again_only_after_a_new_role(new_cluster, version):
+    cluster = backed_up(new_cluster, version, interval="2s")
+    first, *_ = cluster.bootstrap()
+    eventually(lambda: bool(backups(first)))
+
+    def settled():
+        before = len(backups(first))
+        consistently(lambda: len(backups(first)) == before, 10)
+        return before
+
+    before = eventually(settled)
+    cluster.kind.etcdctl(first, "--command-timeout=60s role add reader")
+    eventually(lambda: len(backups(first)) > before)
+
+
+@pytest.mark.parametrize(
+    ("version", "role"),
+    [
+        ("current", "spare"),
+        pytest.param("current", "voter", marks=nightly),
+        pytest.param("system", "spare", marks=nightly),
+        pytest.param("system", "voter", marks=nightly),
+    ],
+)
+def test_survivor_killed_under_load_keeps_all_that_it_applied(new_cluster, version, role):
+    cluster = backed_up(new_cluster, version)
+    add_hosts(cluster, lagging_database)
+    survivor, *_ = cluster.bootstrap()
+    back_up(survivor)
+    if role == "spare":
+        survivor = cluster.add_host()
+        lagging_database(survivor)
+        eventually(lambda: survivor.start().check("chronik-agent health --for caught-up"))
+    writer = cluster.start_writer()
+    eventually(lambda: len(applied(survivor)) >= 10)
+    survivor.network(up=False)
+    values = "etcdctl get --prefix key- --print-value-only --consistency s"
+    stored = set(map(int, eventually(lambda: survivor.check(values)).split()))
+    survivor.kill()
+    writer.stopped.set()
+    for host in set(cluster.hosts) - {survivor}:
+        host.destroy()
+    survivor.network(up=True)
+
+    hosts = restore(cluster, lagging_database)
+    eventually(lambda: all(stored <= cluster.kind.read(host) for host in hosts))
+    survivor.check("ls /var/lib/etcd/.chronik-old-data/*/member/snap/db")
+
+
+@pytest.mark.parametrize(
+    ("size", "survivors"), [(1, 0), pytest.param(3, 0, marks=nightly), pytest.param(3, 1, marks=nightly)]
+)
+def test_documented_hooks_restore_etcd(new_cluster, size, survivors):
+    cluster = backed_up(new_cluster, "system", size=size)
+    add_hosts(cluster, documented_hooks)
+    first, *_ = cluster.bootstrap()
+    cluster.start_writer().verify()
+    back_up(first)
+    if survivors:
+        cluster.start_writer().verify()
+    for host in cluster.hosts[survivors:]:
+        host.destroy()
+    restore(cluster, documented_hooks)
+    for writer in cluster.writers:
+        writer.verify()
+
+
+def test_incomplete_and_failing_hooks_are_reported(new_cluster):
+    def failing_hook(host):
+        documented_hooks(host)
+        host.write(f"{HOOKS}/snapshot", "#!/bin/sh\necho half; echo disk is full >&2; exit 1\n", 0o755)
+
+    (host,) = add_hosts(backed_up(new_cluster, "system", size=1), failing_hook)
+    eventually(lambda: "disk is full" in host.run("chronik-agent backup now").stderr)
+    assert not backups(host)
+    host.stop()
+    result = host.run(f"rm {HOOKS}/restore && {host.commands['agent']} --check")
+    assert not result.ok and f"add {HOOKS}/restore" in result.text, result.text
