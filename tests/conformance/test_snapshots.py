@@ -8,6 +8,7 @@ from hosts import REPO, consistently, eventually
 
 nightly = pytest.mark.nightly
 HOOKS = "/etc/chronik-agent/hooks"
+RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
 
 
 def backed_up(new_cluster, version="current", *, secure=False, size=3, interval="1h"):
@@ -33,15 +34,22 @@ def back_up(host):
 
 
 def backups(host):
-    return json.loads(host.check("chronik-agent backup list --json"))["backups"]
+    listed = host.run("chronik-agent backup list --format json")
+    # Exit code 2 means that there is none.
+    assert listed.returncode in (0, 2), listed.text
+    return json.loads(listed.stdout)["backups"]
 
 
 def restore(cluster, layout):
     """Replaces the destroyed hosts, and restores the cluster from its most advanced copy."""
     hosts = add_hosts(cluster, layout)
-    eventually(lambda: hosts[0].check("chronik-agent backup restore --i-will-lose-data --yes"))
+    eventually(lambda: hosts[0].check(RESTORE))
+    if layout is documented_hooks and len(hosts) > 1:
+        # These hooks have no learners, so the second voter needs the operator's consent.
+        leader, second, _ = cluster.leader_first()
+        eventually(lambda: leader.run(f"chronik-agent voters add {second} --yes --timeout 10s").returncode in (0, 3))
     cluster.wait_for_voters()
-    cluster.kind.check_replicas()
+    eventually(cluster.kind.check_replicas)
     return hosts
 
 
@@ -193,6 +201,22 @@ def test_documented_hooks_restore_etcd(new_cluster, size, survivors):
     restore(cluster, documented_hooks)
     for writer in cluster.writers:
         writer.verify()
+
+
+@nightly
+def test_stored_index_hook_selects_the_survivor(new_cluster):
+    cluster = backed_up(new_cluster, "system")
+    add_hosts(cluster, documented_hooks)
+    hosts = cluster.bootstrap()
+    writer = cluster.start_writer()
+    writer.verify()
+    back_up(hosts[0])
+    for host, index in zip(hosts, (7, 9, "null"), strict=True):
+        host.write(f"{HOOKS}/stored-index", f"#!/bin/sh\ngrep -q /var/lib/etcd && echo {index}\n", 0o755)
+        host.drop("tcp dport 2380")
+    eventually(lambda: hosts[0].run(f"{RESTORE} --timeout 1s").returncode in (0, 3))
+    eventually(lambda: "installed the restored data" in hosts[1].log("server"))
+    eventually(lambda: set(writer.acknowledged) <= cluster.kind.read(hosts[1]))
 
 
 def test_incomplete_and_failing_hooks_are_reported(new_cluster):

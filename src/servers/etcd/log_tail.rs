@@ -9,7 +9,7 @@ use std::{
 
 use prost::encoding::{bytes, uint64};
 
-use super::wal::{ENTRY, SNAPSHOT, field, files, lengths, number, read_next_record};
+use super::wal::{ENTRY, SNAPSHOT, field, files, first_index, lengths, number, read_next_record};
 
 /// The record type of Raft's term, vote and commit index.
 const STATE: u64 = 3;
@@ -35,7 +35,8 @@ impl LogTail {
         let mut tail = Self { applied, commit: 0, entries: Vec::new() };
         let mut paths = files(dir).map_err(io::Error::other)?;
         paths.sort();
-        for path in paths {
+        let needed = paths.iter().rposition(|path| first_index(path).is_some_and(|first| first <= applied));
+        for path in paths.iter().skip(needed.unwrap_or_default()) {
             tail.extend(BufReader::new(File::open(path)?));
         }
         Ok(tail)
@@ -80,7 +81,9 @@ impl LogTail {
                     self.entries.clear();
                 }
             }
-            STATE if is_intact() => self.commit = number(data, 3).unwrap_or_default(),
+            STATE if number(data, 3) > Some(self.applied) && is_intact() => {
+                self.commit = number(data, 3).unwrap_or_default()
+            }
             _ => {}
         });
     }

@@ -54,10 +54,13 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
 pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
     let Some(last) = files(dir)?.into_iter().max() else { return Ok(None) };
     let file = File::open(&last).map_err(DataError::at(&last))?;
-    // The file name gives the index of its first entry. For a newly created file, that is the only source of an index.
-    let begins_with = last.file_stem().and_then(|name| name.to_str()?.split_once('-'));
-    let begins_with = begins_with.and_then(|(_, index)| u64::from_str_radix(index, 16).ok());
-    Ok(Some(last_index(BufReader::new(file), begins_with.unwrap_or_default().saturating_sub(1))))
+    // For a newly created file, the name is the only source of an index.
+    Ok(Some(last_index(BufReader::new(file), first_index(&last).unwrap_or_default().saturating_sub(1))))
+}
+
+/// Returns the index at which a WAL file begins, according to its name.
+pub(super) fn first_index(file: &Path) -> Option<u64> {
+    u64::from_str_radix(file.file_stem()?.to_str()?.split_once('-')?.1, 16).ok()
 }
 
 impl ServerDataDirs {

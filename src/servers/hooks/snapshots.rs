@@ -74,7 +74,7 @@ impl Snapshots for HookSnapshots {
         if !hook.exists() {
             return Ok(None);
         }
-        let input = json!({"endpoints": self.programs.own, "data_dir": path_value(&dirs.dir)?});
+        let input = json!({"data_dir": path_value(&dirs.dir)?});
         serde_json::from_slice(&self.run(STORED_INDEX, &input, INDEX_TIMEOUT)?)
             .map_err(|_| failed(&hook, "it printed neither a number nor null"))
     }
