@@ -74,6 +74,14 @@ def seconds(host, command):
     return time.monotonic() - start
 
 
+def backup_seconds(host):
+    """Times a backup, then waits until the agent has read it back, which would slow the next measurement."""
+    before = host.log("agent").count("took a backup")
+    took = seconds(host, "chronik-agent backup now")
+    eventually(lambda: host.log("agent").count("took a backup") > before)
+    return took
+
+
 def memory_mib(process, field):
     return int(re.search(rf"{field}:\s*(\d+)", (process / "status").read_text())[1]) / 1024
 
@@ -92,7 +100,7 @@ def test_backup_cost(group, disk, record_property, megabytes, store):
     # moto's speed says nothing about S3, so that run only measures memory.
     for number in range(REPETITIONS if store == "directory" else 1):
         group.cluster.kind.write(leader, number)
-        ours.append(seconds(leader, "chronik-agent backup now"))
+        ours.append(backup_seconds(leader))
         theirs.append(seconds(leader, f"etcdctl snapshot save {disk}/reference.db"))
         size = (disk / "reference.db").stat().st_size
         (disk / "reference.db").unlink()
