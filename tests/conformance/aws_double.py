@@ -90,6 +90,8 @@ class Aws:
         self.failed_zone = None
         # By operation: the number of further requests to throttle.
         self.throttled = Counter()
+        # Called with the action of each host's S3 request, and the request. It may change it, or return a response.
+        self.s3_fault = lambda action, request: None
 
     def client(self, service):
         return self.session.client(service, endpoint_url=URL, config=Config(proxies={}))
@@ -103,7 +105,8 @@ class Aws:
         return {call.action for call in self.calls}
 
     def handle(self, request):
-        body = request.get_data(as_text=True)
+        # Read before any reply, which a client that is still sending would not receive.
+        body = request.get_data()
         caller = request.remote_addr
         if (request.method, request.path) == ("PUT", "/latest/api/token"):
             # moto omits this header, which the SDK requires.
@@ -113,7 +116,7 @@ class Aws:
                 return response
         elif request.path == "/" and caller != ADDRESS:
             target = request.headers.get("X-Amz-Target")
-            parameters = json.loads(body) if target else dict(parse_qsl(body, keep_blank_values=True))
+            parameters = json.loads(body) if target else dict(parse_qsl(body.decode(), keep_blank_values=True))
             operation = target.split(".")[-1] if target else parameters.pop("Action")
             # The credential scope of the signature is KEY/DATE/REGION/SERVICE/aws4_request.
             service = request.headers["Authorization"].split("/")[3]
@@ -122,7 +125,11 @@ class Aws:
                 return response
             if service == "autoscaling":
                 return self.auto_scaling(operation, parameters)
-        environ = request.environ | {"wsgi.input": io.BytesIO(request.get_data())}
+        elif "/s3/aws4_request" in request.headers.get("Authorization", "") and caller != ADDRESS:
+            self.calls.append(Call(caller, s3_action(request), {"Path": request.path}))
+            if response := self.s3_fault(s3_action(request), request):
+                return response
+        environ = request.environ | {"wsgi.input": io.BytesIO(body)}
         with self.lock:
             return Response.from_app(self.moto, environ, buffered=True)
 
@@ -210,6 +217,19 @@ def error(message, code="ValidationError"):
 
 def ec2_error(code, status):
     return xml("Response", f"<Errors><Error><Code>{code}</Code><Message>Try again</Message></Error></Errors>", status)
+
+
+def s3_error(code, status):
+    return Response(f"<Error><Code>{code}</Code><RequestId>{uuid4()}</RequestId></Error>", status, mimetype="text/xml")
+
+
+def s3_action(request):
+    """Returns the IAM action that a path-style request needs."""
+    if "list-type" in request.args:
+        return "s3:ListBucket"
+    if request.method == "DELETE":
+        return "s3:AbortMultipartUpload" if "uploadId" in request.args else "s3:DeleteObject"
+    return "s3:GetObject" if request.method in ("GET", "HEAD") else "s3:PutObject"
 
 
 class Group:

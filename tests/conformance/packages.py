@@ -123,3 +123,6 @@ HOOK_VERSIONS = {
     "hooks": [Version("current", "system")],
     "mongodb": [Version("current", "conda-forge", ("mongodb=8.0",))],
 }
+
+# A real S3-compatible server, for `--backup`.
+SEAWEEDFS = Version("current", "conda-forge", ("seaweedfs=4.18",))

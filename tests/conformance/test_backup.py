@@ -1,0 +1,318 @@
+"""Backups of etcd to a directory, moto's S3 and SeaweedFS. test_recovery.py covers what is done with them."""
+
+import hashlib
+import json
+import os
+import threading
+from contextlib import ExitStack
+from uuid import uuid4
+
+import pytest
+from aws_double import role_actions, s3_error
+from hosts import TIMEOUT, consistently, eventually
+from stores import BUCKET, FOLDER, etcd_with_store
+
+NIGHTLY = pytest.mark.nightly
+DAY_MS = 86_400_000
+PART_BYTES = 5 * 2**20
+
+
+@pytest.fixture
+def new_store(new_cluster):
+    with ExitStack() as cleanup:
+        yield lambda kind: cleanup.enter_context(etcd_with_store(new_cluster, kind))
+
+
+def add_host(cluster):
+    host = cluster.add_host()
+    if cluster.size == 1:
+        host.edit("agent", f'--retry-join "provider=file path={cluster.dir}/seeds"', f"--advertise {host.ip}")
+    return host
+
+
+def start(cluster, store, size=1, flags="--backup-interval 1h"):
+    """Bootstraps the cluster, waits for its first backup, and returns its hosts."""
+    cluster.size, cluster.agent_flags = size, f"--backup '{store.url}' {flags}"
+    hosts = [store.connect(add_host(cluster)) for _ in range(size)]
+    cluster.bootstrap()
+    eventually(lambda: bool(backups(hosts[0])))
+    return hosts
+
+
+def backups(host):
+    return json.loads(eventually(lambda: host.check("chronik-agent backup list --format json")))["backups"]
+
+
+def back_up(host):
+    printed = eventually(lambda: host.check("chronik-agent backup now"))
+    (backup,) = (it for it in backups(host) if it["id"] in printed.split())
+    return backup
+
+
+def name(backup, extension):
+    return f"{backup['cluster_id']}.{backup['id']}.{extension}"
+
+
+def put(cluster, arguments):
+    eventually(lambda: cluster.kind.etcdctl(cluster.hosts[0], f"put {arguments}"))
+
+
+def grow(cluster):
+    """Makes the database larger than two parts of an upload."""
+    for number in range(11):
+        (cluster.dir / "value").write_bytes(os.urandom(2**20))
+        put(cluster, f"large-{number} < {cluster.dir}/value")
+
+
+def wait_for_backup_of_a_write(cluster, store):
+    value = uuid4().hex
+    put(cluster, f"marker {value}")
+    eventually(lambda: value.encode() in store.read(name(backups(cluster.hosts[0])[-1], "snapshot")))
+
+
+def wait_for_problem(host, code, text):
+    def check():
+        problems = host.problems()
+        assert code in problems and text in problems[code]["message"], problems
+
+    eventually(check)
+
+
+def check_command(url):
+    return f"chronik-agent --check --backup '{url}'"
+
+
+def assert_check_fails(host, url, text, env=""):
+    def check():
+        result = host.run(f"{env} {check_command(url)}")
+        assert not result.ok and "--backup" in result.text and text in result.text, result.text
+        return result.text
+
+    assert "s3cret" not in eventually(check)
+
+
+def test_schedule_follows_changes_and_outlives_the_leader(new_store):
+    cluster, store = new_store("directory")
+    hosts = start(cluster, store, 3, "--backup-interval 1s")
+    wait_for_backup_of_a_write(cluster, store)
+
+    def is_idle():
+        before = store.names()
+        consistently(lambda: store.names() == before, 4)
+
+    eventually(is_idle)
+    latest = backups(hosts[0])[-1]
+    eventually(lambda: all(host.api("/v1/status")["backup"]["latest"] == latest for host in hosts))
+    eventually(lambda: hosts[0].metric("chronik_agent_backup_age_seconds") > 3)
+    eventually(lambda: hosts[0].metric("chronik_agent_backup_overdue") == 0)
+    assert latest["id"] in hosts[0].check("chronik-agent backup list")
+    eventually(lambda: not hosts[0].check(f"find {store.url}/chronik -perm /077"))
+
+    cluster.leader().destroy()
+    wait_for_backup_of_a_write(cluster, store)
+    snapshot = store.url / FOLDER / name(back_up(cluster.leader_first()[-1]), "snapshot")
+    cluster.hosts[0].check(f"etcdutl snapshot restore {snapshot} --data-dir /var/lib/by-hand")
+
+
+@pytest.mark.parametrize("kind", ["directory", "moto", pytest.param("seaweedfs", marks=NIGHTLY)])
+def test_retention_deletes_only_this_clusters_surplus(new_store, kind):
+    cluster, store = new_store(kind)
+    (host,) = start(cluster, store, flags="--backup-interval 1h --backup-retention 2h")
+    first = back_up(host)
+    snapshot, manifest = store.read(name(first, "snapshot")), json.loads(store.read(name(first, "json")))
+    host.stop("agent")
+
+    def add_daily_backups(cluster_id):
+        added = [{"cluster_id": cluster_id, "id": f"{day}-00000000"} for day in range(100, 120)]
+        for day, backup in enumerate(added):
+            store.write(name(backup, "snapshot"), snapshot)
+            store.write(name(backup, "json"), json.dumps(manifest | {"unix_ms": day * DAY_MS}).encode())
+        return added
+
+    own, foreign = add_daily_backups(first["cluster_id"]), add_daily_backups(uuid4())
+    store.write(name(own[0], "json"), b"damaged")
+    store.write("notes.txt", b"an operator's own")
+    # Two hours leave only the newest twelve, although all of the added ones are decades old.
+    back_up(host.start())
+
+    def check():
+        new = [it for it in backups(host) if int(it["id"].split("-")[0]) >= 120]
+        kept = [*(own + new)[-12:], own[0], *foreign]
+        assert store.names() == {"notes.txt"} | {name(it, end) for it in kept for end in ("json", "snapshot")}
+
+    eventually(check)
+    assert [it["id"] for it in backups(host) if it["corrupt"]] == [own[0]["id"]]
+
+
+def test_another_cluster_of_the_same_name_changes_nothing(new_store):
+    cluster, store = new_store("directory")
+    (owner,) = start(cluster, store)
+    eventually(lambda: bool(owner.api("/v1/status")["backup"]["recorded_cluster_id"]))
+    owner.destroy()
+    before = {path: path.read_bytes() for path in store.url.rglob("*") if path.is_file()}
+    records = set(store.url.glob("*/records/*"))
+
+    cluster.agent_flags = ""
+    other = add_host(cluster)
+    cluster.bootstrap()
+    other.stop("agent")
+    other.commands["agent"] += f" --backup {store.url} --backup-retention 1s"
+    wait_for_problem(other.start(), "backup_conflict", "another cluster")
+    taken = [back_up(other) for _ in range(13)]
+    eventually(lambda: name(taken[0], "snapshot") not in store.names())
+    assert {path: path.read_bytes() for path in before} == before
+    assert set(store.url.glob("*/records/*")) == records
+
+
+@pytest.mark.parametrize("kind", ["directory", "moto"])
+def test_full_store_is_reported_and_keeps_its_backups(new_store, kind):
+    cluster, store = new_store(kind)
+    (host,) = start(cluster, store)
+    grow(cluster)
+    before = backups(host)
+    with store.full():
+        eventually(lambda: "the store is full" in host.run("chronik-agent backup now").stderr)
+        wait_for_problem(host, "backup_failed", "the store is full")
+        eventually(lambda: not store.unfinished())
+        assert backups(host) == before
+        put(cluster, "still writable")
+        eventually(lambda: host.health() == "healthy")
+    assert back_up(host)["bytes"] > 2 * PART_BYTES
+    eventually(lambda: "backup_failed" not in host.problems())
+
+
+@pytest.mark.parametrize("kind", ["directory", pytest.param("moto", marks=NIGHTLY)])
+def test_unreachable_store_is_reported_and_does_not_affect_the_cluster(new_store, kind):
+    cluster, store = new_store(kind)
+    start(cluster, store, 3, "--backup-interval 1s")
+    leader, _, follower = cluster.leader_first()
+    with store.unreachable() as cause:
+        put(cluster, "not saved")
+        follower.kill()
+        follower.start()
+        for host in (leader, follower):
+            wait_for_problem(host, "backup_failed", cause)
+            eventually(lambda host=host: host.metric("chronik_agent_backup_store_up") == 0)
+        cluster.wait_for_voters()
+        put(cluster, "still writable")
+        eventually(lambda: leader.metric("chronik_agent_backup_overdue") == 1)
+        eventually(lambda: leader.health() == "healthy")
+        assert leader.services["server"].starts == 1
+    wait_for_backup_of_a_write(cluster, store)
+    eventually(lambda: all(host.metric("chronik_agent_backup_store_up") == 1 for host in cluster.hosts))
+    eventually(lambda: not any(code.startswith("backup") for host in cluster.hosts for code in host.problems()))
+
+
+UPLOAD_STEPS = {
+    "part": lambda request: request.args.get("partNumber") == "2",
+    "completion": lambda request: request.method == "POST" and "uploadId" in request.args,
+    "cleanup": lambda request: request.method == "DELETE" and request.path.endswith(".partial"),
+    "manifest": lambda request: request.method == "PUT" and FOLDER in request.path and request.path.endswith(".json"),
+}
+
+
+def kill_during_upload(host, store, is_step):
+    reached, killed = threading.Event(), threading.Event()
+
+    def hold(_, request):
+        if not is_step(request):
+            return None
+        reached.set()
+        killed.wait(TIMEOUT)
+        return s3_error("RequestTimeout", 400)
+
+    def request_backup():
+        eventually(lambda: host.run("chronik-agent backup now").ok or reached.is_set())
+
+    with store.fault(hold):
+        client = threading.Thread(target=request_backup, daemon=True)
+        client.start()
+        assert reached.wait(TIMEOUT)
+        host.kill("agent")
+        killed.set()
+        client.join()
+
+
+def test_agent_killed_at_each_step_of_an_upload(new_store):
+    cluster, store = new_store("moto")
+    (host,) = start(cluster, store)
+    grow(cluster)
+    before = backups(host)
+    for step, is_step in UPLOAD_STEPS.items():
+        kill_during_upload(host, store, is_step)
+        assert backups(host.start()) == before, step
+    assert store.unfinished()
+
+    def check():
+        back_up(host)
+        assert store.names() == {name(it, end) for it in backups(host) for end in ("json", "snapshot")}
+        assert not store.unfinished()
+
+    eventually(check)
+    assert store.aws.actions() == {action for action in role_actions() if action.startswith("s3:")}
+
+
+def ignore_conditions(_, request):
+    request.environ.pop("HTTP_IF_NONE_MATCH", None)
+
+
+def test_check_names_what_is_wrong(new_store):
+    cluster, store = new_store("moto")
+    host = store.connect(cluster.add_host())
+    host.check("mkdir /run/empty /run/read-only && mount -t tmpfs -o ro tmpfs /run/read-only")
+    for url in (store.url, "file:///run/empty"):
+        assert url in eventually(lambda url=url: host.check(check_command(url)))
+    for url, text in {
+        "relative/path": "absolute directory",
+        "s3://": "bucket name",
+        f"s3://id:s3cret@{BUCKET}": "credentials",
+        f"s3://{BUCKET}?secret_access_key=s3cret": "region=NAME",
+        "s3://missing": "the bucket does not exist",
+        f"s3://{BUCKET}?endpoint=http://{host.ip}:9000": "Connection refused",
+        "/run/missing": "the directory does not exist",
+        "/run/read-only": "use a writable directory",
+    }.items():
+        assert_check_fails(host, url, text)
+    assert_check_fails(host, store.url, "no credentials", "AWS_EC2_METADATA_DISABLED=true")
+    with store.fault(ignore_conditions):
+        assert_check_fails(host, store.url, "conditional writes")
+    assert not store.keys() and not host.check("ls -A /run/empty")
+    for denied in ("s3:ListBucket", "s3:PutObject", "s3:GetObject", "s3:DeleteObject"):
+        with store.fault(lambda action, _, denied=denied: action == denied and s3_error("AccessDenied", 403)):
+            assert_check_fails(host, store.url, f"grant {denied}")
+
+
+def test_store_that_ignores_conditions_gets_backups_but_no_record(new_store):
+    cluster, store = new_store("moto")
+    with store.fault(ignore_conditions):
+        (host,) = start(cluster, store)
+        wait_for_problem(host, "backup_failed", "conditional writes")
+        assert "/records/" not in str(store.keys())
+    eventually(lambda: "/records/" in str(store.keys()))
+
+
+def test_restore_from_seaweedfs_with_a_corrupt_latest_backup(new_store):
+    cluster, store = new_store("seaweedfs")
+    (host,) = start(cluster, store)
+    keys = "AWS_ACCESS_KEY_ID=reader AWS_SECRET_ACCESS_KEY="
+    assert_check_fails(host, store.url, "grant s3:PutObject", keys + store.secret)
+    assert_check_fails(host, store.url, "rejects the credentials", keys + "wrong-s3cret")
+    assert_check_fails(host, store.url, "certificate", "AWS_CA_BUNDLE=")
+    assert_check_fails(host, store.url.replace(BUCKET, "missing"), "the bucket does not exist")
+
+    grow(cluster)
+    put(cluster, "key-1 1")
+    good = back_up(host)
+    snapshot = store.read(name(good, "snapshot"))
+    assert len(snapshot) > 2 * PART_BYTES and hashlib.sha256(snapshot).hexdigest() == good["sha256"]
+    put(cluster, "key-2 2")
+    bad = back_up(host)
+    store.write(name(bad, "snapshot"), store.read(name(bad, "snapshot"))[::-1])
+
+    restore = "chronik-agent backup restore --i-will-lose-data --yes"
+    eventually(lambda: not host.run(f"{restore} {bad['id']}").ok and name(bad, "corrupt") in store.names())
+    eventually(lambda: cluster.kind.read(host) == {1, 2})
+    assert good["id"] in eventually(lambda: host.check(f"{restore} {good['id']}"))
+    eventually(lambda: cluster.kind.read(host) == {1})
+    assert back_up(host)["cluster_id"] != good["cluster_id"]
+    assert store.secret not in host.log("agent") + json.dumps(host.api("/v1/status"))
