@@ -201,6 +201,12 @@ def boot(group, script, stack_status, count):
     return hosts
 
 
+def latest_record(group):
+    s3 = group.aws.client("s3")
+    records = s3.list_objects_v2(Bucket=BUCKET, Prefix="chronik/records/").get("Contents")
+    return s3.get_object(Bucket=BUCKET, Key=records[-1]["Key"])["Body"].read().decode() if records else ""
+
+
 def restore(hosts):
     eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in hosts))
     hosts[0].check(documented("docs/how-to/autoscaling.md", "## Recover the cluster").strip() + " --yes")
@@ -220,6 +226,8 @@ def test_stack_bootstraps_once_and_recovers_from_a_volume(new_cluster):
         voters = group.cluster.kind.voters(hosts[0])
         eventually(lambda: {it for it in hosts if hosts[0].run(probe.format(it.ip)).ok} == voters)
         last = group.cluster.leader()
+        # Only the volume has the write.
+        eventually(lambda: last.check("chronik-agent backup now"))
         eventually(lambda: group.cluster.kind.write(last, 7))
         last.stop("server")
         for host in hosts:
@@ -273,6 +281,7 @@ def test_stack_recovers_from_its_bucket(new_cluster, auto_recover):
         leader = group.cluster.leader()
         eventually(lambda: group.cluster.kind.write(leader, 7))
         eventually(lambda: leader.check("chronik-agent backup now"))
+        eventually(lambda: latest_record(group).count("/vol-") == 3)
         for host in hosts:
             group.terminate(host)
 

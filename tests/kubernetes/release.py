@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import ssl
 import threading
 import time
 from collections.abc import Iterator
@@ -86,8 +87,29 @@ class Release:
     def scale(self, replicas: int) -> None:
         run("kubectl", "scale", "statefulset", self.name, f"--replicas={replicas}")
 
+    def create_tls_secret(self) -> ssl.SSLContext:
+        """Creates `etcd-tls`, and has the client use it. Returns a context without a client certificate."""
+        folder, domain = self.node.dir, f"{self.namespace}.svc"
+        names = ("localhost", f"etcd-client.{domain}", f"*.etcd.{domain}", f"*.etcd.{domain}.cluster.local")
+        self.node.issue_certificate("tls", ",".join(f"DNS:{name}" for name in names))
+        files = [f"--from-file={folder / name}" for name in ("ca.crt", "tls.crt", "tls.key")]
+        run("kubectl", "create", "secret", "generic", "etcd-tls", *files)
+        anonymous, identified = (ssl.create_default_context(cafile=folder / "ca.crt") for _ in range(2))
+        anonymous.check_hostname = identified.check_hostname = False
+        identified.load_cert_chain(folder / "tls.crt", folder / "tls.key")
+        self.client.tls = identified
+        return anonymous
+
+    def log_in(self) -> None:
+        credential = run(
+            "kubectl", "get", "secret", "etcd-admin", "--output=go-template={{.data.secret | base64decode}}"
+        )
+        eventually("the pods", lambda: sum(map(is_ready, self.pods().values())) == 3)
+        # Each agent may set the password, which revokes the tokens.
+        eventually("the agents", lambda: all("authentication is enabled" in self.log(n) for n in range(3)))
+        eventually("a token", lambda: self.client.log_in(self.address(0), credential))
+
     def move_leader(self, ordinal: int) -> None:
-        assert isinstance(self.client, Etcd)
         member = self.client.call(self.address(ordinal), "maintenance/status", {})["header"]["member_id"]
         endpoints = ",".join(f"{pod['status']['podIP']}:2379" for pod in self.pods().values())
         run(images.server_binary("etcdctl"), f"--endpoints={endpoints}", "move-leader", f"{int(member):x}")

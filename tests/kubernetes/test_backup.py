@@ -1,18 +1,53 @@
-"""Backups on a shared claim, and recovery after the loss of volumes."""
+"""Backups on a shared claim or in a bucket, and recovery after the loss of volumes."""
 
 import contextlib
+import json
+import logging
 
+import boto3
 import pytest
 from commands import apply, eventually, run
+from machine import ADDRESS
 from release import cordoned
 
 AUTOMATIC = "--set=backup.existingClaim=backups,backup.autoRecover=true"
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def claim(etcd):
+    """Creates the claim `backups`, and returns a function that reads the latest record in it."""
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": spec})
+
+    def read_record():
+        volume = run("kubectl", "get", "pvc", "backups", "--output=jsonpath={.spec.volumeName}")
+        paths = list((etcd.node.dir / volume).glob("*/records/*.json"))
+        assert paths
+        return max(paths).read_bytes()
+
+    return read_record
+
+
+@pytest.fixture
+def bucket(etcd):
+    """As `claim`, for a bucket in moto whose address and credentials are in the Secret `s3`."""
+    from moto.server import ThreadedMotoServer
+
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)
+    server, url = ThreadedMotoServer(ADDRESS, 5000, verbose=False), f"http://{ADDRESS}:5000"
+    server.start()
+    s3 = boto3.Session("test", "test", region_name="us-east-1").client("s3", endpoint_url=url)
+    s3.create_bucket(Bucket="backups")
+    settings = ("ACCESS_KEY_ID=test", "SECRET_ACCESS_KEY=test", f"ENDPOINT_URL={url}", "EC2_METADATA_DISABLED=true")
+    run("kubectl", "create", "secret", "generic", "s3", *(f"--from-literal=AWS_{one}" for one in settings))
+
+    def read_record():
+        found = s3.list_objects_v2(Bucket="backups", Prefix="chronik/records/").get("Contents")
+        assert found
+        return s3.get_object(Bucket="backups", Key=found[-1]["Key"])["Body"].read()
+
+    yield read_record
+    server.stop()
 
 
 @contextlib.contextmanager
@@ -23,27 +58,37 @@ def lost(*ordinals):
         yield
 
 
-def back_up_and_lose_all(etcd, size=3):
+def back_up(etcd, read_record, size=3):
+    """Waits until the store knows every pod, takes a backup, and returns writes that it must contain."""
+    eventually("the record", lambda: sum(bool(one["host"]) for one in json.loads(read_record())["members"]) == size)
     saved = etcd.acknowledged.copy()
+    # A linearizable read makes each server apply those writes.
+    for ordinal in range(size):
+        eventually("a read", lambda n=ordinal: etcd.client.keys(etcd.address(n)))
     eventually("a backup", lambda: etcd.agent(0, "backup", "now"))
+    return saved
+
+
+def back_up_and_lose_all(etcd, read_record, size=3):
+    saved = back_up(etcd, read_record, size)
     with lost(*range(size)):
         etcd.acknowledged = saved
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(1, marks=pytest.mark.nightly)])
-def test_all_volumes_lost(etcd, size):
+def test_all_volumes_lost(etcd, claim, size):
     with etcd.step("install with automatic recovery", size):
         etcd.helm(AUTOMATIC, f"--set=replicas={size}")
     with etcd.step("delete all claims and pods", size):
-        back_up_and_lose_all(etcd, size)
+        back_up_and_lose_all(etcd, claim, size)
 
 
 @pytest.mark.nightly
-def test_two_volumes_lost(etcd):
+def test_two_volumes_lost(etcd, claim):
     with etcd.step("install with automatic recovery", 3):
         etcd.helm(AUTOMATIC)
     with etcd.step("write after a backup", 3):
-        eventually("a backup", lambda: etcd.agent(0, "backup", "now"))
+        back_up(etcd, claim)
     # A leader has every acknowledged write.
     etcd.move_leader(2)
     with etcd.step("delete two claims and pods", 3), lost(0, 1):
@@ -53,13 +98,27 @@ def test_two_volumes_lost(etcd):
 
 
 @pytest.mark.nightly
-def test_backups_added_later_and_restored_by_command(etcd):
+def test_backups_added_later_and_restored_by_command(etcd, claim):
     with etcd.step("install", 3):
         etcd.helm("--set=minReadySeconds=0")
     with etcd.step("turn backups on", 3):
         etcd.follow_guide("Back up")
     with etcd.step("restore by command", 3):
-        back_up_and_lose_all(etcd)
+        back_up_and_lose_all(etcd, claim)
         for ordinal in range(3):
             etcd.wait_for_problem(ordinal, "backup restore")
         etcd.follow_guide("Restore")
+
+
+@pytest.mark.nightly
+def test_bucket_with_tls_and_a_password(etcd, bucket):
+    etcd.client.tls = etcd.create_tls_secret()
+    with etcd.step("install", 3):
+        etcd.helm(
+            "--set=backup.url=s3://backups,backup.existingSecret=s3,backup.autoRecover=true",
+            "--set=auth.enabled=true,tls.existingSecret=etcd-tls,tls.clientAuth=false",
+        )
+        etcd.log_in()
+    with etcd.step("delete all claims and pods", 3):
+        back_up_and_lose_all(etcd, bucket)
+        etcd.log_in()

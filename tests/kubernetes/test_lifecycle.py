@@ -4,7 +4,6 @@ import os
 import re
 import shutil
 import socket
-import ssl
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -132,16 +131,7 @@ def test_lost_majority(installed):
 
 @nightly
 def test_tls(workers, etcd):
-    folder, domain = etcd.node.dir, f"{etcd.namespace}.svc"
-    names = ("localhost", f"etcd-client.{domain}", f"*.etcd.{domain}", f"*.etcd.{domain}.cluster.local")
-    etcd.node.issue_certificate("tls", ",".join(f"DNS:{name}" for name in names))
-    files = [f"--from-file={folder / name}" for name in ("ca.crt", "tls.crt", "tls.key")]
-    run("kubectl", "create", "secret", "generic", "etcd-tls", *files)
-    anonymous, identified = (ssl.create_default_context(cafile=folder / "ca.crt") for _ in range(2))
-    anonymous.check_hostname = identified.check_hostname = False
-    identified.load_cert_chain(folder / "tls.crt", folder / "tls.key")
-    etcd.client.tls = identified
-
+    anonymous = etcd.create_tls_secret()
     with etcd.step("install with TLS", 3):
         etcd.helm("--set=tls.existingSecret=etcd-tls")
     run("kubectl", "exec", "etcd-0", "--", "etcdctl", "endpoint", "health", "--cluster")

@@ -10,25 +10,19 @@ import pytest
 import yaml
 from clients import Etcd
 from commands import REPO, apply, attempt, eventually, run
-from release import CHART, Release, is_ready
+from release import CHART, Release
 
 pytestmark = [pytest.mark.nightly, pytest.mark.usefixtures("workers")]
-
-
-def log_in(etcd):
-    credential = run("kubectl", "get", "secret", "etcd-admin", "--output=go-template={{.data.secret | base64decode}}")
-    eventually("the pods", lambda: sum(map(is_ready, etcd.pods().values())) == 3)
-    eventually("a token", lambda: etcd.client.log_in(etcd.address(0), credential))
 
 
 def test_auth(etcd):
     with etcd.step("install with authentication", 3):
         etcd.helm("--set=auth.enabled=true")
-        log_in(etcd)
+        etcd.log_in()
     assert "user name is empty" in attempt("kubectl", "exec", "etcd-0", "--", "etcdctl", "get", "key").stderr
     with etcd.step("replace a volume", 3):
         etcd.follow_guide("Replace a volume")
-        log_in(etcd)
+        etcd.log_in()
 
 
 def test_auth_without_the_agents(installed):
