@@ -44,10 +44,6 @@ def restore(cluster, layout):
     """Replaces the destroyed hosts, and restores the cluster from its most advanced copy."""
     hosts = add_hosts(cluster, layout)
     eventually(lambda: hosts[0].check(RESTORE))
-    if layout is documented_hooks and len(hosts) > 1:
-        # These hooks have no learners, so the second voter needs the operator's consent.
-        leader, second, _ = cluster.leader_first()
-        eventually(lambda: leader.run(f"chronik-agent voters add {second} --yes --timeout 10s").returncode in (0, 3))
     cluster.wait_for_voters()
     eventually(cluster.kind.check_replicas)
     return hosts
@@ -198,9 +194,14 @@ def test_documented_hooks_restore_etcd(new_cluster, size, survivors):
         cluster.start_writer().verify()
     for host in cluster.hosts[survivors:]:
         host.destroy()
-    restore(cluster, documented_hooks)
-    for writer in cluster.writers:
-        writer.verify()
+    hosts = add_hosts(cluster, documented_hooks)
+    eventually(lambda: hosts[0].check(RESTORE))
+    leader, *others = cluster.leader_first()
+    cluster.wait_for_voters([leader])
+    eventually(lambda: all(set(writer.acknowledged) <= cluster.kind.read(leader) for writer in cluster.writers))
+    eventually(lambda: cluster.kind.write(leader, 9001))
+    # These hooks have no learners, so the agents do not add a second voter by themselves.
+    eventually(lambda: all("the cluster has one voter" in host.log("server") for host in others))
 
 
 @nightly
