@@ -64,7 +64,7 @@ fn s3(address: &BucketAddress, access: S3Access) -> Result<Arc<dyn Client>, Fail
     }
     let mut options = options(access.endpoint.as_deref());
     if let Some(endpoint) = &access.endpoint {
-        check_endpoint(endpoint).map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL: {rule}")))?;
+        check_endpoint(endpoint).map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL {rule}")))?;
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         options = options.with_no_system_certificates(endpoint.starts_with("http:"));
     }

@@ -4,10 +4,9 @@ use std::{fmt, path::PathBuf, str::FromStr};
 
 use chronik_core::escape::is_plain;
 
-const EXPECTED: &str =
-    "expected an absolute directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+const EXPECTED: &str = "is not a store: write an absolute directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 const NO_CREDENTIALS: &str =
-    "the URL must not contain credentials: give them to the agent through a role or the environment";
+    "must not contain credentials: give them to the agent through a role or the environment";
 
 /// The address of a store. It never holds a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,12 +45,10 @@ impl StoreUrl {
 
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         let location = match text.split_once("://") {
-            _ if !text.chars().all(is_plain) => return Err("the URL has an invisible character: remove it"),
+            _ if !text.chars().all(is_plain) => return Err("has an invisible character: remove it"),
             None if text.starts_with('/') => Location::Directory(text.into()),
             Some(("file", path)) if path.contains(['%', '?', '#']) => {
-                return Err(
-                    "a file URL takes no escapes or parameters: write the plain path, without file://",
-                );
+                return Err("has escapes or parameters: write the plain path, without file://");
             }
             Some(("file", path)) if path.starts_with('/') => Location::Directory(path.into()),
             Some((_, rest)) if rest.contains('@') => return Err(NO_CREDENTIALS),
@@ -59,7 +56,9 @@ impl StoreUrl {
             Some(("gs", rest)) => Location::Bucket(parse_bucket(Service::Gcs, rest)?),
             Some(("az", rest)) => Location::Bucket(parse_bucket(Service::Azure, rest)?),
             Some(("http" | "https", _)) => {
-                return Err("write an S3-compatible server as s3://BUCKET?endpoint=https://HOST:PORT");
+                return Err(
+                    "is not a store: write an S3-compatible server as s3://BUCKET?endpoint=https://HOST:PORT",
+                );
             }
             _ => return Err(EXPECTED),
         };
@@ -72,7 +71,7 @@ impl FromStr for StoreUrl {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !cfg!(feature = "backup") {
-            return Err("this build does not support backups: use one with the feature `backup`".to_owned());
+            return Err("is not supported by this build: use one with the feature `backup`".to_owned());
         }
         Ok(Self::parse(text)?)
     }
@@ -88,10 +87,12 @@ fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static 
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if !is_name(bucket) {
-        return Err("expected a bucket name after ://, of the characters a-z A-Z 0-9 - _ .");
+        return Err("has no valid bucket name: use the characters a-z A-Z 0-9 - _ .");
     }
     if !prefix.split_terminator('/').all(|segment| is_name(&segment.replace('=', "-"))) {
-        return Err("expected a prefix like team/prod, with names of the characters a-z A-Z 0-9 - _ . =");
+        return Err(
+            "has an invalid prefix: write one like team/prod, with names of the characters a-z A-Z 0-9 - _ . =",
+        );
     }
     let (mut endpoint, mut region, mut account) = (None, None, None);
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
@@ -99,12 +100,16 @@ fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static 
             (_, "endpoint") => check_endpoint(&value).map(|()| &mut endpoint)?,
             (Service::S3, "region") if is_name(&value) => &mut region,
             (Service::Azure, "account") if is_name(&value) => &mut account,
-            (Service::S3, _) => return Err("the only parameters are endpoint=URL and region=NAME"),
-            (Service::Gcs, _) => return Err("the only parameter is endpoint=URL"),
-            (Service::Azure, _) => return Err("the only parameters are endpoint=URL and account=NAME"),
+            (Service::S3, _) => {
+                return Err("has an invalid parameter: use only endpoint=URL and region=NAME");
+            }
+            (Service::Gcs, _) => return Err("has an invalid parameter: use only endpoint=URL"),
+            (Service::Azure, _) => {
+                return Err("has an invalid parameter: use only endpoint=URL and account=NAME");
+            }
         };
         if parameter.replace(value.into_owned()).is_some() {
-            return Err("a parameter is given twice: remove one");
+            return Err("has a parameter twice: remove one");
         }
     }
     Ok(BucketAddress {
@@ -126,7 +131,7 @@ pub(super) fn check_endpoint(text: &str) -> Result<(), &'static str> {
     if is_http && !text.contains(['?', '#']) {
         Ok(())
     } else {
-        Err("expected an endpoint like https://HOST:PORT")
+        Err("has an invalid endpoint: write one like https://HOST:PORT")
     }
 }
 

@@ -106,9 +106,12 @@ where
     let hide_aws_secrets =
         filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
     let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
-    // These clients log every failed request, which the agent already reports once with its fix.
-    let hide_clients =
-        filter_fn(|what| !["kube_", "object_store"].iter().any(|name| what.target().starts_with(name)));
+    // These clients log every retry or credential lookup. The agent reports a failure once, with its fix.
+    let hide_clients = filter_fn(|what| {
+        !["kube_", "object_store", "aws_config::profile::credentials"]
+            .iter()
+            .any(|name| what.target().starts_with(name))
+    });
     lines.with(hide_aws_secrets).with(hide_clients).with(level_filter).init();
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| drop(handle.reload(former_targets::translate(&levels)))))
