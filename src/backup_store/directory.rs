@@ -74,6 +74,8 @@ impl Directory {
         } else if kind == ErrorKind::PermissionDenied {
             let user = rustix::process::geteuid().as_raw();
             format!("{error}: make user {user} the owner of the directory and its contents")
+        } else if kind == ErrorKind::ReadOnlyFilesystem && std::env::var_os("STATE_DIRECTORY").is_some() {
+            format!("{error}: add the directory to ReadWritePaths= of the agent's systemd unit")
         } else if matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
             format!("the store is full: free some space or enlarge it ({error})")
         } else {
