@@ -47,7 +47,7 @@ use chronik_core::{
     string_enum::StringEnum as _,
     wire::KeyChange,
 };
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::OptionFuture};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
@@ -210,8 +210,7 @@ impl Agent {
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
         let (Sockets { datagrams, tcp, addr }, advertised, clearance) = bind_gossip(&config, &state).await?;
-        let quarantine = clearance.quarantine();
-        let started = clock();
+        let (quarantine, started) = (clearance.quarantine(), clock());
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = core_settings::metadata(&config, advertised.addr);
         state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
@@ -235,21 +234,17 @@ impl Agent {
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = Gossip::new(settings, started.instant)?;
-        let me = *gossip.me();
         let mut machine = Machine::new(gossip, bootstrap, node, StdRng::from_rng(&mut rng), started.instant);
         prepare_machine(&mut machine, &config, addr, fault, started);
         restore_recovery(&mut machine, &state, driver, started);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
-        let about = log_startup(&config, &me, addr, &advertised, started);
+        let about = log_startup(&config, machine.me(), addr, &advertised, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let (link, planner) = mpsc::channel(1);
-        let (host_updates, host_updated) = mpsc::channel(1);
-        // A copy must not touch the original's store.
-        let backup =
-            quarantine.map_or_else(|| BackupTasks::new(&config, &mut machine, host_updates), |_| None);
+        let (backup, host_updated) = BackupTasks::connect(&config, &mut machine, quarantine.is_some());
         let inputs = EventLoopInputs {
             backup: host_updated,
             datagrams,
@@ -330,11 +325,8 @@ impl Agent {
             let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
             tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
         }
-        tasks.spawn(watch_environment(self.handle.clone(), self.configuration.clone(), self.clearance));
-        if let Some(backup) = self.backup {
-            let running = backup.run(self.handle.clone(), self.configuration.clone());
-            tasks.spawn(running.map(|()| FinishedTask::Other("backup")));
-        }
+        let (handle, configuration) = (self.handle.clone(), self.configuration.clone());
+        tasks.spawn(watch_environment(handle, configuration, self.clearance, self.backup));
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
@@ -455,8 +447,15 @@ struct StartupState {
     fault: Option<Reason>,
 }
 
-/// Runs the watchers of a quarantine, the server's removal, the history, the StatefulSet and the cloud. None of them stops the agent by ending.
-async fn watch_environment(handle: Handle, configuration: LiveConfig, clearance: Clearance) -> FinishedTask {
+/// Runs the watchers of a quarantine, the server's removal, the history, the StatefulSet, the cloud and the backup store. None of them stops the agent by ending.
+async fn watch_environment(
+    handle: Handle,
+    configuration: LiveConfig,
+    clearance: Clearance,
+    backup: Option<BackupTasks>,
+) -> FinishedTask {
+    let backups =
+        OptionFuture::from(backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone()))));
     let quarantine = clearance.watch(handle.clone(), configuration.clone());
     let removals = removal_watch::watch(handle.clone(), configuration.clone());
     let config = configuration.now().config.clone();
@@ -476,7 +475,7 @@ async fn watch_environment(handle: Handle, configuration: LiveConfig, clearance:
     let notices = std::future::ready(());
     let history = history_store::watch(handle.clone(), configuration.now().config.state_dir.clone());
     let terminations = termination_watch::watch(handle, configuration);
-    match tokio::join!(removals, replicas, notices, history, terminations, quarantine, auth).0 {}
+    match tokio::join!(removals, replicas, notices, history, terminations, quarantine, auth, backups).0 {}
 }
 
 /// Creates the `Handle` through which other tasks query and control `event_loop`. Also connects it to the data that is

@@ -41,12 +41,18 @@ pub(super) struct BackupTasks {
 }
 
 impl BackupTasks {
-    /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the tasks have run.
-    pub(super) fn new(
+    /// Returns the tasks, if any, and their updates for the event loop. A copy must not touch its original's store.
+    pub(super) fn connect(
         config: &Config,
         machine: &mut Machine,
-        updates: mpsc::Sender<HostUpdate>,
-    ) -> Option<Self> {
+        is_copy: bool,
+    ) -> (Option<Self>, mpsc::Receiver<HostUpdate>) {
+        let (updates, received) = mpsc::channel(1);
+        (if is_copy { None } else { Self::new(config, machine, updates) }, received)
+    }
+
+    /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the tasks have run.
+    fn new(config: &Config, machine: &mut Machine, updates: mpsc::Sender<HostUpdate>) -> Option<Self> {
         let url = config.draft.backup.url.as_ref().filter(|_| config.role == Role::Server)?;
         let own = &machine.gossip().own_metadata().endpoints;
         let snapshots =

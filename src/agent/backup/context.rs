@@ -46,12 +46,14 @@ impl Context {
     /// Returns true if the local server is a working voter. A learner does not count, because it keeps naming a leader that
     /// has failed.
     pub(super) fn is_serving(&self, snapshot: &Snapshot) -> bool {
-        let is_writable = self.handle.verdict.borrow().current.as_ref().is_some_and(|(it, _)| it.is_writable);
-        let has_leader = snapshot.server.as_ref().is_some_and(|seen| seen.leader.is_some());
+        let writable = self.handle.verdict.borrow().current.as_ref().map(|(it, _)| it.is_writable);
+        // So does a voter whose disk hangs.
+        let is_refuted = writable == Some(false) && !snapshot.quorum.has_quorum();
+        let has_leader = !is_refuted && snapshot.server.as_ref().is_some_and(|seen| seen.leader.is_some());
         let is_leader_optional =
             self.config().server.as_ref().is_some_and(|it| it.kind().properties().is_status_optional);
         self.handle.server_health.borrow().state == LocalServerState::Up
-            && (has_leader || is_leader_optional && is_writable)
+            && (has_leader || is_leader_optional && writable == Some(true))
             && snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(snapshot.about.id))
     }
 }

@@ -44,6 +44,7 @@ pub(super) struct Coordinator<'a> {
     /// The time of the last read, and the tokens that the peers showed before it.
     last_read: Option<(Instant, BTreeSet<u64>)>,
     volumes_due: Instant,
+    outdated_since: Option<Instant>,
     /// The hosts' last reports during a loss, since when they have not changed, and when to take the next step anyway.
     last_step: Option<(Vec<Peer>, Instant, Instant)>,
 }
@@ -51,7 +52,15 @@ pub(super) struct Coordinator<'a> {
 impl<'a> Coordinator<'a> {
     pub(super) fn new(context: &'a Context) -> Self {
         let records = Records::new(context);
-        Self { context, records, providers: None, last_read: None, volumes_due: now(), last_step: None }
+        Self {
+            context,
+            records,
+            providers: None,
+            last_read: None,
+            volumes_due: now(),
+            outdated_since: None,
+            last_step: None,
+        }
     }
 
     pub(super) async fn run(mut self, mut commands: mpsc::Receiver<RecoveryCommand>) {
@@ -112,7 +121,7 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Records the running cluster and its members, if this agent is first in line.
+    /// Records the running cluster and its members, if it is this agent's turn.
     async fn keep_record(&mut self) -> Result<(), String> {
         let (context, snapshot) = (self.context, self.context.handle.snapshot());
         let server = snapshot.founding.server.as_ref().filter(|server| server.report.has_state);
@@ -139,7 +148,9 @@ impl<'a> Coordinator<'a> {
         let is_foreign =
             next.is_none() && previous.as_ref().is_some_and(|it| it.generation(cluster.id).is_none());
         context.update(|state| state.is_foreign = is_foreign);
-        let Some(mut next) = next.filter(|_| context::rank(&snapshot) == Some(0)) else { return Ok(()) };
+        let Some(mut next) = next.filter(|next| self.is_in_turn(previous.as_ref(), next, &snapshot)) else {
+            return Ok(());
+        };
         if previous.as_ref() != Some(&next) || now() >= self.volumes_due {
             self.volumes_due = now() + VOLUME_INTERVAL;
             self.providers()?.find_volumes(&mut next.members).await;
@@ -148,6 +159,21 @@ impl<'a> Coordinator<'a> {
             self.records.write(next).await?;
         }
         Ok(())
+    }
+
+    /// Returns true if this agent is first in line, or if those before it have failed to record the cluster or a member.
+    fn is_in_turn(
+        &mut self,
+        previous: Option<&ClusterRecord>,
+        next: &ClusterRecord,
+        snapshot: &Snapshot,
+    ) -> bool {
+        let mut nodes = next.members.iter().filter(|member| member.node.is_some());
+        if previous.is_some_and(|it| nodes.all(|new| it.members.iter().any(|old| old.node == new.node))) {
+            self.outdated_since = None;
+        }
+        let waited = self.outdated_since.get_or_insert_with(now).elapsed();
+        context::rank(snapshot).is_some_and(|rank| waited >= 2 * RECORD_POLL_INTERVAL * rank)
     }
 
     /// Adds the backups and the census, which must be taken after the reports in `snapshot`.
@@ -214,7 +240,7 @@ impl<'a> Coordinator<'a> {
             }
             Step::End(mut record) => {
                 if evidence.is_refuted() {
-                    tracing::warn!("cancelling the recovery, because the cluster has a leader");
+                    tracing::warn!("cancelling the recovery, because a majority of the voters is back");
                 } else {
                     self.providers()?.find_volumes(&mut record.members).await;
                 }

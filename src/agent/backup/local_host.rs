@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::context::{self, Context};
 use crate::{
     agent::reserved_tags,
-    backup_state::{BackupState, LauncherReport, REPORT_TAG, describe_recovery},
+    backup_state::{BackupState, KnownRecord, LauncherReport, REPORT_TAG, describe_recovery},
     config::Config,
     notice::{self, Event},
     os::{clock::now, kubernetes},
@@ -29,6 +29,8 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_WHILE_HELD: Duration = Duration::from_millis(200);
+/// How long replaced data stays in place while the new cluster has no backup. If its only member is lost, this is the best copy.
+const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ERROR_LEN: usize = 400;
 
 /// What the event loop must apply.
@@ -131,7 +133,10 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         (!is_blank && (id.is_some() || memory.started_cluster.is_some())).then(|| copy(id, index, false))
     };
     let error = launcher.and_then(|it| Some(abridged(it.error.as_ref()?, MAX_ERROR_LEN).into_owned()));
-    let is_served = |record| context::peers(snapshot).values().any(|peer| peer.report.is_serving(record));
+    let is_served = |KnownRecord { record, since, .. }: &KnownRecord| {
+        let is_safe = state.latest(record.cluster_id).is_some() || since.elapsed() > FIRST_BACKUP_TIMEOUT;
+        is_safe && context::peers(snapshot).values().any(|peer| peer.report.is_serving(record))
+    };
     LocalHost {
         node: snapshot.about.id,
         cluster_id: bootstrap.cluster.as_ref().map(|cluster| cluster.id),
@@ -141,7 +146,7 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         report: HostReport { token: None, host: memory.host.clone(), server, data, error },
         staged: launcher.and_then(|it| it.staged.clone()),
         access: state.access,
-        is_record_served: state.record().is_some_and(is_served),
+        is_record_served: state.known.as_ref().is_some_and(is_served),
     }
 }
 
@@ -182,7 +187,7 @@ pub(crate) fn explain(hold: Hold, state: &BackupState, has_snapshots: bool) -> R
         ),
         Hold::Recovering => WaitCause::RECOVERING.reason(
             &detail(state.store_error.as_ref().or(error).or(state.waiting.as_ref())),
-            "wait; `chronik-agent backup cancel` ends a recovery that cannot finish",
+            "wait; if it cannot finish, see \"A recovery that cannot finish\" in backup.md",
         ),
         Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(
             &detail(error),

@@ -1,9 +1,14 @@
 //! Reads and writes the store's record, and passes each new one to the state directory and the other tasks.
 
+use std::time::Duration;
+
 use chronik_core::disaster_recovery::{ClusterRecord, StoreAccess};
 
 use super::context::Context;
 use crate::{backup_state::KnownRecord, os::clock::now, storage::cluster_record};
+
+/// How long failed reads hold a server back after the agent's start, when the network may not be ready yet.
+const STARTUP_PATIENCE: Duration = Duration::from_secs(4);
 
 pub(super) struct Records<'a> {
     context: &'a Context,
@@ -18,10 +23,12 @@ impl<'a> Records<'a> {
 
     pub(super) async fn read(&mut self) -> Result<(), String> {
         let mut stored = self.fetch().await;
-        if stored == Ok(None) && self.context.handle.snapshot().founding.cluster.is_none() {
-            stored = self.infer_from_backups().await;
+        if stored == Ok(None) {
+            stored = self.recreate().await;
         }
-        let failed = |_: &String| self.context.update(|state| state.access = StoreAccess::Failed);
+        let is_starting = self.context.handle.snapshot().about.started.instant.elapsed() < STARTUP_PATIENCE;
+        let access = if is_starting { StoreAccess::Pending } else { StoreAccess::Failed };
+        let failed = |_: &String| self.context.update(|state| state.access = access);
         let (number, record) = stored.inspect_err(failed)?.unzip();
         self.publish(number.unwrap_or(0), record).await
     }
@@ -48,18 +55,29 @@ impl<'a> Records<'a> {
         Ok(token)
     }
 
-    /// Records the cluster of the newest backup, as after a copy to another store. Its members are unknown, so only an
-    /// operator can recover it.
-    async fn infer_from_backups(&self) -> Result<Option<(u64, ClusterRecord)>, String> {
+    /// Writes a missing record again, as after an expiry or a move to another store, so that replaced clusters stay replaced.
+    async fn recreate(&self) -> Result<Option<(u64, ClusterRecord)>, String> {
+        let snapshot = self.context.handle.snapshot();
+        let has_data = snapshot.founding.server.as_ref().map(|server| server.report.has_state);
+        let known = self.context.read(|state| state.record().cloned());
+        let record = match &snapshot.founding.cluster {
+            Some(cluster) => {
+                known.filter(|it| it.generation(cluster.id).is_some() && has_data != Some(false))
+            }
+            None => self.infer_from_backups().await?,
+        };
+        let Some(record) = record else { return Ok(None) };
+        self.create(1, record).await?;
+        self.fetch().await
+    }
+
+    /// Describes the cluster of the newest backup. Its members are unknown, so only an operator can recover it.
+    async fn infer_from_backups(&self) -> Result<Option<ClusterRecord>, String> {
         self.context.refresh_backups().await?;
         let newest = self
             .context
             .read(|state| Some(state.backups.iter().max_by_key(|it| it.origin.unix_ms)?.origin.cluster_id));
-        let record =
-            newest.and_then(|id| ClusterRecord::of_running_cluster(None, (id, None), &[].into(), Vec::new()));
-        let Some(record) = record else { return Ok(None) };
-        self.create(1, record).await?;
-        self.fetch().await
+        Ok(newest.and_then(|id| ClusterRecord::of_running_cluster(None, (id, None), &[].into(), Vec::new())))
     }
 
     async fn publish(&mut self, number: u64, record: Option<ClusterRecord>) -> Result<(), String> {

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::bootstrap::ClusterId;
+use chronik_core::{bootstrap::ClusterId, disaster_recovery::Hold};
 use tokio::sync::mpsc;
 
 use super::context::{self, Context};
@@ -19,6 +19,8 @@ use crate::{
 const TICK: Duration = Duration::from_millis(500);
 /// The longest time between two listings, and before a failed backup is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while a cluster's first backup is expected.
+const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a voter's agent leaves a backup that is due to the agent before it in line.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(300);
 /// The interval between the backups of a last voter, and how long they go on after it last asked to leave.
@@ -82,7 +84,8 @@ impl Schedule<'_> {
         let cluster_id = self.serving_cluster();
         let is_first = self.latest.as_ref().is_some_and(|(_, backup)| backup.is_none())
             && now() - self.covered_at < CHECK_INTERVAL;
-        let pause = self.interval().min(if is_first { FINAL_INTERVAL } else { CHECK_INTERVAL });
+        let is_awaited = is_first || self.context.read(|state| state.duty.hold == Some(Hold::Replaced));
+        let pause = self.interval().min(if is_awaited { FIRST_CHECK_INTERVAL } else { CHECK_INTERVAL });
         let has_come_due = |since| self.due_at().is_some_and(|due| since < due && due <= now());
         let is_known = cluster_id == self.latest.as_ref().map(|(id, _)| *id);
         if is_known && self.checked_at.is_some_and(|at| now() < at + pause && !has_come_due(at)) {

@@ -15,7 +15,7 @@ pub struct Source<'a> {
 }
 
 /// Returns the backup `named`, or else the copy of the latest generation with the highest index. If there are no
-/// indexes, a member's data comes before a backup.
+/// indexes, a voter's data comes before a backup.
 ///
 /// # Errors
 /// Returns the reason why there is nothing to restore, or no host to restore it.
@@ -42,17 +42,17 @@ pub fn best_source<'a>(evidence: &'a Evidence<'_>, named: Option<&str>) -> Resul
     let stored = backups.iter().filter(is_latest).map(of_backup).filter(|source| source.generation > 0);
     let stored = stored.max_by_key(|source| (source.generation, source.index));
     let local = hosts.filter_map(|(node, peer)| {
-        let index = peer.report.data.filter(|data| !data.is_unreadable)?.index;
-        let is_member = record.members.iter().any(|member| evidence.host_of(member) == Some(peer));
+        // A learner has a log before it has received any data.
+        let index = peer.report.data.filter(|data| !data.is_unreadable && data.index != Some(0))?.index;
+        let is_voter = record.members.iter().any(|it| it.votes && evidence.host_of(it) == Some(peer));
         Some((
             Source { node: *node, backup: None, generation: peer.report.generation(record)?, index },
-            is_member,
+            is_voter,
         ))
     });
-    match (local.max_by_key(|(it, is_member)| (it.generation, it.index, *is_member)), stored) {
-        (Some((local, is_member)), Some(stored)) => {
-            let is_as_new =
-                local.index.zip(stored.index).map_or(is_member, |(local, stored)| local >= stored);
+    match (local.max_by_key(|(it, is_voter)| (it.generation, it.index, *is_voter)), stored) {
+        (Some((local, is_voter)), Some(stored)) => {
+            let is_as_new = local.index.zip(stored.index).map_or(is_voter, |(local, stored)| local >= stored);
             Ok(if (local.generation, is_as_new) > (stored.generation, false) { local } else { stored })
         }
         (Some((only, _)), None) | (None, Some(only)) => Ok(only),

@@ -73,7 +73,7 @@ pub struct LocalHost {
     pub report: HostReport,
     pub staged: Option<Staged>,
     pub access: StoreAccess,
-    /// True if a live agent's server is serving the record's current generation.
+    /// True if a live agent's server is serving the record's current generation, and has had time to back it up.
     pub is_record_served: bool,
 }
 

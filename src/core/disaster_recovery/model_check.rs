@@ -314,3 +314,15 @@ fn most_advanced_copy_is_chosen() {
     let hosts = [(Place::Connected, Some(1)), GONE, BLANK, (Place::Connected, Some(3))];
     check(&[0, 1, 2], hosts, Mutant::IgnoresIndexes, "a better copy");
 }
+
+#[test]
+fn empty_learner_of_a_later_generation_is_no_copy() {
+    let (mut world, successor) = (initial_world([GONE, GONE, GONE, BLANK]), ClusterId::from([0xEE; 16]));
+    world.records[0].generations.push([successor].into());
+    (world.records[0].cluster_id, world.records[0].order) = (successor, Some(Order::default()));
+    for (index, expected) in [(0, BACKUP_INDEX), (1, 1)] {
+        world.hosts[3].data = Some((successor, index));
+        Model { voters: &[], mutant: None }.decide(&mut world, 3).unwrap();
+        assert_eq!(world.hosts[3].staged.take().unwrap().1, expected);
+    }
+}

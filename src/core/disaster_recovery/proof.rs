@@ -5,16 +5,23 @@ use super::{
     record::RecordedMember,
 };
 
-/// Returns true if the live hosts hold the data of a majority, by either list of the voters.
+/// Returns true if the live hosts hold the data of a majority. Gossip's list of the voters is newer than the record's.
 pub(super) fn is_majority_intact(evidence: &Evidence<'_>) -> bool {
     let is_intact = |voter: &&RecordedMember| {
-        let host = evidence.host_of(evidence.recorded(voter).unwrap_or(voter));
-        host.is_some_and(|peer| peer.report.has_current_data(evidence.record))
+        evidence.host_of(evidence.recorded(voter).unwrap_or(voter)).is_some_and(|Peer { report, .. }| {
+            report.has_current_data(evidence.record) && report.data.is_some_and(|data| !data.is_unreadable)
+        })
     };
-    [&evidence.record.members, &evidence.voters].into_iter().any(|members| {
-        let voters = members.iter().filter(|member| member.votes);
-        voters.clone().filter(is_intact).count() > voters.count() / 2
-    })
+    let members = if evidence.voters.is_empty() { &evidence.record.members } else { &evidence.voters };
+    let voters = members.iter().filter(|member| member.votes);
+    voters.clone().filter(is_intact).count() > voters.count() / 2
+}
+
+/// Returns true if a member is accounted for only by a look-alike. A pod that was deleted by force may still be running.
+pub(super) fn rests_on_host_identity(evidence: &Evidence<'_>) -> bool {
+    let is_absent =
+        |member: &RecordedMember| member.node.is_none_or(|node| !evidence.peers.contains_key(&node));
+    evidence.record.members.iter().any(|member| member.instance.is_none() && is_absent(member))
 }
 
 /// Checks that every copy of the data is either destroyed, or on a host that reports it.

@@ -12,7 +12,7 @@ use super::{
 
 /// The longest time between two reads of the record.
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a requested recovery without proof waits, so that a majority behind a partition can cancel it.
+/// How long a recovery waits if its proof is missing or indirect, so that a majority behind a partition can cancel it.
 pub const OBJECTION_PERIOD: Duration = RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,10 +35,13 @@ impl Evidence<'_> {
         self.record.order.is_some() || !is_served && !proof::is_majority_intact(self)
     }
 
-    /// Returns true if a working cluster refutes the recovery that has begun.
+    /// Returns true if the recovery that has begun is refuted by a leader or, if it is automatic, by an intact majority.
     pub fn is_refuted(&self) -> bool {
         let mut serving = self.peers.iter().filter(|(_, peer)| peer.report.is_serving(self.record));
-        self.record.order.as_ref().is_some_and(|order| serving.any(|(node, _)| !order.overrules(*node)))
+        self.record.order.as_ref().is_some_and(|order| {
+            serving.any(|(node, _)| !order.overrules(*node))
+                || order.requested_at.is_none() && proof::is_majority_intact(self)
+        })
     }
 
     /// Returns this agent's next step. `staged` is what its launcher has staged.
@@ -100,9 +103,10 @@ impl Evidence<'_> {
             backup: source.backup.map(|backup| backup.id.clone()),
             generations: generations.try_into().unwrap_or(u32::MAX),
         };
+        let is_certain = proof.is_ok() && !proof::rests_on_host_identity(self);
         match staged.filter(|staged| staged.restoration == restoration) {
             None => Ok(Step::Stage(restoration)),
-            Some(_) if proof.is_err() && self.record_age < OBJECTION_PERIOD => {
+            Some(_) if !is_certain && self.record_age < OBJECTION_PERIOD => {
                 Err("the members that do not respond have a few seconds to object through the store"
                     .to_owned())
             }
