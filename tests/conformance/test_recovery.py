@@ -186,6 +186,10 @@ def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(clust
     blank.check("chronik-agent leave --for-good")
     blank.destroy()
 
+    for path in sorted(cluster.dir.glob("store/*/records/*"))[1:]:
+        path.unlink()
+    eventually(lambda: any('"last_recovery": {' in it.read_text() for it in cluster.dir.glob("store/*/records/*.json")))
+
     spare.network(up=False)
     for host in voters:
         host.start()

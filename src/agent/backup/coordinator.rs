@@ -216,6 +216,12 @@ impl<'a> Coordinator<'a> {
             context.update(|state| (state.waiting, state.restoration) = (None, None));
             return Ok(());
         }
+        // This agent's own report follows a new record within a second.
+        let is_reported =
+            evidence.peers.get(&evidence.me).is_some_and(|me| me.report.token == Some(known.record.token));
+        if !is_reported && evidence.record_age < RETRY_INTERVAL {
+            return Ok(());
+        }
         if !self.is_step_due(&evidence) && context.read(|state| state.store_error.is_none()) {
             return Ok(());
         }

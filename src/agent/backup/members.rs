@@ -25,8 +25,12 @@ pub(super) fn list(
     let listed = snapshot.server.iter().flat_map(|seen| &seen.members);
     let listed: Vec<_> = listed.map(|it| member(it.id, it.name.clone(), it.votes)).collect();
     let mut members = if listed.is_empty() { voters(cluster) } else { listed };
-    for member in members.iter_mut().filter(|member| member.node.is_some()) {
-        if let Some(known) = previous.iter().flat_map(|it| &it.members).find(|it| it.node == member.node) {
+    for member in &mut members {
+        // A restarted agent cannot name the agent of a learner that is down.
+        let is_same = |it: &&RecordedMember| {
+            if member.node.is_some() { it.node == member.node } else { it.name == member.name }
+        };
+        if let Some(known) = previous.iter().flat_map(|it| &it.members).find(is_same) {
             *member = RecordedMember { votes: member.votes, ..known.clone() };
         }
         let agent = member.node.and_then(|node| snapshot.membership.members.get(&node));

@@ -26,6 +26,13 @@ impl<'a> Records<'a> {
         if stored == Ok(None) {
             stored = self.recreate().await;
         }
+        if let Ok(Some((number, record))) = &stored
+            && let Some(known) = self.context.read(|state| state.record().cloned())
+            && known.is_replaced(record.cluster_id)
+        {
+            // The store was rolled back, or a replaced member has recreated its own record.
+            stored = self.create(number + 1, known).await.and(self.fetch().await);
+        }
         let is_starting = self.context.handle.snapshot().about.started.instant.elapsed() < STARTUP_PATIENCE;
         let access = if is_starting { StoreAccess::Pending } else { StoreAccess::Failed };
         let failed = |_: &String| self.context.update(|state| state.access = access);

@@ -50,7 +50,14 @@ pub fn best_source<'a>(evidence: &'a Evidence<'_>, named: Option<&str>) -> Resul
             is_voter,
         ))
     });
-    match (local.max_by_key(|(it, is_voter)| (it.generation, it.index, *is_voter)), stored) {
+    match (
+        local.max_by_key(|(it, is_voter)| {
+            (it.index.is_some() || *is_voter, it.generation, it.index, *is_voter)
+        }),
+        stored,
+    ) {
+        // Without an index, nothing shows that a non-voter has received the data.
+        (Some((Source { index: None, .. }, false)), Some(stored)) => Ok(stored),
         (Some((local, is_voter)), Some(stored)) => {
             let is_as_new = local.index.zip(stored.index).map_or(is_voter, |(local, stored)| local >= stored);
             Ok(if (local.generation, is_as_new) > (stored.generation, false) { local } else { stored })

@@ -14,7 +14,8 @@ use crate::{bootstrap::ClusterId, node::NodeId};
 pub struct Restoration {
     /// The token of the record that closed the old cluster.
     pub order: u64,
-    /// The id of the backup; null for the host's own data.
+    /// The id of the backup; absent for the host's own data.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
     /// The number of generations between the copy and the new cluster.
     pub generations: u32,
@@ -33,7 +34,7 @@ pub struct Staged {
 
 /// The launcher's part in a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", tag = "action", content = "subject")]
 pub enum Task {
     /// Stop the server.
     Stop,

@@ -46,6 +46,11 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_copy_with_the_seeds_of_its_original_stays_a_copy_until_it_rejoins"),
         ),
         ("run `chronik-agent clone resume`", Test("test_unclear_copy_waits_until_it_is_declared_moved")),
+        (
+            "run `chronik-agent backup restore`",
+            Test("test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down"),
+        ),
+        ("run `chronik-agent backup now`", Test("test_full_store_is_reported_and_keeps_its_backups")),
         ("shows any obstacle", Informational),
         ("is a standalone server", Test("test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join")),
         ("or accept the loss with", Test("test_nats_server_that_was_removed_unawares_keeps_its_files")),
