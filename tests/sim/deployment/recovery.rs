@@ -24,6 +24,8 @@ const REPORT_TAG: &str = "chronik.recovery";
 const REPORT_TTL: Duration = Duration::from_secs(5);
 /// The interval between reads of the record while the server is held back.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long replaced data stays in place while the new cluster has no backup.
+const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct HostRecovery {
@@ -80,13 +82,15 @@ impl Deployment {
     }
 
     fn keep_record(&mut self, host: HostIndex) {
+        let previous = self.hosts[host].recovery.record.as_ref();
         let members = self.server_view(host).members.into_values().map(|it| {
-            let place = it.node.map(|_| it.name.clone());
-            RecordedMember { host: place.clone(), instance: place, ..member(it.node, it.name, it.is_voter) }
+            let known = || previous?.members.iter().find(|known| known.name == it.name)?.node;
+            let node = it.node.or_else(known);
+            let place = node.map(|_| it.name.clone());
+            RecordedMember { host: place.clone(), instance: place, ..member(node, it.name, it.is_voter) }
         });
         let cluster = self.world.machine(host).founding().cluster.as_ref().unwrap();
         let ids = (cluster.id, derived_id(self.raft.data(host).member));
-        let previous = self.hosts[host].recovery.record.as_ref();
         let next = ClusterRecord::of_running_cluster(previous, ids, &[].into(), members.collect());
         if let Some(next) = next.filter(|next| cluster.established && previous != Some(next)) {
             self.write_record(host, next);
@@ -118,6 +122,11 @@ impl Deployment {
     fn apply_record(&mut self, host: HostIndex, peers: &BTreeMap<NodeId, Peer>) {
         let (state, cluster) = (&self.hosts[host].recovery, &self.world.machine(host).founding().cluster);
         let record = state.record.as_ref();
+        let is_served = |record: &ClusterRecord| {
+            let is_backed_up = self.store.backups.iter().any(|(it, _)| it.cluster_id == record.cluster_id);
+            (is_backed_up || self.now > state.record_since + FIRST_BACKUP_TIMEOUT)
+                && peers.values().any(|peer| peer.report.is_serving(record))
+        };
         let local = LocalHost {
             node: self.node_id(host),
             cluster_id: cluster.as_ref().map(|cluster| cluster.id),
@@ -125,7 +134,7 @@ impl Deployment {
             report: self.observe_host(host),
             staged: state.inspected_at.and(state.staged.clone()).map(|(staged, _)| staged),
             access: state.access,
-            is_record_served: record.is_some_and(|it| peers.values().any(|peer| peer.report.is_serving(it))),
+            is_record_served: record.is_some_and(is_served),
         };
         let (duty, report) = (local.duty(record), local.report(record));
         let replaced = record.map(ClusterRecord::replaced).unwrap_or_default();

@@ -76,6 +76,20 @@ fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
 }
 
 #[test]
+fn former_voter_in_an_outdated_record_does_not_prevent_recovery() {
+    check(&setup(3, 1), |run| {
+        (0..4).for_each(|host| run.inject(FaultKind::StoreOutage, host, 100 * SECOND));
+        run.inject(FaultKind::PowerCut, 2, 30 * SECOND);
+        run.run_for(95 * SECOND);
+        let is_spare = run.voters() == [0, 1, 3] && run.has_data(2);
+        for host in [1, 3] {
+            run.inject(FaultKind::Termination, host, SECOND);
+        }
+        is_spare && recovers(run)
+    });
+}
+
+#[test]
 fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
     let scenario = |run: &mut Deployment| {
         (0..6).for_each(|host| run.inject(FaultKind::StoreOutage, host, FOREVER));
