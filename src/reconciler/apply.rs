@@ -8,7 +8,7 @@ use std::{
 
 use chronik_core::{
     admission::{Change, ClusterObservation, JoiningServer, NamedMember, ObservedHealth},
-    bootstrap::{AdmissionStatus, Cluster, EstablishedReport, VoterRef, VoterReport},
+    bootstrap::{AdmissionStatus, Cluster, ClusterId, EstablishedReport, VoterRef, VoterReport},
     membership::Membership,
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::Endpoints,
@@ -59,6 +59,8 @@ pub(super) struct ChangeApplier {
     handle: Handle,
     link: PlannerLink,
     planner: Box<Planner>,
+    /// The cluster that the planner has observed.
+    cluster_id: Option<ClusterId>,
     refusals: RefusalTracker,
     replication: ReplicationMonitor,
     pending_joins: PendingJoins,
@@ -82,6 +84,7 @@ impl ChangeApplier {
             handle,
             link,
             planner,
+            cluster_id: None,
             refusals,
             replication,
             pending_joins,
@@ -100,6 +103,13 @@ impl ChangeApplier {
         self.link.share(Update { host: observe::host_report(&self.handle), ..Update::default() }).await
     }
 
+    /// Starts afresh in a restored cluster. The old members would otherwise seem to have been removed by hand.
+    fn follow_cluster(&mut self, id: ClusterId) {
+        if self.cluster_id.replace(id).is_some_and(|before| before != id) {
+            (self.planner, self.refusals, self.replication, self.pending_joins) = Default::default();
+        }
+    }
+
     /// Runs one round on the latest poll of the local server, and makes at most one membership change.
     pub(super) async fn reconcile(
         &mut self,
@@ -107,6 +117,7 @@ impl ChangeApplier {
         cluster: &Cluster,
         request: Option<&Request>,
     ) -> Result<ReconcileStatus, Stopped> {
+        self.follow_cluster(cluster.id);
         let driver = self.driver.clone();
         let poll = Poll { driver: &*driver, response: &self.pending_joins.merge_into(reported) };
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {

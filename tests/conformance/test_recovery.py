@@ -101,7 +101,7 @@ def test_all_instances_are_terminated_and_then_two(group):
         group.terminate(host)
     assert_recovered(cluster, f"the data of {survivor}", recoveries=2)
     assert kept > saved and all(kept <= cluster.kind.read(host) for host in cluster.hosts)
-    assert survivor.old_data()
+    assert survivor.old_data() and "external" not in json.dumps(survivor.api("/v1/notices"))
 
 
 def test_only_destroyed_volumes_are_proof(group):
