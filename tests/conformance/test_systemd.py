@@ -191,7 +191,7 @@ def test_exec_as_the_servers_parent(package, new_cluster):
 
     host.check(f"kill -KILL {server()}")
     eventually(lambda: (unit("NRestarts"), unit("ActiveState")) == ("1", "active"))
-    eventually(lambda: "code=exited, status=137" in host.check("journalctl --unit etcd"))
+    eventually(lambda: "code=killed, status=9" in host.check("journalctl --unit etcd"))
 
     stopped = server()
     host.check(f"systemctl stop etcd && test ! -e /proc/{stopped}")

@@ -18,7 +18,7 @@ use std::{
 
 use chronik_core::disaster_recovery::Task;
 use futures_util::future::select_all;
-use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
 use tokio::{
     net::UnixDatagram,
     process::Child,
@@ -58,7 +58,7 @@ pub(super) async fn run(server: &Command, dirs: &ServerDataDirs, api: &ApiFlags)
                 if is_recovering && !is_ending {
                     return Err(this_program().args(std::env::args_os().skip(1)).exec());
                 }
-                std::process::exit(exit_code(status?));
+                exit_like(status?);
             }
             () = &mut stop_request, if !is_recovering => {
                 is_recovering = true;
@@ -96,10 +96,15 @@ fn send_signal(child: &Child, signal: Signal) {
     }
 }
 
-/// Like systemd, counts an end by SIGTERM or SIGINT as a success.
-fn exit_code(status: ExitStatus) -> i32 {
+/// Ends this process so that a service manager sees what became of the server. As for systemd, an end by SIGTERM or SIGINT
+/// is a success.
+fn exit_like(status: ExitStatus) -> ! {
     let fatal = status.signal().filter(|it| ![Signal::TERM, Signal::INT].map(Signal::as_raw).contains(it));
-    status.code().or(fatal.map(|signal| 128 + signal)).unwrap_or(0)
+    if fatal.is_some() {
+        // The server's own signal might be handled here, or dump a useless core. PID 1 ignores this one too.
+        kill_process(getpid(), Signal::KILL).ok();
+    }
+    std::process::exit(status.code().or(fatal.map(|signal| 128 + signal)).unwrap_or(0))
 }
 
 async fn wait_for_stop_request(dirs: &ServerDataDirs, api: &ApiFlags) {
