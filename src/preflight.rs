@@ -29,6 +29,12 @@ pub fn check_files(config: &Config) -> FileProblems {
     let errors = servers::check_files(config.server.as_ref(), &config.server_tls);
     let mut problems = FileProblems { errors, warnings: Vec::new() };
     problems.errors.extend(check_backup_store(config));
+    if let (Some(server @ servers::ServerFlag::Hooks(dir)), Some(_)) =
+        (&config.server, &config.draft.backup.url)
+        && !server.is_api()
+    {
+        problems.errors.extend(servers::check_snapshot_hooks(dir).err());
+    }
     for spec in &config.retry_join {
         let named = |problem| format!("--retry-join {spec}: {problem}");
         match spec.check_files() {

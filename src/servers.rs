@@ -53,7 +53,7 @@ pub use self::{
 pub(crate) use self::{
     etcd::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
-    hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, status_link::StatusLink},
+    hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks, status_link::StatusLink},
     preflight::check_files,
     subprocess::run as run_program,
 };

@@ -3,7 +3,7 @@
 
 pub(super) mod contract;
 pub(super) mod descriptor;
-mod programs;
+pub(super) mod programs;
 mod snapshots;
 pub(super) mod status_link;
 

@@ -57,18 +57,25 @@ struct Input<'a, T> {
     request: T,
 }
 
-/// Checks that `members` is executable, and also the optional programs that exist, and that none lacks its counterpart.
+/// Checks that `members` is executable, and also the optional programs that exist.
 pub(super) fn check(dir: &Path) -> Result<(), String> {
-    let optional = STEPS
-        .iter()
-        .map(|(_, name)| *name)
-        .chain([INITIALIZE, SNAPSHOT, RESTORE, STORED_INDEX])
-        .map(|name| dir.join(name));
-    for path in [dir.join(MEMBERS)].into_iter().chain(optional.filter(|path| path.exists())) {
+    let optional = STEPS.iter().map(|(_, name)| *name).chain([INITIALIZE]).map(|name| dir.join(name));
+    check_executable([dir.join(MEMBERS)].into_iter().chain(optional.filter(|path| path.exists())))
+}
+
+fn check_executable(paths: impl Iterator<Item = PathBuf>) -> Result<(), String> {
+    for path in paths {
         let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
         let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
         executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
     }
+    Ok(())
+}
+
+/// Checks the programs that only `--backup` uses.
+pub(crate) fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
+    let paths = [SNAPSHOT, RESTORE, STORED_INDEX].map(|name| dir.join(name));
+    check_executable(paths.into_iter().filter(|path| path.exists()))?;
     for (present, missing) in [(SNAPSHOT, RESTORE), (RESTORE, SNAPSHOT)] {
         if dir.join(present).exists() && !dir.join(missing).exists() {
             return Err(format!(
