@@ -259,8 +259,8 @@ impl Agent {
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
         let (event_loop, snapshots) =
             EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
-        let handle = connect_handle(&event_loop, snapshots, commands, server.as_ref(), backup.as_ref());
         Ok(Self {
+            handle: connect_handle(&event_loop, snapshots, commands, server.as_ref(), backup.as_ref()),
             configuration,
             event_loop: Box::new(event_loop),
             pollers: (sources, rng),
@@ -271,7 +271,6 @@ impl Agent {
             requests,
             updates,
             changed_keys,
-            handle,
             clearance,
             backup,
         })

@@ -47,7 +47,7 @@ pub(crate) fn describe(
     }
 }
 
-/// Adds `backup` to the status. Its problems are only notes, because rollouts wait for a healthy cluster, and the store must
+/// Adds `backup` to the status. Failures of the store are only notes, because rollouts wait for a healthy cluster, and the store must
 /// not hold them up.
 pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &BackupState) {
     let summary = match state.duty.hold {
@@ -67,11 +67,11 @@ pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &Back
     }
     let blocked =
         state.waiting.as_ref().filter(|_| !backup.recovering && status.health == Health::Unavailable);
-    let mut note = |problem| status.problems.push(StatusProblem { degrades: false, ..problem });
     if let Some(why) = blocked {
         let message = format!("the cluster is not recovered automatically, because {why}");
-        note(StatusProblem::new("recovery_blocked", None, message, None));
+        status.problems.insert(0, StatusProblem::new("recovery_blocked", None, message, None));
     }
+    let mut note = |problem| status.problems.push(StatusProblem { degrades: false, ..problem });
     if let Some(error) = state.store_error.as_ref().or(state.backup_error.as_ref()) {
         note(StatusProblem::new("backup_failed", None, format!("backups are failing: {error}"), None));
     }

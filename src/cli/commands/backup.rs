@@ -108,14 +108,16 @@ async fn list(client: &Client, format: Format, output: &mut Output<'_>) -> Resul
     let row = |backup: &BackupEntry| {
         let index = backup.index.map_or("-".to_owned(), |index| index.to_string());
         let state = if backup.corrupt { "corrupt" } else { "complete" }.to_owned();
-        vec![backup.id.clone(), age(backup.taken), size(backup), index, backup.node.clone(), state]
+        let cluster = backup.cluster_id.to_string().chars().take(8).collect();
+        vec![backup.id.clone(), cluster, age(backup.taken), size(backup), index, backup.node.clone(), state]
     };
     if matches!(format, Format::Json) {
         output.out.write_all(&response.body)?;
     } else if backups.is_empty() {
         writeln!(output.err, "the store has no backup of this cluster")?;
     } else {
-        let heading = ["ID", "AGE", "SIZE", "INDEX", "TAKEN BY", "STATE"].map(str::to_owned).to_vec();
+        let heading =
+            ["ID", "CLUSTER", "AGE", "SIZE", "INDEX", "TAKEN BY", "STATE"].map(str::to_owned).to_vec();
         table::show(output, &Vec::from_iter(std::iter::once(heading).chain(backups.iter().map(row))))?;
     }
     Ok(if backups.is_empty() { Outcome::NothingMatched } else { Outcome::Done })

@@ -44,10 +44,15 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ));
     }
     if let Some(url) = &config.draft.backup.url {
+        let [interval, retention] =
+            [config.draft.backup.interval, config.draft.backup.retention].map(humantime::format_duration);
         let recovery = if config.draft.backup.auto_recover { "is automatic" } else { "is on request" };
         rows.push((
             "backup",
-            format!("{url}; a recovery {}", config.draft.recovery_obstacle().unwrap_or(recovery)),
+            format!(
+                "{url}, every {interval}, kept for {retention}; a recovery {}",
+                config.draft.recovery_obstacle().unwrap_or(recovery)
+            ),
         ));
     }
     if config.retry_join.is_empty() {

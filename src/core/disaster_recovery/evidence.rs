@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::record::{ClusterRecord, RecordedMember};
 use crate::{bootstrap::ClusterId, node::NodeId};
 
+/// The time in which a host normally reads a record and stops its server.
+const NORMAL_WAIT: Duration = Duration::from_secs(20);
+
 /// What an agent gossips about its host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
@@ -142,8 +145,14 @@ impl Evidence<'_> {
     pub(super) fn check_acknowledged(&self) -> Result<(), String> {
         let behind = self.peers.values().find(|peer| peer.report.token != Some(self.record.token));
         behind.map_or(Ok(()), |Peer { name, .. }| {
-            Err(format!("{name} has not read the store's latest record, which takes the same --backup"))
+            let advice = self.advice("; check that it has the same --backup and can reach it");
+            Err(format!("{name} has not read the store's latest record yet{advice}"))
         })
+    }
+
+    /// Returns `text` once a wait has lasted longer than it normally does.
+    pub(super) fn advice(&self, text: &'static str) -> &'static str {
+        if self.record_age > NORMAL_WAIT { text } else { "" }
     }
 }
 

@@ -118,9 +118,8 @@ impl Evidence<'_> {
         self.check_acknowledged()?;
         let runs = |peer: &&Peer| peer.report.is_running() && !peer.report.has_foreign_data(self.record);
         if let Some(Peer { name, .. }) = self.peers.values().find(runs) {
-            return Err(format!(
-                "the server of {name} is still running; if it was started before --backup was set, restart it"
-            ));
+            let advice = self.advice("; if it was started before --backup was set, restart it");
+            return Err(format!("the server of {name} has not stopped yet{advice}"));
         }
         let has_stopped =
             |node| self.peers.get(node).is_some_and(|it| it.report.server == ServerState::Stopped);
