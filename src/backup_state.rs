@@ -53,7 +53,9 @@ pub(crate) struct KnownRecord {
 pub(crate) struct LauncherReport {
     /// True if the launcher has started the server. It then describes only the directories.
     pub(crate) is_running: bool,
-    /// The server's data and log directories.
+    /// The absolute paths of the server's data and log directories.
+    pub(crate) paths: Vec<String>,
+    /// Their places among the mounts.
     pub(crate) dirs: Vec<DirLocation>,
     /// The server's id; null if it has no readable data.
     pub(crate) server_id: Option<String>,
@@ -63,7 +65,7 @@ pub(crate) struct LauncherReport {
     pub(crate) index: Option<u64>,
     /// The new cluster that the launcher has staged.
     pub(crate) staged: Option<Staged>,
-    /// The reason why the last task failed.
+    /// The reason why the last task failed, or why a restore would.
     pub(crate) error: Option<String>,
 }
 
@@ -76,7 +78,7 @@ pub(crate) struct RecoveryPlan {
     pub(crate) summary: String,
     /// The copies on the live hosts.
     pub(crate) copies: Vec<String>,
-    /// The members that may still run, or have newer data.
+    /// The hosts that may still run, have newer data or hold up the recovery.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -87,6 +89,14 @@ impl BackupState {
 
     pub(crate) fn launcher(&self, now: Instant) -> Option<&LauncherReport> {
         self.launcher.as_ref().filter(|(at, _)| now - *at < REPORT_TTL).map(|(_, report)| report)
+    }
+
+    /// Returns the reason why this host cannot do its part in a recovery. The agent has run `since` that time.
+    pub(crate) fn obstacle(&self, since: Instant, is_server_up: bool, now: Instant) -> Option<&str> {
+        if is_server_up && self.launcher.is_none() && now - since > 2 * REPORT_TTL {
+            return Some("the server cannot be stopped until it has been restarted through `exec`");
+        }
+        self.launcher(now)?.error.as_deref()
     }
 
     /// Returns a cluster's latest intact backup.

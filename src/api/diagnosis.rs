@@ -30,6 +30,7 @@
 //! | `quorum_unknown` | Too little is known about the voters |
 //! | `recovered` | The cluster was rebuilt from one copy, and may have lost writes |
 //! | `recovery_blocked` | `--auto-recover` lacks proof that the old majority cannot return |
+//! | `recovery_unprepared` | This host lacks the restore tool, or its server was started before `--backup` was set |
 //! | `removal_planned` | A member will be removed for the cause in `next_action` |
 //! | `repair_blocked` | A repair cannot proceed |
 //! | `replicas_unavailable` | A member stays until other replicas are current |

@@ -51,6 +51,11 @@ pub(crate) trait Snapshots: Debug + Send + Sync {
     /// Returns the committed index of the data, which is comparable with [`DataPosition::index`].
     fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>>;
 
+    /// Checks that the programs for a restore are installed. `_command` is the server's.
+    fn check_tools(&self, _command: &[OsString]) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Durably stages the new cluster's data, replacing any earlier attempt, and returns its identity if the data has
     /// one. The existing data is not changed.
     fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>>;

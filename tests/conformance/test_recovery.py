@@ -154,7 +154,14 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     cluster.kind.write(cluster.leader(), 2)
     bad = back_up(cluster)
     for host in hosts:
+        host.kill("server")
+    for host in hosts:
+        host.edit("server", "/var/lib/etcd", "/var/lib/typo")
+        host.start()
+    wait_until_blocked(hosts[0], "another directory")
+    for host in hosts:
         host.kill()
+        host.edit("server", "/var/lib/typo", "/var/lib/etcd")
         shutil.rmtree(host.path("/var/lib/etcd"))
     snapshot = max(cluster.dir.glob(f"store/**/*{bad}*"), key=lambda path: path.stat().st_size)
     snapshot.write_bytes(snapshot.read_bytes()[::-1])
@@ -219,6 +226,8 @@ def test_every_process_is_killed_at_each_step(cluster):
     cluster.kind.write(hosts[0], 2)
     eventually(lambda: "timed out" in hosts[0].run(f"{RESTORE} {backup} --timeout 0s").text)
 
+    assert "has just begun" in hosts[1].run(RESTORE).text or len(record(hosts[1])["generations"]) == 2
+
     def steps():
         """Returns the number of records in the store, and of the steps that `exec` has logged."""
         logs = "".join(host.log("server") for host in hosts)
@@ -252,6 +261,22 @@ def test_backups_without_a_record_are_not_ignored(cluster):
     eventually(lambda: hosts[0].check(RESTORE))
     assert_recovered(cluster, backup)
     assert cluster.kind.read(hosts[0]) == {1}
+
+
+def test_working_cluster_is_not_stopped_without_the_restore_tool(cluster):
+    cluster.size = 1
+    host = cluster.add_host()
+    host.edit("agent", f'--retry-join "provider=file path={cluster.dir}/seeds"', "")
+    etcd = shutil.which("etcd", path=host.env["PATH"])
+    shutil.copy(etcd, host.dir / "bin")
+    host.commands["server"] = f"PATH={host.dir}/bin {host.commands['server']}"
+    cluster.bootstrap()
+    backup = back_up(cluster)
+    eventually(lambda: "recovery_unprepared" in host.problems())
+    eventually(lambda: "is not ready" in host.run(f"chronik-agent backup restore {backup}").text)
+    assert "etcdutl" in host.run(f"{RESTORE} {backup}").text and not record(host)["order"]
+    (host.dir / "bin/etcdutl").symlink_to(shutil.which("etcdutl", path=host.env["PATH"]))
+    eventually(lambda: host.check(f"{RESTORE} {backup}"))
 
 
 def test_blank_hosts_do_not_replace_a_cluster_without_backups(new_cluster):

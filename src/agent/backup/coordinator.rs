@@ -35,7 +35,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which the members' volumes are looked up again, because one can be attached at any time.
 const VOLUME_INTERVAL: Duration = Duration::from_secs(60);
-const RECORD_CHANGED: &str = "another agent has just changed the store's record: try again";
+/// The time for which a recovery is not replaced, because a second request is more likely a colleague's than a correction.
+const REPLACE_DELAY: Duration = Duration::from_secs(30);
+const RECORD_CHANGED: &str =
+    "another agent has just changed the store's record: check the status, and then try again";
 
 pub(super) struct Coordinator<'a> {
     context: &'a Context,
@@ -271,11 +274,15 @@ impl<'a> Coordinator<'a> {
 
     async fn restore(&mut self, named: Option<&str>, is_confirmed: bool) -> Result<RecoveryPlan, String> {
         let known = self.read_now().await?;
+        if known.record.order.is_some() && known.since.elapsed() < REPLACE_DELAY {
+            return Err("a recovery has just begun: wait for it, or cancel it".to_owned());
+        }
         loop {
             let snapshot = self.context.handle.snapshot();
             let mut evidence = gossip_evidence(&known, &snapshot);
             self.complete(&mut evidence, &snapshot).await?;
             let (closed, source) = (evidence.request(named)?, best_source(&evidence, named)?);
+            let warnings = warnings(&evidence)?;
             let backup = source.backup.map(|backup| (backup.id.as_str(), backup.unix_ms));
             if let Some((id, _)) = backup
                 && !self.is_intact(id).await?
@@ -297,7 +304,7 @@ impl<'a> Coordinator<'a> {
                 cluster_id: known.record.cluster_id,
                 summary: describe_source(backup, &evidence.peers[&source.node].name, source.index),
                 copies: copies.collect(),
-                warnings: evidence.unaccounted(),
+                warnings,
             });
         }
     }
@@ -317,6 +324,28 @@ impl<'a> Coordinator<'a> {
         record.order.take().ok_or("no recovery is waiting to be committed")?;
         self.records.write(record).await?.then_some(()).ok_or_else(|| RECORD_CHANGED.to_owned())
     }
+}
+
+/// Returns what an operator must know before a recovery. Fails if a working cluster would be stopped for one that cannot finish.
+fn warnings(evidence: &Evidence<'_>) -> Result<Vec<String>, String> {
+    let absent = evidence.unaccounted().into_iter();
+    let mut warnings: Vec<_> = absent
+        .map(|why| format!("{why}. It may have newer data, and its server must not be running"))
+        .collect();
+    for Peer { name, report, .. } in evidence.peers.values() {
+        match report.error.as_ref().map(|error| format!("{name} is not ready for a recovery: {error}")) {
+            Some(obstacle) if report.is_serving(evidence.record) => return Err(obstacle),
+            obstacle => warnings.extend(obstacle),
+        }
+        if report.data.is_some_and(|data| data.is_unreadable) {
+            warnings.push(format!(
+                "the data on {name} is unreadable, and is passed over although it may be newer"
+            ));
+        }
+    }
+    warnings
+        .extend(evidence.record.order.as_ref().map(|_| "this replaces a recovery that has begun".to_owned()));
+    Ok(warnings)
 }
 
 /// Returns the evidence that takes no request.

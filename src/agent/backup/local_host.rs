@@ -132,7 +132,11 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         let id = bootstrap.server.as_ref().map(|it| it.report.server_id.clone());
         (!is_blank && (id.is_some() || memory.started_cluster.is_some())).then(|| copy(id, index, false))
     };
-    let error = launcher.and_then(|it| Some(abridged(it.error.as_ref()?, MAX_ERROR_LEN).into_owned()));
+    let paths = state.launcher.as_ref().map(|(_, it)| digest(&it.paths.join("\n")));
+    let error = state
+        .obstacle(snapshot.about.started.instant, responds, now())
+        .filter(|_| context.link.has_snapshots);
+    let error = error.map(|error| abridged(error, MAX_ERROR_LEN).into_owned());
     let is_served = |KnownRecord { record, since, .. }: &KnownRecord| {
         let is_safe = state.latest(record.cluster_id).is_some() || since.elapsed() > FIRST_BACKUP_TIMEOUT;
         is_safe && context::peers(snapshot).values().any(|peer| peer.report.is_serving(record))
@@ -143,7 +147,7 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         is_cluster_confirmed: bootstrap.cluster.as_ref().is_some_and(|cluster| {
             cluster.established || cluster.founding.as_ref().is_some_and(|it| it.operator().is_some())
         }),
-        report: HostReport { token: None, host: memory.host.clone(), server, data, error },
+        report: HostReport { token: None, host: memory.host.clone(), paths, server, data, error },
         staged: launcher.and_then(|it| it.staged.clone()),
         access: state.access,
         is_record_served: state.known.as_ref().is_some_and(is_served),
@@ -166,8 +170,11 @@ fn host_digest(
             launcher.dirs.iter().map(|dir| (&dir.mount_point, &dir.path_in_volume)).collect();
         serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
     };
-    let digest = Sha256::digest(format!("{machine}\n{}\n{place}", config.node_name));
-    Some(data_encoding::HEXLOWER.encode(&digest[..8]))
+    Some(digest(&format!("{machine}\n{}\n{place}", config.node_name)))
+}
+
+fn digest(text: &str) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(text)[..8])
 }
 
 /// Describes a hold, with its fix.
@@ -186,7 +193,7 @@ pub(crate) fn explain(hold: Hold, state: &BackupState, has_snapshots: bool) -> R
             },
         ),
         Hold::Recovering => WaitCause::RECOVERING.reason(
-            &detail(state.store_error.as_ref().or(error).or(state.waiting.as_ref())),
+            &detail(state.store_error.as_ref().or(state.waiting.as_ref()).or(error)),
             "wait; if it cannot finish, see \"A recovery that cannot finish\" in backup.md",
         ),
         Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(

@@ -36,6 +36,9 @@ pub(super) fn list(
         let agent = member.node.and_then(|node| snapshot.membership.members.get(&node));
         let Some(peer) = agent.map(context::peer) else { continue };
         member.name = peer.name;
+        if peer.report.data.is_some() || member.paths.is_none() {
+            member.paths = peer.report.paths.or(member.paths.take());
+        }
         member.host = peer.report.host.or(member.host.take());
         if peer.instance.is_some() && peer.instance != member.instance {
             (member.instance, member.volumes) = (peer.instance, None);

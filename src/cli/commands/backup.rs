@@ -136,11 +136,7 @@ async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome,
         )?;
     }
     for warning in &plan.warnings {
-        writeln!(
-            output.err,
-            "Warning: {}. It may have newer data, and its server must not be running.",
-            shown(warning)
-        )?;
+        writeln!(output.err, "Warning: {}.", shown(warning))?;
     }
     if !args.i_will_lose_data {
         writeln!(output.err, "nothing was changed: confirm with --i-will-lose-data")?;
@@ -150,13 +146,15 @@ async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome,
         return Ok(Outcome::Failed);
     }
     let begun: RecoveryPlan = client.post_slow(RECOVERY, &request(true)).await?;
-    wait(&client, begun.cluster_id, &mut WaitProgress::new(Some(args.timeout), output)).await
+    wait(&client, begun.cluster_id, args.backup.as_ref(), &mut WaitProgress::new(Some(args.timeout), output))
+        .await
 }
 
-/// Waits until the successor of the cluster `old` accepts writes.
+/// Waits until the successor of the cluster `old` accepts writes. Fails if it was not made from the backup `named`.
 async fn wait(
     client: &Client,
     old: ClusterId,
+    named: Option<&String>,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Outcome, CliError> {
     while !waiting.is_expired() {
@@ -174,9 +172,14 @@ async fn wait(
             Some(backup)
                 if backup.recorded_cluster_id == status.cluster_id && status.writable == Some(true) =>
             {
+                let is_other = named.is_some()
+                    && backup.last_recovery.as_ref().is_some_and(|it| it.backup.as_ref() != named);
                 let message = backup.last_recovery.map(|recovery| recovery.message).unwrap_or_default();
                 writeln!(waiting.output.out, "{}", shown(&message))?;
-                return Ok(Outcome::Done);
+                if is_other {
+                    writeln!(waiting.output.err, "a later request has replaced this one")?;
+                }
+                return Ok(if is_other { Outcome::Failed } else { Outcome::Done });
             }
             Some(_) | None => waiting.report_during(tokio::time::sleep(POLL_INTERVAL)).await,
         }

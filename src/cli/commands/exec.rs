@@ -121,7 +121,7 @@ pub(crate) async fn run(
     };
     output.out.flush()?;
     let Err(error) = match &supervised {
-        Some(dirs) => supervisor::run(&command, dirs, &args.at).await,
+        Some(report) => supervisor::run(&command, report, &args.at).await,
         None => Err(command.exec()),
     };
     Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
@@ -154,8 +154,8 @@ async fn wait_for_launch(args: &mut ExecArgs, output: &mut Output<'_>) -> Result
 /// A server that is ready to start.
 struct Launch {
     command: Command,
-    /// The server's directories, if a recovery must be able to stop it.
-    supervised: Option<ServerDataDirs>,
+    /// Set if a recovery must be able to stop the server.
+    supervised: Option<recovery::RunningReport>,
 }
 
 /// The server command to execute, or the outcome with which `exec` exits instead.
@@ -357,7 +357,7 @@ async fn wait_for_decision(
             else {
                 return Ok(None);
             };
-            let supervised = restorer.map(|it| it.finish().map(|()| dirs.clone())).transpose()?;
+            let supervised = restorer.map(|it| it.finish()).transpose()?;
             return Ok(Some(Ok(Launch { supervised, ..launch })));
         }
     }

@@ -25,7 +25,8 @@ pub fn best_source<'a>(evidence: &'a Evidence<'_>, named: Option<&str>) -> Resul
         .iter()
         .filter(|(_, it)| it.report.server != ServerState::Unknown && !it.report.has_foreign_data(record));
     let restorer = hosts.clone().min_by_key(|(_, it)| (it.report.error.is_some(), it.report.data.is_some()));
-    let (restorer, _) = restorer.ok_or("no server of this cluster has been started through `exec`")?;
+    let (restorer, _) = restorer
+        .ok_or("no host is ready to restore: mount a data volume, and start a server through `exec`")?;
     let of_backup = |backup: &'a StoredBackup| Source {
         node: *restorer,
         backup: Some(backup),

@@ -17,9 +17,10 @@ pub struct HostReport {
     pub token: Option<u64>,
     /// As in [`RecordedMember`].
     pub host: Option<String>,
+    pub paths: Option<String>,
     pub server: ServerState,
     pub data: Option<DataCopy>,
-    /// The reason why this host has failed to restore.
+    /// The reason why this host has failed to restore, or would.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -128,7 +129,15 @@ impl Evidence<'_> {
         let describe = |member: &RecordedMember| {
             let name = &member.name;
             if let Some(peer) = self.host_of(member) {
-                return (peer.report.server == ServerState::Unknown).then(|| not_reporting(name));
+                if peer.report.server == ServerState::Unknown {
+                    return Some(not_reporting(name));
+                }
+                let is_same_place = (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
+                return (!is_same_place && !peer.report.has_current_data(self.record)).then(|| {
+                    format!(
+                        "{name} lacks the data, but may have it in another directory or on another volume"
+                    )
+                });
             }
             let remains = member.instance.as_ref().and_then(|instance| self.census.remains.get(instance));
             let why = remains.map_or(Some("no cloud confirms that its data is gone"), Option::as_deref)?;

@@ -21,6 +21,7 @@ enum Mutant {
     UnconditionalWrite,
     ForgetsRecordOnRestart,
     IgnoresIndexes,
+    IgnoresPaths,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -39,6 +40,8 @@ struct Host {
     place: Place,
     data: Option<(ClusterId, u64)>,
     is_running: bool,
+    /// True while its launcher has a wrong, empty data directory.
+    is_misdirected: bool,
     /// The position of the record that it has read.
     seen: usize,
     staged: Option<(Staged, u64)>,
@@ -90,7 +93,8 @@ impl Model {
             false => ServerState::Stopped,
         };
         let has_index = self.mutant != Some(Mutant::IgnoresIndexes);
-        let data = host.data.map(|(id, index)| DataCopy {
+        let paths = (host.is_misdirected && self.mutant != Some(Mutant::IgnoresPaths)).then(String::new);
+        let data = host.data.filter(|_| !host.is_misdirected).map(|(id, index)| DataCopy {
             cluster_id: Some(id),
             index: has_index.then_some(index),
             is_unreadable: false,
@@ -100,7 +104,7 @@ impl Model {
             node: node(at),
             cluster_id: host.data.unzip().0,
             is_cluster_confirmed: true,
-            report: HostReport { server, data, ..HostReport::default() },
+            report: HostReport { server, data, paths, ..HostReport::default() },
             staged: host.staged.clone().unzip().0,
             access: StoreAccess::Read,
             is_record_served: world.hosts.iter().any(|it| it.is_running && it.data.unzip().0 == current),
@@ -222,6 +226,7 @@ impl Model {
                         "decides" if host.is_up() && host.writing.is_none() => {
                             result = self.decide(&mut next, at)
                         }
+                        "launches" if host.is_misdirected => next.hosts[at].is_misdirected = false,
                         "launches" if host.is_up() => result = self.launch(&mut next, at),
                         _ => continue,
                     }
@@ -241,6 +246,7 @@ impl Model {
     }
 }
 
+/// If the first host is connected, it begins with a wrong data directory.
 fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
     let member = |host: usize| RecordedMember {
         node: Some(node(host)),
@@ -255,7 +261,9 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
         data: index.map(|it| (original(), it)),
         ..Host::default()
     };
-    World { hosts: hosts.map(host), records: vec![record.unwrap()], faults_left: 2 }
+    let mut hosts = hosts.map(host);
+    hosts[0].is_misdirected = hosts[0].place == Place::Connected;
+    World { hosts, records: vec![record.unwrap()], faults_left: 2 }
 }
 
 const GONE: (Place, Option<u64>) = (Place::Destroyed, None);
@@ -291,6 +299,16 @@ fn voter_that_the_store_missed_is_found() {
         [GONE, GONE, BLANK, (Place::Partitioned, Some(2))],
         Mutant::TrustsRecordedMembers,
         "a second cluster",
+    );
+}
+
+#[test]
+fn wrong_data_directory_is_not_proof() {
+    check(
+        &[0, 1, 2],
+        [(Place::Connected, Some(3)), GONE, GONE, BLANK],
+        Mutant::IgnoresPaths,
+        "a better copy",
     );
 }
 

@@ -33,6 +33,8 @@ pub struct RecordedMember {
     pub votes: bool,
     /// A digest that identifies the host even after its agent has lost its state.
     pub host: Option<String>,
+    /// A digest of the paths of its data and log directories.
+    pub paths: Option<String>,
     /// The cloud instance, as `PROVIDER:ID`.
     pub instance: Option<String>,
     /// The provider's references to the instance's volumes; `None` if they are unknown.

@@ -143,6 +143,7 @@ impl Evidence<'_> {
             name,
             votes: true,
             host: report.host,
+            paths: report.paths,
             instance,
             volumes: None,
         };

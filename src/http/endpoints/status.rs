@@ -81,6 +81,13 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
         let state = link.state.borrow();
         let backup = backups::describe(&state, link.has_snapshots, &status, now());
         backups::add(&mut status, backup, &state);
+        let is_up = snapshot.server.as_ref().is_some_and(|seen| seen.answers);
+        let obstacle = state.obstacle(snapshot.about.started.instant, is_up, now());
+        if let Some(why) = obstacle.filter(|_| link.has_snapshots && is_up) {
+            let message = format!("{} is not ready for a recovery: {why}", status.node);
+            let problem = StatusProblem::new("recovery_unprepared", Some(&status.node), message, None);
+            status.problems.push(StatusProblem { degrades: false, ..problem });
+        }
     }
     status
 }

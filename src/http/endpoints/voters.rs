@@ -22,6 +22,7 @@ use crate::{
     },
     handle::{
         Handle,
+        backup_link::BackupLink,
         change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT},
     },
     http::{
@@ -97,6 +98,10 @@ fn current_voters_response(api: &Api) -> Result<Response, Problem> {
 /// Checks the preconditions for quorum recovery and returns the cluster id. Quorum must be lost in this agent's view,
 /// the local server must be the one to keep, and the request must accept data loss.
 fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
+    let is_closed = |link: &BackupLink| link.state.borrow().record().is_some_and(|it| it.order.is_some());
+    if api.handle.links.backup.as_ref().is_some_and(is_closed) {
+        return Err("a recovery through the backup store has begun: see \"A recovery that cannot finish\" in backup.md".to_owned());
+    }
     let can_recover =
         api.shared.driver.as_deref().is_some_and(|driver| driver.kind().facts().recovery.is_some());
     let seen = snapshot.server.as_deref().filter(|_| can_recover).ok_or_else(|| {

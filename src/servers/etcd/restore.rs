@@ -18,7 +18,7 @@ use super::{
     log_tail::{self, LogTail},
     merge_user_config,
     messages::hex,
-    restore_tools::{DATABASE, LOG, RestoreTools},
+    restore_tools::{self, DATABASE, LOG, RestoreTools},
     wal, wal_dir,
 };
 use crate::{
@@ -61,9 +61,16 @@ pub(super) fn prepare_detached(
     prepare(&job).map(drop)
 }
 
+fn command_line(command: &[OsString]) -> ServerCommandLine {
+    ServerCommandLine { argv: command.to_vec(), env: std::env::vars_os().collect(), programs: &["etcd"] }
+}
+
+pub(super) fn check_tools(command: &[OsString]) -> io::Result<()> {
+    restore_tools::locate(&command_line(command)).map(drop)
+}
+
 pub(super) fn prepare(job: &RestoreJob) -> io::Result<Option<Identity>> {
-    let env = std::env::vars_os().collect();
-    let launch = ServerCommandLine { argv: job.command.clone(), env, programs: &["etcd"] };
+    let launch = command_line(&job.command);
     let (name, url) = (sanitize_name(&job.name), peer_url(job, &launch)?);
     let mut flags = vec![
         format!("--name={name}"),

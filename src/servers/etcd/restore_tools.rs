@@ -48,14 +48,7 @@ impl<'a> RestoreTools<'a> {
         work: &'a Path,
         owner: &fs::Metadata,
     ) -> io::Result<Self> {
-        let etcd = launch.executable().filter(|etcd| etcd.is_file()).or_else(|| launch.locate("etcd"));
-        // etcd 3.4 has no etcdutl, and the etcdctl of 3.6 cannot restore. A tool next to etcd has etcd's version.
-        let find = |name| {
-            let beside = etcd.as_ref().map(|etcd| etcd.with_file_name(name));
-            beside.filter(|tool| tool.is_file()).or_else(|| launch.locate(name))
-        };
-        let tool = find("etcdutl").or_else(|| find("etcdctl"));
-        let tool = tool.ok_or_else(|| io::Error::other("neither etcdutl nor etcdctl is in PATH"))?;
+        let (etcd, tool) = locate(launch)?;
         let user =
             (rustix::process::geteuid().is_root() && owner.uid() != 0).then(|| (owner.uid(), owner.gid()));
         let etcd = etcd.map_or_else(|| Ok("etcd".into()), path::absolute)?;
@@ -139,4 +132,17 @@ impl<'a> RestoreTools<'a> {
     fn hand_over(&self, path: &Path) -> io::Result<()> {
         self.user.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)))
     }
+}
+
+/// Returns the paths of etcd, if it is found, and of the restore tool.
+pub(super) fn locate(launch: &ServerCommandLine) -> io::Result<(Option<PathBuf>, PathBuf)> {
+    let etcd = launch.executable().filter(|etcd| etcd.is_file()).or_else(|| launch.locate("etcd"));
+    // etcd 3.4 has no etcdutl, and the etcdctl of 3.6 cannot restore. A tool next to etcd has etcd's version.
+    let find = |name| {
+        let beside = etcd.as_ref().map(|etcd| etcd.with_file_name(name));
+        beside.filter(|tool| tool.is_file()).or_else(|| launch.locate(name))
+    };
+    let tool = find("etcdutl").or_else(|| find("etcdctl"));
+    let tool = tool.ok_or_else(|| io::Error::other("neither etcdutl nor etcdctl is in PATH"))?;
+    Ok((etcd, tool))
 }

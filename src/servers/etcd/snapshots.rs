@@ -96,6 +96,10 @@ impl Snapshots for EtcdSnapshots {
         restore::stored_index(dirs)
     }
 
+    fn check_tools(&self, command: &[std::ffi::OsString]) -> io::Result<()> {
+        restore::check_tools(command)
+    }
+
     fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>> {
         restore::prepare(job)
     }

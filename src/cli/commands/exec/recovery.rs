@@ -38,6 +38,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// What each generation adds to the revision. It exceeds a week of 1,500 writes a second.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
+/// Returns the current report about a server that is running.
+pub(super) type RunningReport = Box<dyn Fn() -> LauncherReport>;
+
 pub(super) struct Restorer<'a> {
     client: &'a Client,
     dirs: &'a ServerDataDirs,
@@ -55,9 +58,14 @@ pub(super) async fn send(client: &Client, report: &LauncherReport) -> Option<Tas
     client.put::<LauncherInstruction>("/v1/server/recovery", report).await.ok()?.task
 }
 
-pub(super) fn describe_dirs(dirs: &ServerDataDirs) -> LauncherReport {
-    let dirs = dirs.log_dir.iter().chain([&dirs.dir]).filter_map(|dir| mounts::locate(dir)).collect();
-    LauncherReport { dirs, ..LauncherReport::default() }
+fn describe_dirs(dirs: &ServerDataDirs) -> LauncherReport {
+    let all = || dirs.log_dir.iter().chain([&dirs.dir]);
+    let path = |dir| Some(std::path::absolute(dir).ok()?.display().to_string());
+    LauncherReport {
+        paths: all().filter_map(path).collect(),
+        dirs: all().filter_map(|dir| mounts::locate(dir)).collect(),
+        ..LauncherReport::default()
+    }
 }
 
 impl<'a> Restorer<'a> {
@@ -113,8 +121,14 @@ impl<'a> Restorer<'a> {
     }
 
     /// Removes what a recovery has left, just before the server starts.
-    pub(super) fn finish(&self) -> Result<(), ExecError> {
-        RestoreJournal::clear(&self.dirs.dir).map_err(|error| self.file_error(error))
+    pub(super) fn finish(&self) -> Result<RunningReport, ExecError> {
+        RestoreJournal::clear(&self.dirs.dir).map_err(|error| self.file_error(error))?;
+        let (snapshots, command, report) =
+            (self.snapshots.clone(), self.args.command.to_vec(), describe_dirs(self.dirs));
+        Ok(Box::new(move || {
+            let error = snapshots.check_tools(&command).err().map(|error| error.to_string());
+            LauncherReport { is_running: true, error, ..report.clone() }
+        }))
     }
 
     fn file_error(&self, error: io::Error) -> ExecError {

@@ -25,8 +25,8 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-use super::recovery;
-use crate::{backup_state::LauncherReport, cli::api_flags::ApiFlags, servers::ServerDataDirs};
+use super::recovery::{self, RunningReport};
+use crate::cli::api_flags::ApiFlags;
 
 const FORWARDED: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
@@ -35,7 +35,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Runs `server`, and exits with its status. If a recovery stops it, starts `exec` again instead.
-pub(super) async fn run(server: &Command, dirs: &ServerDataDirs, api: &ApiFlags) -> io::Result<Infallible> {
+pub(super) async fn run(server: &Command, report: &RunningReport, api: &ApiFlags) -> io::Result<Infallible> {
     let listeners = FORWARDED.iter().map(|it| signal(SignalKind::from_raw(it.as_raw())));
     let mut listeners = listeners.collect::<io::Result<Vec<_>>>()?;
     let mut command = this_program();
@@ -44,7 +44,7 @@ pub(super) async fn run(server: &Command, dirs: &ServerDataDirs, api: &ApiFlags)
     command.env_clear().envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let mut relay = Box::pin(relay_notifications(notification_socket(&mut command)?));
     let mut child = tokio::process::Command::from(command).spawn()?;
-    let mut stop_request = Box::pin(wait_for_stop_request(dirs, api));
+    let mut stop_request = Box::pin(wait_for_stop_request(report, api));
     let mut deadline = Box::pin(tokio::time::sleep(Duration::MAX));
     let (mut is_recovering, mut is_ending) = (false, false);
     loop {
@@ -107,12 +107,11 @@ fn exit_like(status: ExitStatus) -> ! {
     std::process::exit(status.code().or(fatal.map(|signal| 128 + signal)).unwrap_or(0))
 }
 
-async fn wait_for_stop_request(dirs: &ServerDataDirs, api: &ApiFlags) {
-    let report = LauncherReport { is_running: true, ..recovery::describe_dirs(dirs) };
+async fn wait_for_stop_request(report: &RunningReport, api: &ApiFlags) {
     loop {
         // A new client reads the API token again, which may have been rotated.
         if let Ok(client) = api.client()
-            && recovery::send(&client, &report).await == Some(Task::Stop)
+            && recovery::send(&client, &report()).await == Some(Task::Stop)
         {
             return;
         }
