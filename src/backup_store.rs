@@ -21,6 +21,7 @@ mod url;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    panic::{RefUnwindSafe, UnwindSafe},
     sync::Arc,
     time::Duration,
 };
@@ -61,6 +62,10 @@ pub(crate) struct BackupStore {
     backend: Arc<dyn Backend>,
     cache: watch::Sender<Cache>,
 }
+
+// The public `Handle` holds a store, and must stay unwind safe. A backend keeps only connections and credentials.
+impl UnwindSafe for BackupStore {}
+impl RefUnwindSafe for BackupStore {}
 
 #[derive(Debug, Default)]
 struct Cache {
