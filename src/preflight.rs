@@ -55,16 +55,10 @@ pub fn check_files(config: &Config) -> FileProblems {
     problems
 }
 
-/// Returns the reason why the store cannot be used. The check has its own thread, because the caller may be in a runtime.
+/// Returns the reason why the store cannot be used.
 fn check_backup_store(config: &Config) -> Option<String> {
     let store = BackupStore::open(config.draft.backup.url.as_ref()?, &config.cluster);
-    let check = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let checked = runtime.block_on(store.check());
-        runtime.shutdown_background();
-        checked.map_err(std::io::Error::other)
-    });
-    let result = check.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let result = servers::block_on(store.check()).and_then(|checked| checked.map_err(std::io::Error::other));
     result.err().map(|error| format!("--backup: {error}"))
 }
 

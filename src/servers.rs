@@ -55,7 +55,7 @@ pub(crate) use self::{
     health_check_results::ServerHealth,
     hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks, status_link::StatusLink},
     preflight::check_files,
-    subprocess::run as run_program,
+    subprocess::{block_on, run as run_program},
 };
 
 pub use crate::compat::servers::*;

@@ -94,9 +94,9 @@ pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
     members.iter().filter(is_gone).map(|member| (member.id, member.epoch)).collect()
 }
 
-/// Shortens an instance's name, which has over a hundred characters on Azure.
-fn digest(instance: &str) -> String {
-    data_encoding::HEXLOWER.encode(&Sha256::digest(instance)[..8])
+/// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
+pub(crate) fn digest(text: &str) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(text)[..8])
 }
 
 /// Schedules this agent's requests to the cloud, and remembers their results.

@@ -144,9 +144,15 @@ pub(super) fn stream(
     }))
 }
 
-/// Waits for a future that runs programs, from blocking code. It gets its own thread, because runtimes cannot nest.
-pub(super) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
-    let run = || Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future));
+/// Waits for a future from blocking code. It gets its own thread, because runtimes cannot nest.
+pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let output = runtime.block_on(future);
+        // I/O on a hung share cannot be cancelled.
+        runtime.shutdown_background();
+        Ok(output)
+    };
     std::thread::scope(|scope| {
         scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })

@@ -73,7 +73,7 @@ impl Providers {
             let has_agent = |addr: &SocketAddr| {
                 let instance = instances.get(addr).map(|it| format!("{name}:{}", it.id));
                 let is_there = |it: &Member| {
-                    it.addr == *addr || instance.is_some() && context::peer(it).instance == instance
+                    it.addr == *addr || instance.is_some() && context::instance(it) == instance.as_ref()
                 };
                 snapshot.membership.active().any(is_there)
             };

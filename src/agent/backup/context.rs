@@ -62,11 +62,15 @@ fn tag<'a>(member: &'a Member, name: &str) -> Option<&'a String> {
     member.tags.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
 }
 
+pub(super) fn instance(member: &Member) -> Option<&String> {
+    tag(member, INSTANCE_TAG)
+}
+
 pub(super) fn peer(member: &Member) -> Peer {
     let report = tag(member, REPORT_TAG).and_then(|text| serde_json::from_str::<HostReport>(text).ok());
     Peer {
         name: member.name.to_string(),
-        instance: tag(member, INSTANCE_TAG).cloned(),
+        instance: instance(member).cloned(),
         report: report.unwrap_or_default(),
     }
 }

@@ -12,7 +12,6 @@ use chronik_core::{
     machine::Machine,
 };
 use chronik_providers::text::abridged;
-use sha2::{Digest as _, Sha256};
 use tokio::sync::{mpsc, oneshot};
 
 use super::context::{self, Context};
@@ -22,6 +21,7 @@ use crate::{
     config::Config,
     notice::{self, Event},
     os::{clock::now, kubernetes},
+    repair_inputs::termination::digest,
     servers::LocalServerState,
     snapshot::Snapshot,
     storage::state_dir::copy_detection::machine_digest,
@@ -171,10 +171,6 @@ fn host_digest(
         serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
     };
     Some(digest(&format!("{machine}\n{}\n{place}", config.node_name)))
-}
-
-fn digest(text: &str) -> String {
-    data_encoding::HEXLOWER.encode(&Sha256::digest(text)[..8])
 }
 
 /// Describes a hold, with its fix.

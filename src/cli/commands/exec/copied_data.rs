@@ -32,8 +32,7 @@ pub(super) async fn advance(
         // A companion process, such as Sentinel, keeps the original's identity in its configuration.
         entries.include_configuration(&mut needed);
         let copies = entries.move_aside(&needed, old_data::now())?;
-        let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
-        Ok(format!("moved the copied data to {}", copies.join(" and ")))
+        Ok(format!("moved the copied data to {}", old_data::list_copies(&copies)))
     };
     let result = match (&task.detach, detach) {
         (None, _) if found.has_state => move_aside(),

@@ -1,6 +1,7 @@
 //! Moves the data of a removed or rolled-back server aside while `exec` waits, once the agent allows it.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
     io,
     path::{Path, PathBuf},
@@ -126,7 +127,11 @@ pub(super) fn now() -> SystemTime {
 fn move_aside(dir: &Path, data: &DataDir, info: &api::Info, args: ServerArgs<'_>) -> io::Result<String> {
     let entries = data.entries(&args.configuration.generated_files(dir))?;
     let copies = entries.move_aside(&needed_paths(info, args), now())?;
-    Ok(copies.iter().map(|copy| copy.display().to_string()).collect::<Vec<_>>().join(" and "))
+    Ok(list_copies(&copies))
+}
+
+pub(super) fn list_copies(copies: &BTreeSet<PathBuf>) -> String {
+    copies.iter().map(|copy| copy.display().to_string()).collect::<Vec<_>>().join(" and ")
 }
 
 /// Returns the agent's own files and the files named in the server's command, none of which may be moved.

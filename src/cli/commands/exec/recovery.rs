@@ -191,8 +191,7 @@ impl<'a> Restorer<'a> {
             return Ok(String::new());
         }
         let copies = entries.replace(&old_data::needed_paths(self.info, self.args), old_data::now())?;
-        let copies: Vec<_> = copies.iter().map(|copy| copy.display().to_string()).collect();
-        Ok(format!("; moved the old data to {}", copies.join(" and ")))
+        Ok(format!("; moved the old data to {}", old_data::list_copies(&copies)))
     }
 
     fn install(&self, mut journal: RestoreJournal) -> io::Result<()> {
