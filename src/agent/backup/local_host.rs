@@ -132,7 +132,9 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         let id = bootstrap.server.as_ref().map(|it| it.report.server_id.clone());
         (!is_blank && (id.is_some() || memory.started_cluster.is_some())).then(|| copy(id, index, false))
     };
-    let paths = state.launcher.as_ref().map(|(_, it)| digest(&it.paths.join("\n")));
+    // A new launcher can report an empty directory before its paths. The previous one's must not stand in for them.
+    let has_paths = data.is_some() || launcher.is_some_and(|it| !it.is_running);
+    let paths = state.launcher.as_ref().filter(|_| has_paths).map(|(_, it)| digest(&it.paths.join("\n")));
     let error = state
         .obstacle(snapshot.about.started.instant, responds, now())
         .filter(|_| context.link.has_snapshots);
