@@ -12,6 +12,7 @@ use chronik_core::{
         Census, ClusterRecord, Evidence, Peer, RECORD_POLL_INTERVAL, Step, StoreAccess, StoredBackup,
         best_source,
     },
+    membership::MemberStatus,
 };
 use tokio::sync::mpsc;
 
@@ -281,7 +282,9 @@ impl<'a> Coordinator<'a> {
             let snapshot = self.context.handle.snapshot();
             let mut evidence = gossip_evidence(&known, &snapshot);
             self.complete(&mut evidence, &snapshot).await?;
-            let (closed, source) = (evidence.request(named)?, best_source(&evidence, named)?);
+            let closed =
+                evidence.request(named).map_err(|why| lost_contact(&evidence, &snapshot).unwrap_or(why))?;
+            let source = best_source(&evidence, named)?;
             let warnings = warnings(&evidence)?;
             let backup = source.backup.map(|backup| (backup.id.as_str(), backup.unix_ms));
             if let Some((id, _)) = backup
@@ -326,6 +329,14 @@ impl<'a> Coordinator<'a> {
     }
 }
 
+/// Returns the reason for a refusal that may rest on the last report of a failed host.
+fn lost_contact(evidence: &Evidence<'_>, snapshot: &Snapshot) -> Option<String> {
+    let mut others =
+        snapshot.membership.active().filter(|it| it.id != evidence.me && evidence.peers.contains_key(&it.id));
+    let name = &others.find(|it| snapshot.quorum.stale || it.status == MemberStatus::Suspect)?.name;
+    Some(format!("{name} has stopped responding, but does not count as failed yet: try again in 30 s"))
+}
+
 /// Returns what an operator must know before a recovery. Fails if a working cluster would be stopped for one that cannot finish.
 fn warnings(evidence: &Evidence<'_>) -> Result<Vec<String>, String> {
     let absent = evidence.unaccounted().into_iter();
@@ -359,6 +370,12 @@ fn gossip_evidence<'a>(
         record_age: now() - *since,
         me: snapshot.about.id,
         peers: context::peers(snapshot),
+        heard: snapshot
+            .membership
+            .active()
+            .filter(|it| it.last_heard > Some(*since))
+            .map(|it| it.id)
+            .collect(),
         voters: cluster.map(members::voters).unwrap_or_default(),
         backups: Vec::new(),
         census: Census {

@@ -1,6 +1,9 @@
 //! Defines what an agent knows about the hosts, the backups and the cloud.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +88,8 @@ pub struct Evidence<'a> {
     pub me: NodeId,
     /// The live agents, including this one.
     pub peers: BTreeMap<NodeId, Peer>,
+    /// Those from which a message has arrived since this agent read the record.
+    pub heard: BTreeSet<NodeId>,
     /// The current generation's voters according to gossip; empty if no agent remembers them.
     pub voters: Vec<RecordedMember>,
     pub backups: Vec<StoredBackup>,

@@ -1,4 +1,4 @@
-//! Explores every interleaving of an automatic recovery with lost hosts, lost disks, partitions and restarts.
+//! Explores every interleaving of a recovery with lost hosts, lost disks, partitions and restarts.
 //!
 //! Each mutant withholds one kind of evidence from the shipped rules, or breaks one promise of the code around them.
 
@@ -22,6 +22,8 @@ enum Mutant {
     ForgetsRecordOnRestart,
     IgnoresIndexes,
     IgnoresPaths,
+    TrustsStaleReports,
+    SkipsObjectionPeriod,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -42,6 +44,8 @@ struct Host {
     is_running: bool,
     /// True while its launcher has a wrong, empty data directory.
     is_misdirected: bool,
+    /// True while it still lists the first host, which is destroyed, with its last report.
+    has_stale_report: bool,
     /// The position of the record that it has read.
     seen: usize,
     staged: Option<(Staged, u64)>,
@@ -54,6 +58,8 @@ struct World {
     hosts: [Host; HOSTS],
     records: Vec<ClusterRecord>,
     faults_left: u8,
+    /// The requests that an operator may still make at the last host; `None` with `--auto-recover`.
+    requests_left: Option<u8>,
 }
 
 struct Model {
@@ -127,27 +133,59 @@ impl Model {
         }
     }
 
-    /// Lets an agent decide. Returns the violation, if it commits a copy that is not the best one left.
-    fn decide(&self, world: &mut World, at: usize) -> Result<(), &'static str> {
-        let host = world.hosts[at].clone();
-        let peers = (0..HOSTS).filter(|it| world.hosts[*it].place == host.place).map(|it| {
-            let report = self.local(world, it).report(Some(&world.records[world.hosts[it].seen]));
+    fn evidence<'a>(&self, world: &'a World, at: usize) -> Evidence<'a> {
+        let host = &world.hosts[at];
+        let peer = |it: usize, report| {
             (node(it), Peer { name: it.to_string(), instance: Some(it.to_string()), report })
-        });
+        };
+        let present = (0..HOSTS).filter(|it| world.hosts[*it].place == host.place);
+        let report = |it| self.local(world, it).report(Some(&world.records[world.hosts[it].seen]));
+        let data = Some(DataCopy { cluster_id: Some(original()), ..DataCopy::default() });
+        let last = HostReport { token: Some(0), server: ServerState::Serving, data, ..HostReport::default() };
+        let stale = host.has_stale_report.then(|| peer(0, last));
+        let trusted = (self.mutant == Some(Mutant::TrustsStaleReports)).then_some(0);
         let (id, index) = (String::new(), Some(BACKUP_INDEX));
-        let record = &world.records[host.seen];
-        let evidence = Evidence {
-            record,
-            record_age: Duration::MAX,
+        Evidence {
+            record: &world.records[host.seen],
+            record_age: Duration::ZERO,
             me: node(at),
-            peers: peers.collect(),
+            peers: present.clone().map(|it| peer(it, report(it))).chain(stale).collect(),
+            heard: present.chain(trusted).map(node).collect(),
             voters: Vec::new(),
             backups: vec![StoredBackup { id, cluster_id: original(), number: 1, unix_ms: 0, index }],
             census: self.census(world, host.place),
             unix_ms: 0,
+        }
+    }
+
+    /// Only a requested recovery relies on time: within the period, every live host reads the record and acts on it.
+    fn may_objection_period_end(&self, world: &World) -> bool {
+        let has_acted = |at: usize| {
+            world.hosts[at].seen == world.records.len() - 1
+                && !self.evidence(world, at).is_refuted()
+                && self.local(world, at).duty(world.records.last()).task != Some(Task::Stop)
         };
+        world.requests_left.is_none()
+            || self.mutant == Some(Mutant::SkipsObjectionPeriod)
+            || (0..HOSTS).filter(|at| world.hosts[*at].is_up()).all(has_acted)
+    }
+
+    fn is_majority_left(&self, world: &World) -> bool {
+        self.voters.iter().filter(|voter| world.hosts[**voter].data.is_some()).count() > self.voters.len() / 2
+    }
+
+    /// Lets an agent decide. Returns the violation, if it commits a copy that is not the best one left, or cancels in error.
+    fn decide(&self, world: &mut World, at: usize) -> Result<(), &'static str> {
+        let host = world.hosts[at].clone();
+        let record_age = if self.may_objection_period_end(world) { Duration::MAX } else { Duration::ZERO };
+        let evidence = Evidence { record_age, ..self.evidence(world, at) };
+        let (record, is_refuted) = (evidence.record, evidence.is_refuted());
         match evidence.next_step(host.staged.as_ref().map(|(staged, _)| staged)) {
             Step::Idle | Step::Wait(_) => {}
+            Step::Close(_) if world.requests_left.is_some() => {}
+            Step::End(_) if is_refuted && !self.is_majority_left(world) && record.generations.len() == 1 => {
+                return Err("a needed recovery is cancelled");
+            }
             Step::Stage(restoration) => {
                 let index = if restoration.backup.is_some() { BACKUP_INDEX } else { host.data.unwrap().1 };
                 let cluster_id = [(host.seen * HOSTS + at) as u8; 16].into();
@@ -155,8 +193,10 @@ impl Model {
                     Some((Staged { restoration, cluster_id, is_installed: false }, index));
             }
             Step::Close(next) | Step::End(next) => {
-                let left =
-                    world.hosts.iter().filter_map(|it| it.data).filter(|(id, _)| *id == record.cluster_id);
+                // An operator gives up the copies that are out of reach.
+                let hosts =
+                    world.hosts.iter().filter(|it| world.requests_left.is_none() || it.place == host.place);
+                let left = hosts.filter_map(|it| it.data).filter(|(id, _)| *id == record.cluster_id);
                 let best = left.map(|(_, index)| index).fold(BACKUP_INDEX, u64::max);
                 if next.cluster_id != record.cluster_id && host.staged.unwrap().1 < best {
                     return Err("a better copy is passed over");
@@ -204,8 +244,8 @@ impl Model {
     }
 
     /// Returns the highest generation that becomes writable, or a violation with its trace.
-    fn check(&self, hosts: [(Place, Option<u64>); HOSTS]) -> Result<usize, String> {
-        let (mut search, mut reached) = (StateSearch::new(initial_world(hosts)), 0);
+    fn check(&self, world: World) -> Result<usize, String> {
+        let (mut search, mut reached) = (StateSearch::new(world), 0);
         while let Some(world) = search.pop() {
             let record = world.records.last().unwrap();
             for host in world.hosts.iter().filter(|host| self.is_writable(&world, host)) {
@@ -215,7 +255,7 @@ impl Model {
                 reached = reached.max(record.generations.len());
             }
             for (at, host) in world.hosts.iter().enumerate() {
-                for action in ["writes", "returns", "reads", "decides", "launches"] {
+                for action in ["writes", "returns", "reads", "notices", "is asked", "decides", "launches"] {
                     let (mut next, mut result) = (world.clone(), Ok(()));
                     match action {
                         "writes" => self.write(&mut next, at),
@@ -223,6 +263,12 @@ impl Model {
                             next.hosts[at].place = Place::Connected
                         }
                         "reads" if host.is_up() => next.hosts[at].seen = world.records.len() - 1,
+                        "notices" if host.has_stale_report => next.hosts[at].has_stale_report = false,
+                        "is asked" if at == HOSTS - 1 && host.is_up() && world.requests_left > Some(0) => {
+                            let Ok(closed) = self.evidence(&world, at).request(None) else { continue };
+                            next.hosts[at].writing = Some((host.seen + 1, closed));
+                            next.requests_left = world.requests_left.map(|left| left - 1);
+                        }
                         "decides" if host.is_up() && host.writing.is_none() => {
                             result = self.decide(&mut next, at)
                         }
@@ -263,16 +309,20 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
     };
     let mut hosts = hosts.map(host);
     hosts[0].is_misdirected = hosts[0].place == Place::Connected;
-    World { hosts, records: vec![record.unwrap()], faults_left: 2 }
+    World { hosts, records: vec![record.unwrap()], faults_left: 2, requests_left: None }
 }
 
 const GONE: (Place, Option<u64>) = (Place::Destroyed, None);
 const BLANK: (Place, Option<u64>) = (Place::Connected, None);
 
-/// Checks that the rules are safe and reach a recovery, and that `mutant` causes `violation`.
 fn check(voters: &'static [usize], hosts: [(Place, Option<u64>); HOSTS], mutant: Mutant, violation: &str) {
-    assert!(Model { voters, mutant: None }.check(hosts).unwrap() >= 2);
-    let found = Model { voters, mutant: Some(mutant) }.check(hosts).unwrap_err();
+    check_from(voters, initial_world(hosts), mutant, violation);
+}
+
+/// Checks that the rules are safe and reach a recovery, and that `mutant` causes `violation`.
+fn check_from(voters: &'static [usize], world: World, mutant: Mutant, violation: &str) {
+    assert!(Model { voters, mutant: None }.check(world.clone()).unwrap() >= 2);
+    let found = Model { voters, mutant: Some(mutant) }.check(world).unwrap_err();
     assert!(found.starts_with(violation), "{found}");
 }
 
@@ -331,6 +381,32 @@ fn stopped_member_stays_stopped() {
 fn most_advanced_copy_is_chosen() {
     let hosts = [(Place::Connected, Some(1)), GONE, BLANK, (Place::Connected, Some(3))];
     check(&[0, 1, 2], hosts, Mutant::IgnoresIndexes, "a better copy");
+}
+
+#[test]
+fn last_report_of_a_failed_voter_cancels_nothing() {
+    for requests_left in [None, Some(1)] {
+        let mut world =
+            World { requests_left, ..initial_world([GONE, GONE, (Place::Connected, Some(3)), BLANK]) };
+        world.hosts[2].has_stale_report = true;
+        check_from(&[0, 1, 2], world, Mutant::TrustsStaleReports, "a needed recovery");
+    }
+}
+
+#[test]
+fn majority_that_reaches_the_store_objects_to_a_request() {
+    let away = (Place::Partitioned, Some(2));
+    let world = World { requests_left: Some(1), faults_left: 1, ..initial_world([away, away, GONE, BLANK]) };
+    check_from(&[0, 1, 2], world, Mutant::SkipsObjectionPeriod, "a second cluster");
+}
+
+#[test]
+fn leader_that_cannot_read_the_store_refutes_through_gossip() {
+    let mut world = initial_world([GONE, GONE, (Place::Connected, Some(3)), BLANK]);
+    let order = Some(Order { requested_at: Some(String::new()), ..Order::default() });
+    world.records.push(ClusterRecord { token: 1, order, ..world.records[0].clone() });
+    (world.hosts[2].is_running, world.hosts[3].seen) = (true, 1);
+    assert!(Model { voters: &[2], mutant: None }.evidence(&world, 3).is_refuted());
 }
 
 #[test]

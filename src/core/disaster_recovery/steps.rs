@@ -36,12 +36,17 @@ impl Evidence<'_> {
     }
 
     /// Returns true if the recovery that has begun is refuted by a leader or, if it is automatic, by an intact majority.
+    ///
+    /// Only agents that have shown a sign of life since then count, because a lone survivor lists failed ones as alive for
+    /// half a minute. The others still block the commit.
     pub fn is_refuted(&self) -> bool {
-        let mut serving = self.peers.iter().filter(|(_, peer)| peer.report.is_serving(self.record));
-        self.record.order.as_ref().is_some_and(|order| {
-            serving.any(|(node, _)| !order.overrules(*node))
-                || order.requested_at.is_none() && proof::is_majority_intact(self)
-        })
+        let Some(order) = &self.record.order else { return false };
+        let mut fresh = self.clone();
+        fresh.peers.retain(|node, peer| {
+            *node == self.me || self.heard.contains(node) || peer.report.token == Some(self.record.token)
+        });
+        fresh.peers.iter().any(|(node, peer)| peer.report.is_serving(self.record) && !order.overrules(*node))
+            || order.requested_at.is_none() && proof::is_majority_intact(&fresh)
     }
 
     /// Returns this agent's next step. `staged` is what its launcher has staged.

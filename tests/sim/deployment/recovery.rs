@@ -102,10 +102,13 @@ impl Deployment {
         let Some(record) = &state.record else { return };
         let cluster = self.world.machine(host).founding().cluster.iter();
         let voters = cluster.filter(|it| record.is_current(it.id)).flat_map(|it| &it.voters);
+        let read_at = self.world.now - (self.now - state.record_since);
+        let is_heard = |node: &NodeId| self.world.machine(host).gossip().last_heard(*node) > Some(read_at);
         let evidence = Evidence {
             record,
             record_age: self.now - state.record_since,
             me: self.node_id(host),
+            heard: peers.keys().copied().filter(is_heard).collect(),
             peers,
             voters: voters.map(|voter| member(voter.id, voter.to_string(), true)).collect(),
             backups: self.store.backups.iter().map(|(backup, _)| backup.clone()).collect(),
