@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use chronik_core::{
     bootstrap::ClusterId,
-    disaster_recovery::{ClusterRecord, Duty, Recovered, Restoration, Staged, StoreAccess},
+    disaster_recovery::{ClusterRecord, Duty, LogEnd, Recovered, Restoration, Staged, StoreAccess},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -63,6 +63,8 @@ pub(crate) struct LauncherReport {
     pub(crate) is_unreadable: bool,
     /// The last committed log index in the data.
     pub(crate) index: Option<u64>,
+    /// The last entry of the log; null if it is unknown.
+    pub(crate) log_end: Option<LogEnd>,
     /// The new cluster that the launcher has staged.
     pub(crate) staged: Option<Staged>,
     /// The reason why the last task failed, or why a restore would.

@@ -17,7 +17,7 @@ mod steps;
 
 pub use self::{
     choice::{Source, best_source},
-    evidence::{Census, DataCopy, Evidence, HostReport, Peer, ServerState, StoredBackup},
+    evidence::{Census, DataCopy, Evidence, HostReport, LogEnd, Peer, ServerState, StoredBackup},
     local::{Duty, Hold, LocalHost, Restoration, Staged, StoreAccess, Task},
     record::{ClusterRecord, Order, RecordedMember, Recovered},
     steps::{OBJECTION_PERIOD, RECORD_POLL_INTERVAL, Step},

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, fmt::Debug, io, path::PathBuf};
 
 use bytes::Bytes;
-use chronik_core::node::Endpoints;
+use chronik_core::{disaster_recovery::LogEnd, node::Endpoints};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
 use super::driver::{Identity, ServerDataDirs};
@@ -39,6 +39,14 @@ pub(crate) struct RestoreJob {
     pub(crate) set: Vec<(String, String)>,
 }
 
+/// How advanced a stopped server's data is.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StoredPosition {
+    /// The committed index, which is comparable with [`DataPosition::index`].
+    pub(crate) index: Option<u64>,
+    pub(crate) log_end: Option<LogEnd>,
+}
+
 /// The snapshots of one server. The agent calls the asynchronous methods while the server runs, and `exec` calls the
 /// blocking ones while it is stopped.
 pub(crate) trait Snapshots: Debug + Send + Sync {
@@ -48,8 +56,8 @@ pub(crate) trait Snapshots: Debug + Send + Sync {
     /// Starts a snapshot. Dropping the stream cancels it.
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>>;
 
-    /// Returns the committed index of the data, which is comparable with [`DataPosition::index`].
-    fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>>;
+    /// Reads how advanced the data is.
+    fn stored_position(&self, dirs: &ServerDataDirs) -> io::Result<StoredPosition>;
 
     /// Checks that the programs for a restore are installed. `_command` is the server's.
     fn check_tools(&self, _command: &[OsString]) -> io::Result<()> {

@@ -207,6 +207,32 @@ def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(clust
     assert all(cluster.kind.read(host) == {1} and host.old_data() for host in cluster.hosts)
 
 
+@pytest.mark.nightly
+def test_longest_log_is_chosen_among_equal_commit_indexes(cluster):
+    for _ in range(3):
+        # The leader must outlast its followers for one write.
+        cluster.add_host().commands["server"] += " --election-timeout 5000"
+    cluster.bootstrap()
+    spare = cluster.add_host().start()
+    eventually(lambda: spare.run("chronik-agent health --for caught-up").ok)
+    wait_until_recorded(cluster.hosts, "node")
+    leader, lost, survivor = (host for host in cluster.leader_first() if host != spare)
+    # Without the agents' write checks, all members come to know the same commit index.
+    for host in cluster.hosts:
+        host.kill("agent")
+    cluster.kind.write(leader, 1)
+    eventually(lambda: applied(cluster, survivor) == {1})
+    consistently(lambda: applied(cluster, survivor) == {1}, 1)
+    lost.destroy()
+    survivor.kill()
+    assert not leader.run("etcdctl --command-timeout 2s put key-2 2").ok
+    leader.destroy()
+    for host in (spare, survivor):
+        host.start()
+    eventually(lambda: survivor.check(RESTORE))
+    assert eventually(lambda: cluster.kind.read(spare)) == {1, 2}
+
+
 def test_majority_behind_a_partition_cancels_a_request(cluster):
     cluster.bootstrap()
     leader, _, isolated = cluster.leader_first()

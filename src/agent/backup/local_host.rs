@@ -118,19 +118,23 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         Some(_) if is_fenced && is_down => ServerState::Stopped,
         Some(_) | None => ServerState::Unknown,
     };
-    let copy = |id: Option<ServerId>, index, is_unreadable| {
+    let copy = |id: Option<ServerId>, index| {
         let derived = id.and_then(|id| ClusterId::of_server_data(&snapshot.about.cluster, &id));
-        DataCopy { cluster_id: derived.or(memory.started_cluster), index, is_unreadable }
+        DataCopy { cluster_id: derived.or(memory.started_cluster), index, ..DataCopy::default() }
     };
     let data = if let Some(it) = launcher.filter(|it| !it.is_running) {
         let id = it.server_id.clone().and_then(|id| id.try_into().ok());
-        (it.server_id.is_some() || it.is_unreadable).then(|| copy(id, it.index, it.is_unreadable))
+        (it.server_id.is_some() || it.is_unreadable).then(|| DataCopy {
+            log_end: it.log_end,
+            is_unreadable: it.is_unreadable,
+            ..copy(id, it.index)
+        })
     } else {
         let leaderless = snapshot.server.as_ref().filter(|it| it.answers && !snapshot.quorum.has_quorum());
         let index = leaderless.filter(|_| server == ServerState::Running).and_then(|seen| seen.applied);
         let is_blank = snapshot.myself().is_some_and(|me| me.founding.attestation == Attestation::Blank);
         let id = bootstrap.server.as_ref().map(|it| it.report.server_id.clone());
-        (!is_blank && (id.is_some() || memory.started_cluster.is_some())).then(|| copy(id, index, false))
+        (!is_blank && (id.is_some() || memory.started_cluster.is_some())).then(|| copy(id, index))
     };
     // A new launcher can report an empty directory before its paths. The previous one's must not stand in for them.
     let has_paths = data.is_some() || launcher.is_some_and(|it| !it.is_running);

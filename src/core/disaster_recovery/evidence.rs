@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{ClusterRecord, RecordedMember};
@@ -47,7 +48,18 @@ pub struct DataCopy {
     pub cluster_id: Option<ClusterId>,
     /// The last committed log index. A server that is still receiving writes reports none.
     pub index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<LogEnd>,
     pub is_unreadable: bool,
+}
+
+/// The last entry of a stopped server's Raft log. It may be committed without that server knowing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct LogEnd {
+    /// The term of the leader that wrote the entry.
+    pub term: u64,
+    /// The entry's position in the log.
+    pub index: u64,
 }
 
 /// A live agent that may have a server.

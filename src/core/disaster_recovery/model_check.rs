@@ -24,6 +24,7 @@ enum Mutant {
     IgnoresPaths,
     TrustsStaleReports,
     SkipsObjectionPeriod,
+    IgnoresLogEnds,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -103,7 +104,7 @@ impl Model {
         let data = host.data.filter(|_| !host.is_misdirected).map(|(id, index)| DataCopy {
             cluster_id: Some(id),
             index: has_index.then_some(index),
-            is_unreadable: false,
+            ..DataCopy::default()
         });
         let current = Some(world.records[host.seen].cluster_id);
         LocalHost {
@@ -419,4 +420,44 @@ fn empty_learner_of_a_later_generation_is_no_copy() {
         Model { voters: &[], mutant: None }.decide(&mut world, 3).unwrap();
         assert_eq!(world.hosts[3].staged.take().unwrap().1, expected);
     }
+}
+
+/// Chooses among any three survivors of a history in which the leader of term 3 was deposed before it committed anything.
+fn check_survivors_logs(mutant: Option<Mutant>) -> Result<(), &'static str> {
+    const COMMITTED: &[u64] = &[1, 2, 4, 4, 4];
+    let mut copies = Vec::new();
+    for (terms, committed) in [(COMMITTED, COMMITTED.len()), (&[1, 3, 3], 1)] {
+        for length in 1..=terms.len() {
+            copies.extend((1..=length.min(committed)).map(|known| (&terms[..length], known)));
+        }
+    }
+    let (survivor, count) = ((Place::Connected, Some(1)), copies.len());
+    let world = initial_world([GONE, survivor, survivor, survivor]);
+    let mut evidence =
+        Evidence { backups: Vec::new(), ..Model { voters: &[], mutant: None }.evidence(&world, 1) };
+    for case in 0..count.pow(3) {
+        let logs = [0, 1, 2].map(|digit| copies[case / count.pow(digit) % count]);
+        for (peer, (log, known)) in evidence.peers.values_mut().zip(logs) {
+            let data = peer.report.data.as_mut().unwrap();
+            let end = LogEnd { term: log[log.len() - 1], index: log.len() as u64 };
+            data.index = Some(if mutant == Some(Mutant::IgnoresIndexes) { 1 } else { known as u64 });
+            data.log_end = (mutant != Some(Mutant::IgnoresLogEnds)).then_some(end);
+        }
+        let winner = best_source(&evidence, None).or(Err("nothing is chosen"))?.node;
+        let (chosen, _) = logs[evidence.peers.keys().position(|node| *node == winner).unwrap()];
+        if logs.iter().any(|(_, known)| !chosen.starts_with(&COMMITTED[..*known])) {
+            return Err("a committed entry is lost");
+        }
+        if logs.iter().any(|(log, _)| log.last() == chosen.last() && log.len() > chosen.len()) {
+            return Err("a longer log is passed over");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn longest_log_with_all_committed_entries_is_chosen() {
+    assert_eq!(check_survivors_logs(None), Ok(()));
+    assert_eq!(check_survivors_logs(Some(Mutant::IgnoresLogEnds)), Err("a longer log is passed over"));
+    assert_eq!(check_survivors_logs(Some(Mutant::IgnoresIndexes)), Err("a committed entry is lost"));
 }

@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use chronik_core::disaster_recovery::LogEnd;
 use prost::encoding::{bytes, uint64};
 
 use super::wal::{ENTRY, SNAPSHOT, field, files, first_index, lengths, number, read_next_record};
@@ -22,9 +23,10 @@ const NO_SPACE: u64 = 1;
 const DEACTIVATE: u64 = 2;
 
 /// The consecutive, intact entries that follow an applied index.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LogTail {
     applied: u64,
+    applied_term: Option<u64>,
     commit: u64,
     /// Each is an encoded `raftpb.Entry`.
     entries: Vec<Vec<u8>>,
@@ -32,7 +34,7 @@ pub(super) struct LogTail {
 
 impl LogTail {
     pub(super) fn read(dir: &Path, applied: u64) -> io::Result<Self> {
-        let mut tail = Self { applied, commit: 0, entries: Vec::new() };
+        let mut tail = Self { applied, ..Self::default() };
         let mut paths = files(dir).map_err(io::Error::other)?;
         paths.sort();
         let needed = paths.iter().rposition(|path| first_index(path).is_some_and(|first| first <= applied));
@@ -45,6 +47,12 @@ impl LogTail {
     /// Returns the highest index that is both present and known to be committed.
     pub(super) fn committed_index(&self) -> u64 {
         self.commit.clamp(self.applied, self.applied.saturating_add(self.entries.len() as u64))
+    }
+
+    /// Returns the last entry; `None` if the log does not reach the applied index.
+    pub(super) fn end(&self) -> Option<LogEnd> {
+        let term = self.entries.last().map_or(self.applied_term, |entry| number(entry, 2))?;
+        Some(LogEnd { term, index: self.applied.saturating_add(self.entries.len() as u64) })
     }
 
     /// Returns the clients' requests.
@@ -65,6 +73,9 @@ impl LogTail {
         scan(log, |kind, data, is_intact| match kind {
             ENTRY => {
                 let Some(index) = number(data, 3) else { return };
+                if index == self.applied && is_intact() {
+                    self.applied_term = number(data, 2);
+                }
                 let position = index.saturating_sub(self.applied);
                 let is_relevant = position > 0 || !self.entries.is_empty();
                 if is_relevant && position <= self.entries.len() as u64 + 1 && is_intact() {
@@ -75,6 +86,8 @@ impl LogTail {
             }
             // So does a snapshot.
             SNAPSHOT if is_intact() => {
+                // The log's entry at the applied index may be a deposed leader's, which the snapshot has overruled.
+                self.applied_term = None;
                 let is_stale =
                     |it: &Vec<u8>| number(it, 3) > number(data, 1) && number(it, 2) < number(data, 2);
                 if self.entries.first().is_some_and(is_stale) {
@@ -187,6 +200,16 @@ mod tests {
     }
 
     #[test]
+    fn end_has_the_term_of_the_last_valid_entry() {
+        let end = |records: &[_]| tail(&log(records)).end().map(|end| (end.term, end.index));
+        assert_eq!(end(&[entry(1, 4), entry(1, 5), entry(1, 6), entry(2, 5)]), Some((2, 5)));
+        assert_eq!(end(&[entry(1, 4), entry(1, 5), entry(2, 4)]), Some((2, 4)));
+        assert_eq!(end(&[entry(1, 4), entry(1, 6)]), Some((1, 4)));
+        assert_eq!(end(&[entry(1, 3)]), None);
+        assert_eq!(end(&[entry(1, 4), (SNAPSHOT, message(&[4, 2], &[]))]), None);
+    }
+
+    #[test]
     fn tail_ends_before_a_damaged_entry() {
         let mut bytes = log(&[entry(1, 5), entry(9, 6), entry(9, 7), commit(7)]);
         let at = bytes.windows(2).position(|id| id == [0x08, 96]).unwrap();
@@ -218,10 +241,16 @@ mod tests {
         writer.log
     }
 
-    /// Returns the committed index and the requests' ids, for a database at index 4.
-    fn read(log: &[u8]) -> (u64, Vec<u64>) {
-        let mut tail = LogTail { applied: 4, commit: 0, entries: Vec::new() };
+    /// Reads a log for a database at index 4.
+    fn tail(log: &[u8]) -> LogTail {
+        let mut tail = LogTail { applied: 4, ..LogTail::default() };
         tail.extend(log);
+        tail
+    }
+
+    /// Returns the committed index and the requests' ids.
+    fn read(log: &[u8]) -> (u64, Vec<u64>) {
+        let tail = tail(log);
         (tail.committed_index(), tail.requests().iter().filter_map(|it| number(it, 1)).collect())
     }
 }

@@ -31,15 +31,21 @@ use crate::{
             template::sanitize_name,
             wrapped_command::ServerCommandLine,
         },
-        snapshots::RestoreJob,
+        snapshots::{RestoreJob, StoredPosition},
         staging::{Staging, remove_tree, rename},
     },
 };
 
 const SNAP_DIR: &str = "member/snap";
 
-pub(super) fn stored_index(dirs: &ServerDataDirs) -> io::Result<Option<u64>> {
-    identity(&wal_dir(dirs))?.map(|_| Ok(stored_data(dirs)?.1.committed_index())).transpose()
+pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
+    if identity(&wal_dir(dirs))?.is_none() {
+        return Ok(StoredPosition::default());
+    }
+    let (database, tail) = stored_data(dirs)?;
+    // A database from the leader need not continue the log.
+    let log_end = tail.end().filter(|_| database.ends_with(DATABASE));
+    Ok(StoredPosition { index: Some(tail.committed_index()), log_end })
 }
 
 /// Prepares the data for `clone detach`. The copy's clients are new, so its revisions stay as they are.

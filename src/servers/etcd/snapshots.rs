@@ -18,7 +18,7 @@ use super::{
 use crate::servers::{
     client::http::Client,
     driver::{Fault, Identity, ServerDataDirs},
-    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots},
+    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots, StoredPosition},
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,8 +92,8 @@ impl Snapshots for EtcdSnapshots {
         })
     }
 
-    fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>> {
-        restore::stored_index(dirs)
+    fn stored_position(&self, dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
+        restore::stored_position(dirs)
     }
 
     fn check_tools(&self, command: &[std::ffi::OsString]) -> io::Result<()> {

@@ -17,7 +17,7 @@ use super::programs::{MAX_OUTPUT_BYTES, Programs, RESTORE, SNAPSHOT, STORED_INDE
 use crate::servers::{
     driver::{Identity, ServerDataDirs},
     launch::data_dir::has_data,
-    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots},
+    snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots, StoredPosition},
     staging::Staging,
     subprocess,
 };
@@ -69,13 +69,14 @@ impl Snapshots for HookSnapshots {
         })
     }
 
-    fn stored_index(&self, dirs: &ServerDataDirs) -> io::Result<Option<u64>> {
+    fn stored_position(&self, dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
         let hook = self.programs.dir.join(STORED_INDEX);
         if !hook.exists() {
-            return Ok(None);
+            return Ok(StoredPosition::default());
         }
         let input = json!({"data_dir": path_value(&dirs.dir)?});
         serde_json::from_slice(&self.run(STORED_INDEX, &input, INDEX_TIMEOUT)?)
+            .map(|index| StoredPosition { index, log_end: None })
             .map_err(|_| failed(&hook, "it printed neither a number nor null"))
     }
 

@@ -170,6 +170,7 @@ impl Deployment {
         let data = data.as_ref().map(|data| DataCopy {
             cluster_id: derived_id(data.member),
             index: (server == ServerState::Stopped).then_some(data.applied as u64),
+            log_end: None,
             is_unreadable: data.is_corrupt,
         });
         HostReport { host: Some(format!("n{host}")), server, data, ..HostReport::default() }

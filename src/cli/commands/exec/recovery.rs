@@ -28,7 +28,7 @@ use crate::{
             error::ExecError,
             restore_journal::{self, RestoreJournal},
         },
-        snapshots::{RestoreJob, Snapshots},
+        snapshots::{RestoreJob, Snapshots, StoredPosition},
     },
 };
 
@@ -138,11 +138,14 @@ impl<'a> Restorer<'a> {
     fn describe(&self, journal: Option<&RestoreJournal>) -> LauncherReport {
         let found = self.data.inspect();
         let server_id = found.as_ref().ok().filter(|it| it.has_state).map(|it| it.server_id.clone());
-        let index = if server_id.is_some() { self.snapshots.stored_index(self.dirs) } else { Ok(None) };
+        let position = server_id.as_ref().map(|_| self.snapshots.stored_position(self.dirs)).transpose();
+        let is_unreadable = found.is_err() || position.is_err();
+        let StoredPosition { index, log_end } = position.ok().flatten().unwrap_or_default();
         LauncherReport {
             server_id,
-            is_unreadable: found.is_err() || index.is_err(),
-            index: index.ok().flatten(),
+            is_unreadable,
+            index,
+            log_end,
             staged: journal.map(|journal| journal.staged.clone()),
             error: self.failure.clone().map(|(error, _)| error),
             ..describe_dirs(self.dirs)
