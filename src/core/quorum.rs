@@ -127,12 +127,28 @@ impl Quorum {
         duplicate: Option<SocketAddr>,
     ) -> Self {
         let nobody = BTreeSet::new();
-        let silent = unheard.unwrap_or(&nobody);
+        Self::assess_without(
+            membership,
+            bootstrap,
+            expect,
+            (unheard.unwrap_or(&nobody), unheard.is_some()),
+            duplicate,
+        )
+    }
+
+    /// As [`Self::assess`], but the `silent` members count as missing even if the view is not stale.
+    pub(crate) fn assess_without(
+        membership: &Membership,
+        bootstrap: &Status,
+        expect: Option<NonZeroU16>,
+        (silent, is_stale): (&BTreeSet<NodeId>, bool),
+        duplicate: Option<SocketAddr>,
+    ) -> Self {
         let mut quorum = match &bootstrap.cluster {
             Some(cluster) => Self::after_bootstrap(membership, cluster, expect, silent),
             None => Self::before_bootstrap(membership, expect, silent),
         };
-        quorum.stale = unheard.is_some();
+        quorum.stale = is_stale;
         if quorum.stale {
             // A stale view cannot confirm a majority, unless a single voter is enough.
             if quorum.status == QuorumStatus::Quorate && quorum.required > 1 {

@@ -272,7 +272,7 @@ fn voter_problem(snapshot: &Snapshot, voter: &VoterStatus, voters: &[VoterStatus
                 "start it through `chronik-agent exec` on {name}; the status there shows any obstacle"
             )),
         ),
-        (ServerStatus::Down, true) => (
+        (ServerStatus::Down, true) if voter.agent == Some(MemberStatus::Alive) => (
             "server_down",
             format!("the server of {name} is down, but its agent is alive"),
             server_fix(format!("start the server on {name}, or restart it if it is already running")),

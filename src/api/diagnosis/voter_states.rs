@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::{
     bootstrap::Voter,
+    membership::MemberStatus,
     node::NodeId,
     planner::{MemberState, MemberVerdict, Verdict},
 };
@@ -94,7 +95,8 @@ impl Observations<'_> {
             assessed.filter(|it| it.state != MemberState::Unknown && it.state_now(membership) == it.state);
         let is_up = conclusive.map(|it| it.state != MemberState::Down).or(checked.map(|listed| listed.up));
         // The last report of an agent that is gone or out of contact says nothing about its server now.
-        let is_current = !(quorum.stale && missing.is_some()) || id == Some(about.id);
+        let is_silent = missing.is_some_and(|it| quorum.stale || it.status == Some(MemberStatus::Suspect));
+        let is_current = !is_silent || id == Some(about.id);
         let reported = agent.filter(|agent| agent.status.is_active() && is_current);
         let reports = [reported.and_then(|agent| agent.founding.server_up), is_up];
         let server = match reports.into_iter().flatten().min() {

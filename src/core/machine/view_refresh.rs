@@ -1,6 +1,6 @@
 //! Passes information between gossip and bootstrap, and refreshes the views that API readers see.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{Machine, rpc_dispatch, zone_of};
 use crate::{
@@ -149,13 +149,24 @@ impl Machine {
     pub(super) fn refresh(&mut self, now: Instant) {
         let (server, certificate) = (self.server.status(now), self.shared_certificate());
         self.founding.update(Self::status(&self.bootstrap, server, certificate));
-        let unheard = self.gossip.is_stale(now).then(|| {
-            let ids = self.membership.members.keys().copied();
-            ids.filter(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now)).collect()
-        });
+        let is_stale = self.gossip.is_stale(now);
+        let mut silent: BTreeSet<_> = if is_stale {
+            self.membership.members.keys().copied().collect()
+        } else {
+            // Contact with a new host ends an isolation, but does not bring back the voters that fell silent.
+            let is_suspect =
+                |id: &_| self.membership.members.get(id).is_some_and(|it| it.status == MemberStatus::Suspect);
+            self.quorum.missing.iter().filter_map(|voter| voter.id).filter(is_suspect).collect()
+        };
+        silent.retain(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now));
         let expect = super::expected_servers(self.bootstrap.config());
-        let mut quorum =
-            Quorum::assess(&self.membership, &self.founding, expect, unheard.as_ref(), self.duplicate);
+        let mut quorum = Quorum::assess_without(
+            &self.membership,
+            &self.founding,
+            expect,
+            (&silent, is_stale),
+            self.duplicate,
+        );
         quorum.note_unreported_servers(&self.membership);
         let voters =
             if quorum.has_quorum() { Quorum::known_voters(&self.membership, &self.founding) } else { vec![] };

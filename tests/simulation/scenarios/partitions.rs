@@ -117,6 +117,23 @@ fn isolated_node_reports_no_quorum_after_three_seconds() {
 }
 
 #[test]
+fn new_host_does_not_give_a_lone_survivor_its_quorum_back() {
+    for (seed, seconds) in (0..12).zip([4, 10, 20, 60].into_iter().cycle()) {
+        let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
+        world.run_for(5 * SECOND);
+        let new = world.add_servers(1, 3)[0];
+        world.cut(&nodes[..2], &[2, new]);
+        world.run_for(seconds * SECOND);
+        world.set_seeds(new, vec![Simulation::addr_of(2)]);
+        world.start_all(&[new]);
+        let back = world
+            .run_until(40 * SECOND, |world| world.quorum(2).has_quorum() || world.quorum(new).has_quorum());
+        assert!(back.is_none(), "seed {seed}: {:?}\n{:?}", world.quorum(2), world.quorum(new));
+        assert_eq!((world.quorum(new).voters, world.quorum(new).voters_alive), (3, 1), "seed {seed}");
+    }
+}
+
+#[test]
 fn node_isolated_before_bootstrap_counts_only_itself() {
     let mut world = Simulation::new(1);
     let nodes = world.add_servers(3, 4);
