@@ -184,7 +184,7 @@ impl PaxosInstance {
         let is_later =
             theirs.reports.get(&self.me()).is_some_and(|mine| self.record.is_behind_own_report(mine));
         let is_missed = self.record.missing_certificate(theirs, name).is_some();
-        is_later || is_missed || self.record.knowledge.clone().merge(theirs, name, self.me(), scope)
+        is_later || is_missed || self.record.knowledge.would_merge(theirs, name, self.me(), scope)
     }
 
     /// Merges a peer's replicated state, and returns true if it contained anything new.

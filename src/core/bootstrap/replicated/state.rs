@@ -84,6 +84,31 @@ impl ReplicatedState {
         scope: DirectiveScope,
     ) -> bool {
         let before = self.clone();
+        self.insert_missing(theirs, name, me, scope);
+        for (id, retirement) in self.retired.iter().filter(|(id, _)| !before.retired.contains_key(id)) {
+            tracing::info!(by = %retirement.by, "operator command: node {id} is reset and gets a new id");
+        }
+        self.words
+            .iter()
+            .filter(|(id, _)| !before.words.contains_key(id))
+            .for_each(|(_, directive)| directive.log());
+        *self != before
+    }
+
+    /// Returns what [`Self::merge`] would, without changing or logging anything.
+    pub(crate) fn would_merge(
+        &self,
+        theirs: &Self,
+        name: &ClusterName,
+        me: NodeId,
+        scope: DirectiveScope,
+    ) -> bool {
+        let mut merged = self.clone();
+        merged.insert_missing(theirs, name, me, scope);
+        merged != *self
+    }
+
+    fn insert_missing(&mut self, theirs: &Self, name: &ClusterName, me: NodeId, scope: DirectiveScope) {
         for (id, certificate) in &theirs.foundings {
             if *id == certificate.id() && certificate.cluster() == name && self.wants_initial_config(*id) {
                 self.foundings.insert(*id, certificate.clone());
@@ -92,7 +117,6 @@ impl ReplicatedState {
         for (id, retirement) in &theirs.retired {
             let is_theirs = retirement.cluster() == name && retirement.id == *id;
             if *id != me && is_theirs && self.wants_retirement(*id) {
-                tracing::info!(by = %retirement.by, "operator command: node {id} is reset and gets a new id");
                 self.retired.insert(*id, retirement.clone());
             }
         }
@@ -106,12 +130,10 @@ impl ReplicatedState {
             for (id, directive) in &theirs.words {
                 let is_of_its_node = directive.cluster() == name && directive.node == directive.signer();
                 if is_of_its_node && self.wants_directive(*id) {
-                    directive.log();
                     self.words.insert(*id, directive.clone());
                 }
             }
         }
-        *self != before
     }
 
     /// Returns true if this initial configuration is new and the size limit allows storing it.
