@@ -37,6 +37,8 @@ pub(crate) struct BackupState {
     pub(crate) restoration: Option<Restoration>,
     /// What a recovery that is needed, or has begun, is waiting for.
     pub(crate) waiting: Option<String>,
+    /// The names of the hosts that would hold up a recovery, each with the reason.
+    pub(crate) unprepared: Vec<(String, String)>,
 }
 
 /// The last record that was read or written.

@@ -4,6 +4,7 @@
 //!
 //! | Code | Meaning |
 //! |---|---|
+//! | `admitted_not_up` | A new member's server has not started yet |
 //! | `agent_down` | A voter's agent is down, but its server is up |
 //! | `api_unrestricted` | The agent runs as a systemd service, and any local user can make changes |
 //! | `backup_conflict` | The backup store records another cluster of this name |
@@ -30,7 +31,7 @@
 //! | `quorum_unknown` | Too little is known about the voters |
 //! | `recovered` | The cluster was rebuilt from one copy, and may have lost writes |
 //! | `recovery_blocked` | `--auto-recover` lacks proof that the old majority cannot return |
-//! | `recovery_unprepared` | This host lacks the restore tool, or its server was started before `--backup` was set |
+//! | `recovery_unprepared` | A host does not share the store or lacks the restore tool, or its server was started before `--backup` was set |
 //! | `removal_planned` | A member will be removed for the cause in `next_action` |
 //! | `repair_blocked` | A repair cannot proceed |
 //! | `replicas_unavailable` | A member stays until other replicas are current |

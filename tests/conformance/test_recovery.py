@@ -128,6 +128,24 @@ def test_only_destroyed_volumes_are_proof(group):
     eventually(lambda: cluster.kind.read(survivor) == {1})
 
 
+def test_survivor_does_not_trust_the_last_reports_of_failed_voters(group):
+    cluster, hosts = group.cluster, group.bootstrap()
+    wait_until_recorded(hosts, "volumes")
+    *lost, survivor = cluster.leader_first()
+    for host in lost:
+        host.network(up=False)
+    eventually(lambda: not survivor.api("/v1/quorum")["has_quorum"])
+    assert "has a leader" not in survivor.run("chronik-agent backup restore").text
+    logged = len(survivor.log("agent"))
+    for host in lost:
+        group.terminate(host)
+    group.launch().start()
+    eventually(lambda: "the cluster was recovered" in survivor.log("agent"))
+    log = survivor.log("agent")[logged:]
+    assert "cancelling" not in log and "3 of 3 voters" not in log, log
+    eventually(lambda: "has just been recovered" in survivor.problems().get("below_target", {}).get("fix", ""))
+
+
 @pytest.mark.nightly
 def test_last_voter_backs_up_before_its_termination(group):
     cluster, hosts = group.cluster, group.bootstrap()
@@ -287,6 +305,38 @@ def test_backups_without_a_record_are_not_ignored(cluster):
     eventually(lambda: hosts[0].check(RESTORE))
     assert_recovered(cluster, backup)
     assert cluster.kind.read(hosts[0]) == {1}
+
+
+def test_store_that_fails_during_a_recovery_can_be_given_up(cluster):
+    hosts = cluster.bootstrap()
+    backup, store = back_up(cluster), cluster.dir / "store"
+    cluster.kind.write(cluster.leader(), 1)
+    first, *others = hosts
+    # A stopped `exec` cannot stop its server, so the recovery is never committed.
+    for host in others:
+        host.check("pkill -STOP -f '^[^ ]*chronik-agent exec'")
+    eventually(lambda: "timed out" in first.run(f"{RESTORE} {backup} --timeout 0s").text)
+    eventually(lambda: all(record(host)["order"] for host in hosts) and not first.run("pgrep -x etcd").ok)
+    eventually(lambda: first.api("/v1/status")["writable"] is True and first.health() == "degraded")
+    store.rename(cluster.dir / "lost")
+    for host in hosts:
+        host.kill()
+        host.start()
+    eventually(lambda: all(cause(host) == "recovering" for host in hosts))
+
+    for host in hosts:
+        host.stop("agent")
+        host.edit("agent", f"--backup {store}", "")
+        host.start()
+    cluster.wait_for_voters()
+    assert all(cluster.kind.read(host) == {1} and not host.old_data() for host in hosts)
+
+    first.stop("agent")
+    first.check("rm /var/lib/chronik-agent/cluster-record.json")
+    first.commands["agent"] += f" {store_flag(cluster)}"
+    first.start()
+    eventually(lambda: first.run("chronik-agent status").text.count("must reach the same --backup") == 2)
+    assert not record(first)["order"]
 
 
 def test_working_cluster_is_not_stopped_without_the_restore_tool(cluster):

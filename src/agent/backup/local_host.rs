@@ -1,15 +1,18 @@
 //! Applies the store's last known record to this host, and gossips the host's report.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
 use chronik_core::{
     bootstrap::{Attestation, Author, ClusterId, Reason, ServerId, WaitCause},
-    disaster_recovery::{ClusterRecord, DataCopy, Hold, HostReport, LocalHost, ServerState},
+    disaster_recovery::{
+        ClusterRecord, DataCopy, Hold, HostReport, LocalHost, Peer, RECORD_POLL_INTERVAL, ServerState,
+    },
     escape::shown,
     machine::Machine,
+    node::NodeId,
 };
 use chronik_providers::text::abridged;
 use tokio::sync::{mpsc, oneshot};
@@ -66,6 +69,8 @@ struct Memory {
     host: Option<String>,
     /// The time of the last recovery that was reported as an event.
     announced: Option<u64>,
+    /// The agents that have another record than this one, and since when.
+    differing: BTreeMap<NodeId, Instant>,
 }
 
 pub(super) async fn run(context: &Context, updates: mpsc::Sender<HostUpdate>) {
@@ -94,7 +99,10 @@ pub(super) async fn run(context: &Context, updates: mpsc::Sender<HostUpdate>) {
         let (Ok(()), Ok(started_cluster)) = (updates.send(update).await, applied.await) else { return };
         memory.started_cluster = started_cluster;
         memory.applied = memory.applied.filter(|(known, _)| *known == token).or(Some((token, now())));
-        context.update(|state| state.duty = duty);
+        let unprepared = record
+            .filter(|_| context.link.has_snapshots)
+            .map(|it| find_unprepared(it, &snapshot, &mut memory));
+        context.update(|state| (state.duty, state.unprepared) = (duty, unprepared.unwrap_or_default()));
         tokio::time::sleep(if hold.is_some() { INTERVAL_WHILE_HELD } else { INTERVAL }).await;
     }
 }
@@ -158,6 +166,29 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         access: state.access,
         is_record_served: state.known.as_ref().is_some_and(is_served),
     }
+}
+
+/// Returns the hosts that would hold up a recovery, so that this is noticed before one is needed.
+fn find_unprepared(
+    record: &ClusterRecord,
+    snapshot: &Snapshot,
+    memory: &mut Memory,
+) -> Vec<(String, String)> {
+    let peers = context::peers(snapshot);
+    let differing = peers.iter().filter(|(_, peer)| peer.report.token != Some(record.token));
+    memory.differing =
+        differing.map(|(node, _)| (*node, memory.differing.get(node).copied().unwrap_or_else(now))).collect();
+    let describe = |(node, Peer { name, report, .. })| {
+        if memory.differing.get(&node).is_some_and(|since| now() - *since > RECORD_POLL_INTERVAL) {
+            return Some((
+                name,
+                "it lacks the record that this host has read; all agents must reach the same --backup"
+                    .to_owned(),
+            ));
+        }
+        Some((name, shown(report.error.as_ref().filter(|_| report.is_running())?).into_owned()))
+    };
+    peers.into_iter().filter_map(describe).collect()
 }
 
 /// Identifies this host without the agent's state. The mounts are part of it, so that a host whose volume is not mounted

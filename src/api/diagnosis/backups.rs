@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use chronik_core::disaster_recovery::Hold;
+use chronik_core::{bootstrap::WaitCause, disaster_recovery::Hold};
 
 use crate::{
     api::{
@@ -16,6 +16,17 @@ use crate::{
 /// The problems that a recovery causes itself, by stopping the servers.
 const EXPECTED_IN_RECOVERY: [&str; 7] =
     ["quorum_lost", "no_contact", "no_leader", "server_down", "voter_failed", "data_lost", "local_server"];
+/// The codes and causes that normally pass within [`REGROWTH_MS`] of a recovery.
+const EXPECTED_IN_REGROWTH: [&str; 7] = [
+    "quorum_lost",
+    "below_target",
+    WaitCause::CLUSTER_EXISTS.code,
+    WaitCause::CLUSTER_REPLACED.code,
+    "removed_voter",
+    "admitted_not_up",
+    "spare_not_ready",
+];
+const REGROWTH_MS: u64 = 60_000;
 
 pub(crate) fn describe(
     state: &BackupState,
@@ -49,8 +60,10 @@ pub(crate) fn describe(
 
 /// Adds `backup` to the status. Failures of the store are only notes, because rollouts wait for a healthy cluster, and the store must
 /// not hold them up.
-pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &BackupState) {
+pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &BackupState, unix_ms: u64) {
     let summary = match state.duty.hold {
+        // The other servers may be slow to stop, or unable to.
+        Some(Hold::Recovering) if status.writable == Some(true) => None,
         Some(Hold::Recovering) => {
             status.problems.retain(|problem| !EXPECTED_IN_RECOVERY.contains(&problem.code.as_str()));
             Some("The cluster is being recovered.")
@@ -63,7 +76,10 @@ pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &Back
     if let Some(summary) = summary {
         (status.health, status.summary, status.failures_tolerated) =
             (Health::Unavailable, summary.to_owned(), None);
-        status.writable = backup.recovering.then_some(false);
+    }
+    let recovery = state.record().and_then(|record| record.last_recovery.as_ref());
+    if !backup.recovering && recovery.is_some_and(|it| unix_ms.abs_diff(it.unix_ms) < REGROWTH_MS) {
+        advise_patience(&mut status.problems);
     }
     let blocked =
         state.waiting.as_ref().filter(|_| !backup.recovering && status.health == Health::Unavailable);
@@ -91,8 +107,22 @@ pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &Back
         let fix = "give this cluster its own --backup URL".to_owned();
         note(StatusProblem::new("backup_conflict", None, message, Some(fix)));
     }
+    for (name, why) in &state.unprepared {
+        let message = format!("{name} is not ready for a recovery: {why}");
+        note(StatusProblem::new("recovery_unprepared", Some(name), message, None));
+    }
     if let Some(recovery) = &backup.last_recovery {
         note(StatusProblem::new("recovered", None, recovery.message.clone(), None));
     }
     status.backup = Some(backup);
+}
+
+/// Withholds the advice that would disturb a cluster that is growing back, such as to restore it again or to remove a member.
+fn advise_patience(problems: &mut Vec<StatusProblem>) {
+    let is_expected =
+        |it: &StatusProblem| EXPECTED_IN_REGROWTH.contains(&it.cause.as_ref().unwrap_or(&it.code).as_str());
+    problems.retain(|problem| problem.degrades || !is_expected(problem));
+    for problem in problems.iter_mut().filter(|problem| is_expected(problem)) {
+        problem.fix = Some("the cluster has just been recovered; check again in a minute".to_owned());
+    }
 }

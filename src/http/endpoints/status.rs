@@ -22,6 +22,7 @@ use crate::{
         state::Api,
     },
     os::{clock::now, systemd},
+    servers::launch::data_dir::unix_ms,
     snapshot::{ShownVerdict, Snapshot},
     storage::api_token::SYSTEM_FILE,
 };
@@ -80,14 +81,7 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
     if let Some(link) = &api.handle.links.backup {
         let state = link.state.borrow();
         let backup = backups::describe(&state, link.has_snapshots, &status, now());
-        backups::add(&mut status, backup, &state);
-        let is_up = snapshot.server.as_ref().is_some_and(|seen| seen.answers);
-        let obstacle = state.obstacle(snapshot.about.started.instant, is_up, now());
-        if let Some(why) = obstacle.filter(|_| link.has_snapshots && is_up) {
-            let message = format!("{} is not ready for a recovery: {why}", status.node);
-            let problem = StatusProblem::new("recovery_unprepared", Some(&status.node), message, None);
-            status.problems.push(StatusProblem { degrades: false, ..problem });
-        }
+        backups::add(&mut status, backup, &state, unix_ms());
     }
     status
 }

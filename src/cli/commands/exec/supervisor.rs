@@ -23,6 +23,7 @@ use tokio::{
     net::UnixDatagram,
     process::Child,
     signal::unix::{SignalKind, signal},
+    sync::Notify,
 };
 
 use super::recovery::{self, RunningReport};
@@ -44,7 +45,8 @@ pub(super) async fn run(server: &Command, report: &RunningReport, api: &ApiFlags
     command.env_clear().envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let mut relay = Box::pin(relay_notifications(notification_socket(&mut command)?));
     let mut child = tokio::process::Command::from(command).spawn()?;
-    let mut stop_request = Box::pin(wait_for_stop_request(report, api));
+    let stop_request = Notify::new();
+    let mut reporting = Box::pin(keep_reporting(report, api, &stop_request));
     let mut deadline = Box::pin(tokio::time::sleep(Duration::MAX));
     let (mut is_recovering, mut is_ending) = (false, false);
     loop {
@@ -60,7 +62,7 @@ pub(super) async fn run(server: &Command, report: &RunningReport, api: &ApiFlags
                 }
                 exit_like(status?);
             }
-            () = &mut stop_request, if !is_recovering => {
+            () = stop_request.notified(), if !is_recovering => {
                 is_recovering = true;
                 send_signal(&child, Signal::TERM);
                 deadline.set(tokio::time::sleep(STOP_TIMEOUT));
@@ -69,6 +71,7 @@ pub(super) async fn run(server: &Command, report: &RunningReport, api: &ApiFlags
                 send_signal(&child, Signal::KILL);
                 deadline.set(tokio::time::sleep(Duration::MAX));
             }
+            never = &mut reporting => match never {},
             never = &mut relay => match never {},
         }
     }
@@ -107,13 +110,14 @@ fn exit_like(status: ExitStatus) -> ! {
     std::process::exit(status.code().or(fatal.map(|signal| 128 + signal)).unwrap_or(0))
 }
 
-async fn wait_for_stop_request(report: &RunningReport, api: &ApiFlags) {
+/// Reports until the server has exited, which takes etcd over 10 s without a leader.
+async fn keep_reporting(report: &RunningReport, api: &ApiFlags, stop_request: &Notify) -> Infallible {
     loop {
         // A new client reads the API token again, which may have been rotated.
         if let Ok(client) = api.client()
             && recovery::send(&client, &report()).await == Some(Task::Stop)
         {
-            return;
+            stop_request.notify_one();
         }
         tokio::time::sleep(recovery::REPORT_INTERVAL).await;
     }
