@@ -127,7 +127,7 @@ class Seaweed(Bucket):
         # Its Unix sockets have fixed names in /tmp.
         host.commands["store"] = (
             f"cd {SEAWEEDFS.prefix}/bin && mount -t tmpfs tmpfs /tmp && exec ./weed server -dir=/var/lib -ip={host.ip} "
-            "-master.peers=none -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32 "
+            "-master.peers=none -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=100 "
             "-s3 -s3.config=/etc/s3.json -s3.cert.file=/etc/s3.pem -s3.key.file=/etc/s3.key"
         )
         host.start()
@@ -145,8 +145,11 @@ class Seaweed(Bucket):
 
 
 @contextmanager
-def etcd_with_store(new_cluster, kind):
-    """Yields a cluster without hosts, and an empty store of the kind "directory", "moto" or "seaweedfs"."""
+def etcd_with_store(new_cluster, kind, disk=None):
+    """Yields a cluster without hosts, and an empty store of the kind "directory", "moto" or "seaweedfs".
+
+    SeaweedFS keeps its data in memory, unless `disk` names a directory.
+    """
     require_backup()
     if kind == "seaweedfs":
         if SEAWEEDFS.unavailable:
@@ -161,6 +164,8 @@ def etcd_with_store(new_cluster, kind):
     else:
         host = Host(cluster, 60)
         try:
+            if disk:
+                host.check(f"mkdir {disk}/seaweedfs && mount --bind {disk}/seaweedfs /var/lib")
             yield cluster, Seaweed(host)
         finally:
             host.destroy()

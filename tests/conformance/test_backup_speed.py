@@ -12,8 +12,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from aws_double import REGION, etcd_group
+from aws_double import etcd_group
 from hosts import children, eventually, time_limit
+from stores import BUCKET, etcd_with_store
 
 SIZES_MB = [int(size) for size in os.environ.get("BACKUP_MB", "10").split(",")]
 VALUE_BYTES, VALUES_PER_MB = 10_000, 100
@@ -35,21 +36,15 @@ def group(disk, new_cluster):
         yield group
 
 
-def launch(group, disk):
-    hosts = [group.launch() for _ in range(3)]
-    for host in hosts:
-        host.env["AWS_REGION"] = REGION
-        host.check(f"mkdir {disk}/{host} && mount --bind {disk}/{host} /var/lib")
-    return hosts
+def on_disk(host, disk):
+    host.check(f"mkdir {disk}/{host} && mount --bind {disk}/{host} /var/lib")
+    return host
 
 
-def start_filled(group, disk, store, megabytes):
-    """Starts three instances, stores random values until the database has about this size, and returns the leader."""
-    group.agent_flags = f"--backup {store} --backup-interval 1h --auto-recover"
-    for host in launch(group, disk):
-        group.start(host)
-    group.cluster.wait_for_voters()
-    leader = group.cluster.leader()
+def fill(cluster, megabytes):
+    """Starts the hosts, stores random values until the database has about this size, and returns the leader."""
+    cluster.bootstrap()
+    leader = cluster.leader()
     eventually(lambda: leader.check("chronik-agent backup now"))
 
     def put(number):
@@ -64,8 +59,8 @@ def start_filled(group, disk, store, megabytes):
 
     for batch in range(megabytes):
         eventually(lambda batch=batch: commit(batch))
-    group.cluster.wait_for_voters()
-    return group.cluster.leader()
+    cluster.wait_for_voters()
+    return cluster.leader()
 
 
 def seconds(host, command):
@@ -86,41 +81,58 @@ def memory_mib(process, field):
     return int(re.search(rf"{field}:\s*(\d+)", (process / "status").read_text())[1]) / 1024
 
 
-@pytest.mark.parametrize("store", ["directory", "s3"])
-def test_backup_cost(group, disk, record_property, megabytes, store):
-    group.aws.client("s3").create_bucket(Bucket="backups")
-    leader = start_filled(group, disk, disk if store == "directory" else "s3://backups", megabytes)
-    agents = [Path(f"/proc/{children(host.services['agent'].process.pid)[0]}") for host in group.cluster.hosts]
+@pytest.fixture(params=["directory", "seaweedfs"])
+def cluster_and_bucket(request, disk, new_cluster):
+    with etcd_with_store(new_cluster, request.param, disk) as (cluster, store):
+        bucket = store if request.param == "seaweedfs" else None
+        cluster.agent_flags = f"--backup '{bucket.url if bucket else disk}' --backup-interval 1h"
+        for _ in range(3):
+            on_disk(store.connect(cluster.add_host()), disk)
+        yield cluster, bucket
+
+
+def test_backup_cost(cluster_and_bucket, disk, record_property, megabytes):
+    cluster, bucket = cluster_and_bucket
+    leader = fill(cluster, megabytes)
+    agents = [Path(f"/proc/{children(host.services['agent'].process.pid)[0]}") for host in cluster.hosts]
     for agent in agents:
         assert (agent / "comm").read_text() == "chronik-agent\n"
         # Resets the peak to the current size.
         (agent / "clear_refs").write_text("5")
     idle = {agent: memory_mib(agent, "VmRSS") for agent in agents}
-    ours, theirs = [], []
-    # moto's speed says nothing about S3, so that run only measures memory.
-    for number in range(REPETITIONS if store == "directory" else 1):
-        group.cluster.kind.write(leader, number)
+    ours, theirs, uploads = [], [], []
+    for number in range(REPETITIONS):
+        cluster.kind.write(leader, number)
         ours.append(backup_seconds(leader))
         theirs.append(seconds(leader, f"etcdctl snapshot save {disk}/reference.db"))
+        if bucket:
+            start = time.monotonic()
+            bucket.client.upload_file(disk / "reference.db", BUCKET, "reference.db")
+            uploads.append(time.monotonic() - start)
         size = (disk / "reference.db").stat().st_size
         (disk / "reference.db").unlink()
     added = max(memory_mib(agent, "VmHWM") - before for agent, before in idle.items())
     record_property("snapshot_mb", round(size / 1e6))
     record_property("added_memory_mib", round(added, 1))
-    if store == "directory":
-        record_property("backup_now_s", round(statistics.median(ours), 3))
-        record_property("etcdctl_s", round(statistics.median(theirs), 3))
-        record_property("ratio", round(statistics.median(ours) / statistics.median(theirs), 2))
+    backup, save = statistics.median(ours), statistics.median(theirs)
+    record_property("backup_now_s", round(backup, 3))
+    record_property("etcdctl_s", round(save, 3))
+    record_property("ratio", round(backup / save, 2))
+    if bucket:
+        record_property("ratio_with_upload", round(backup / (save + statistics.median(uploads)), 2))
     assert added < 64
 
 
 @pytest.mark.limits
 def test_recovery_time(group, disk, record_property, megabytes):
     cluster = group.cluster
-    start_filled(group, disk, disk, megabytes).check("chronik-agent backup now")
+    group.agent_flags = f"--backup {disk} --backup-interval 1h --auto-recover"
+    for _ in range(3):
+        on_disk(group.launch(), disk)
+    fill(cluster, megabytes).check("chronik-agent backup now")
     for host in cluster.hosts:
         group.terminate(host)
-    hosts = launch(group, disk)
+    hosts = [on_disk(group.launch(), disk) for _ in range(3)]
     start = time.monotonic()
     with time_limit(60):
         for host in hosts:
