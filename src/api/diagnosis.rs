@@ -19,6 +19,7 @@
 //! | `fewer_replicas` | A replica group tolerates fewer failures than the voters |
 //! | `health_unconfirmed` | No fault is known, but the verdict is missing or incomplete |
 //! | `leader_agent_down` | The leader has no agent. Usually the `cause` of `agent_down` |
+//! | `leave_pending` | This host has asked to leave permanently, but its server cannot be removed yet |
 //! | `local_server` | The local server reports an error |
 //! | `maintenance` | Maintenance mode is on |
 //! | `member_failed` | An agent of a discovery-only cluster has failed |

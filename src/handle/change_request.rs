@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use chronik_core::{
-    membership_rpc::{ChangeOperation, ChangeResponse},
+    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind},
     node::NodeId,
     planner::NOT_LEADER,
 };
 use tokio::time::timeout;
 
 use super::{Handle, Stopped};
-use crate::{servers::LocalServerState, snapshot::Snapshot};
+use crate::{os::clock::now, servers::LocalServerState, snapshot::Snapshot};
 
 /// The timeout for a response from the leader's agent. It covers 4 s to poll its server, 3 s to check the members and
 /// 5 s to apply a change.
 pub(crate) const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(13);
+/// Time after its last response for which a host counts as trying to leave. It outlasts a request that times out.
+const LEAVE_RETRY_WINDOW: Duration = Duration::from_secs(20);
 /// The responses of an agent that does not make the changes, in this release and in b04e171.
 const NOT_IN_CHARGE: [&str; 2] = [NOT_LEADER, "the server that led does not lead any more"];
 /// Follows the member's name in a request that accepts the loss of its data. An agent of an earlier release finds no
@@ -49,13 +51,36 @@ pub(crate) async fn forward(
     (operation, node): (ChangeOperation, &str),
     ticket: Option<u64>,
 ) -> Result<ChangeResponse, ForwardError> {
-    let snapshot = handle.snapshot();
-    if let Some(link) = &handle.links.backup
-        && operation == ChangeOperation::Remove
-        && node == snapshot.about.id.to_string()
-    {
-        link.state.send_modify(|state| state.leaving_at = Some(crate::os::clock::now()));
+    if operation != ChangeOperation::Remove || node != handle.snapshot().about.id.to_string() {
+        return send_to_leader(handle, (operation, node), ticket).await;
     }
+    if let Some(link) = &handle.links.backup {
+        link.state.send_modify(|state| state.leaving_at = Some(now()));
+    }
+    let response = send_to_leader(handle, (operation, node), ticket).await;
+    let obstacle = match response.as_ref().map(|it| (it.verdict, &it.text)) {
+        // The server may still refuse the plan, as it did the last one.
+        Ok((ChangeResultKind::Plan, _)) => return response,
+        Ok((ChangeResultKind::Made | ChangeResultKind::Done, _)) => None,
+        Ok((ChangeResultKind::Waits | ChangeResultKind::Refused, why)) => Some(why.clone()),
+        Err(_) => Some("no leader's agent responds".to_owned()),
+    };
+    handle.host.send_modify(|host| host.leave_obstacle = obstacle.map(|why| (now(), why)));
+    response
+}
+
+/// Returns the reason why the local server is still a member, if this host is trying to leave permanently.
+pub(crate) fn leave_obstacle(handle: &Handle) -> Option<String> {
+    let (at, why) = handle.host.borrow().leave_obstacle.clone()?;
+    (now() < at + LEAVE_RETRY_WINDOW).then_some(why)
+}
+
+async fn send_to_leader(
+    handle: &Handle,
+    (operation, node): (ChangeOperation, &str),
+    ticket: Option<u64>,
+) -> Result<ChangeResponse, ForwardError> {
+    let snapshot = handle.snapshot();
     let send = async |agent: NodeId, ticket| {
         let response =
             timeout(LEADER_RESPONSE_TIMEOUT, handle.wish(agent, (operation, node.to_owned()), ticket));

@@ -49,6 +49,8 @@ pub(crate) struct HostHistory {
     up_since: Option<Instant>,
     /// The latest reason why the server must not start on its data.
     pub(crate) refused: Option<(Instant, String)>,
+    /// The reason why the latest request to remove the local server was not carried out.
+    pub(super) leave_obstacle: Option<(Instant, String)>,
     pub(crate) deadline: Option<Instant>,
 }
 

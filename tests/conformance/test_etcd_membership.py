@@ -189,7 +189,13 @@ def test_suggested_commands_repair_the_cluster(cluster):
         eventually(lambda leaver=leaver: leaver.services["agent"].process.poll() == 0)
         leaver.destroy()
         wait_for_members(cluster)
-    eventually(lambda: assert_fails(first, "leave --for-good --timeout 2s", "it is the last voter", code=3))
+
+    def last_voter_stays():
+        assert_fails(first, "leave --for-good --timeout 2s", "it is the last voter", code=3)
+        note = first.problems().get("leave_pending")
+        assert note and "it is the last voter" in note["message"] and not note["degrades"]
+
+    eventually(last_voter_stays)
     eventually(lambda: first.check("chronik-agent health --for vote"))
     first.kill("server")
     eventually(lambda: first.run("chronik-agent health --for vote").returncode == 1)

@@ -15,7 +15,7 @@ use crate::{
         status::{ClusterStatus, StatusProblem},
     },
     config::{Config, HttpAddr},
-    handle::Handle,
+    handle::{Handle, change_request},
     http::{
         request::query::Query,
         response::{IndexedResponse, json::json, problem::Problem},
@@ -51,6 +51,11 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
             }
         }
         let problem = StatusProblem::new("start_refused", Some(&status.node), why, None);
+        status.problems.push(StatusProblem { degrades: false, ..problem });
+    }
+    if let Some(why) = change_request::leave_obstacle(&api.handle) {
+        let message = format!("{} is waiting to leave the cluster: {why}", status.node);
+        let problem = StatusProblem::new("leave_pending", Some(&status.node), message, None);
         status.problems.push(StatusProblem { degrades: false, ..problem });
     }
     status.problems.extend(maintenance::status(api, snapshot).until.map(|until| StatusProblem {
