@@ -15,6 +15,7 @@ mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
+mod second_voter;
 mod verify_server;
 mod voter_agents;
 
@@ -161,6 +162,7 @@ impl Reconciler {
     async fn run_round(&mut self) -> Result<(), Stopped> {
         let started = now();
         self.poll_server().await?;
+        self.applier.notify_second_voter().await?;
         data_loss::check(&self.handle).await?;
         let pause = self.applier.interval.saturating_sub(now() - started).max(MIN_PAUSE);
         tokio::select! {
@@ -344,7 +346,7 @@ impl Reconciler {
                         kind.word()
                     ));
                 }
-                let report = list.committed_report(cluster, &response, snapshot);
+                let report = self.trusted_report(&list, cluster, &response, snapshot);
                 if let Some(report) = report.filter(|_| self.should_report_voters(&list, cluster)) {
                     problems.extend(self.report_voters(report, list.clone(), cluster).await?);
                 }
@@ -425,6 +427,29 @@ impl Reconciler {
             self.handle.attest(report).await?;
         }
         Ok(())
+    }
+
+    /// Returns the report of `list`, unless the list may be stale or uncommitted.
+    fn trusted_report(
+        &self,
+        list: &VoterMap,
+        cluster: &Cluster,
+        response: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> Option<EstablishedReport> {
+        list.committed_report(cluster, response, snapshot).or_else(|| {
+            // After `voters recover`, the server lists the voters that were given up until it has restarted.
+            let report = list
+                .to_report(cluster, response)
+                .filter(|_| self.driver.kind().facts().recovery.is_none())?;
+            second_voter::is_admitted(
+                &report,
+                cluster,
+                &self.handle.shared.borrow().history,
+                snapshot.about.id,
+            )
+            .then_some(report)
+        })
     }
 
     /// Returns true if `list`, the voter list just read from the server, should be reported to the bootstrap state

@@ -11,7 +11,7 @@ use chronik_core::{
     bootstrap::{AdmissionStatus, Cluster, ClusterId, EstablishedReport, VoterRef, VoterReport},
     membership::Membership,
     membership_rpc::{ChangeResult, ChangeResultKind},
-    node::Endpoints,
+    node::{Endpoints, NodeId},
     planner::{
         self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView, Update,
         WaitingServer,
@@ -26,6 +26,7 @@ use super::{
     refused_changes::RefusalTracker,
     repair_log,
     replication::ReplicationMonitor,
+    second_voter,
 };
 use crate::{
     handle::{Handle, HandleError, MembershipRpcCommand, Stopped, live_config::LiveConfig},
@@ -64,6 +65,8 @@ pub(super) struct ChangeApplier {
     refusals: RefusalTracker,
     replication: ReplicationMonitor,
     pending_joins: PendingJoins,
+    /// The server that this agent has added to a single voter, until it runs.
+    second_voter: Option<NodeId>,
     /// The time from the start of the last poll to the next.
     pub(super) interval: Duration,
 }
@@ -88,6 +91,7 @@ impl ChangeApplier {
             refusals,
             replication,
             pending_joins,
+            second_voter: None,
             interval: POLL_INTERVAL,
         }
     }
@@ -101,6 +105,14 @@ impl ChangeApplier {
     pub(super) async fn skip_round(&mut self) -> Result<(), Stopped> {
         self.interval = POLL_INTERVAL;
         self.link.share(Update { host: observe::host_report(&self.handle), ..Update::default() }).await
+    }
+
+    /// Confirms its admission to a second voter that has yet to start, whether or not the local server still leads.
+    pub(super) async fn notify_second_voter(&mut self) -> Result<(), Stopped> {
+        let Some(joiner) = self.second_voter.take() else { return Ok(()) };
+        let Some(status) = second_voter::status(joiner, &self.handle.snapshot()) else { return Ok(()) };
+        self.second_voter = Some(joiner);
+        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner, status)])).await
     }
 
     /// Starts afresh in a restored cluster. The old members would otherwise seem to have been removed by hand.
@@ -275,26 +287,32 @@ impl ChangeApplier {
         }
     }
 
-    /// Right after a voter is added, reports the new voter list to the bootstrap state machine, including the new
-    /// voter's numeric server id. This is done only for servers that report no log index. Such a server may list its
-    /// members by number alone, so other agents could not tell which node has the new number.
+    /// Right after a voter is added, reports the new voter list to the bootstrap state machine, if the next poll
+    /// might not. A server that reports no log index may list its members by number alone, which does not show the
+    /// node that has the new number. And a [second voter](second_voter) suspends the quorum.
     async fn report_new_voter(
-        &self,
+        &mut self,
         change: &Change,
         response: &ServerPollResult,
         cluster: &Cluster,
         observation: &ClusterObservation,
     ) -> Result<(), Stopped> {
-        let (Change::AdmitVoter(joiner), None) = (change, response.index) else { return Ok(()) };
-        let Some(number) = joiner.number else { return Ok(()) };
-        let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
+        let Change::AdmitVoter(joiner) = change else { return Ok(()) };
         let listed = observation.list.members.values().filter(|member| member.is_voter);
+        let is_second = listed.clone().count() == 1 && !self.driver.kind().facts().takes_place_itself;
+        if !is_second && (response.index.is_some() || joiner.number.is_none()) {
+            return Ok(());
+        }
+        // A new number already tells a former voter that it has been added again.
+        self.second_voter = joiner.number.is_none().then_some(joiner.node);
+        let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
         let listed = listed.filter_map(|member| Some(voter(member.node?, member.number)));
         let report = EstablishedReport {
             cluster_id: cluster.id,
-            config_index: None,
-            voters: listed.chain([voter(joiner.node, Some(number))]).collect(),
-            highest_number: Some(number),
+            // The lowest version that the changed list can have.
+            config_index: response.index.map(|index| index.saturating_add(1)),
+            voters: listed.chain([voter(joiner.node, joiner.number)]).collect(),
+            highest_number: joiner.number,
             adopt: false,
         };
         match self.handle.establish(report).await {

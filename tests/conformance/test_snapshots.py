@@ -202,6 +202,85 @@ def test_documented_hooks_restore_etcd(new_cluster, size, survivors):
     eventually(lambda: cluster.kind.write(leader, 9001))
     # These hooks have no learners, so the agents do not add a second voter by themselves.
     eventually(lambda: all("the cluster has one voter" in host.log("server") for host in others))
+    if others:
+        advice = eventually(
+            lambda: re.search(r"`(.* add host-.)`", others[-1].run("chronik-agent status").text) or False
+        )
+        eventually(lambda: leader.check(f"{advice[1]} --yes"))
+        cluster.wait_for_voters()
+        eventually(cluster.kind.check_replicas)
+
+
+def hooks_with_index(host):
+    documented_hooks(host)
+    host.check(f"mv {HOOKS}/members {HOOKS}/list")
+    script = f'index=$(date +%s%3N) && report=$({HOOKS}/list) && echo "{{\\"index\\":$index,${{report#?}}"'
+    host.write(f"{HOOKS}/members", f"#!/bin/sh\n{script}\n", 0o755)
+
+
+def single_voter(new_cluster, after_admit="", hooks=documented_hooks):
+    """Returns a voter and a waiting host. The `admit` hook returns only after etcd has stepped down."""
+    cluster = new_cluster("etcd", "system")
+    cluster.size, cluster.agent_flags = 1, "--voters 1 --server-timeout 60s"
+    (first,) = add_hosts(cluster, hooks)
+    first.wait_for_decision("resume", established=True)
+    eventually(lambda: cluster.kind.write(first, 1))
+    admit = first.check(f"cat {HOOKS}/admit").rstrip()
+    step_down = "until curl -s 127.0.0.1:2379/metrics | grep -q '^etcd_server_has_leader 0'; do sleep 0.2; done"
+    first.write(f"{HOOKS}/admit", f"{admit} || exit\n{step_down}\n{after_admit}\n", 0o755)
+    second = cluster.add_host()
+    hooks(second)
+    second.edit("agent", "--bootstrap-expect 1", "")
+    second.start().wait_for_reason("enough_voters")
+    return first, second
+
+
+def request_admission(first, second, is_made):
+    eventually(lambda: first.run(f"chronik-agent voters add {second} --yes --timeout 1s") and is_made())
+
+
+def test_second_voter_starts_after_the_first_has_stepped_down(new_cluster):
+    first, second = single_voter(new_cluster)
+    eventually(lambda: first.check(f"chronik-agent voters add {second} --yes"))
+    eventually(lambda: first.cluster.kind.read(second) == {1})
+
+
+@nightly
+@pytest.mark.parametrize("hooks", [documented_hooks, hooks_with_index])
+def test_second_voter_starts_after_agent_restarts_and_as_a_former_voter(new_cluster, hooks):
+    first, second = single_voter(new_cluster, hooks=hooks)
+    etcd = first.cluster.kind
+    second.stop("server")
+    request_admission(first, second, lambda: len(first.decision()["voters"]) == 2)
+    first.kill("agent")
+    second.kill("agent")
+    first.start("agent")
+    second.start()
+    eventually(lambda: etcd.read(second) == {1})
+
+    eventually(lambda: first.check(f"chronik-agent voters remove {second} --yes"))
+    second.kill("server")
+    second.check("find /var/lib/etcd -mindepth 1 -delete")
+    second.start("server").wait_for_reason("enough_voters")
+    eventually(lambda: first.check(f"chronik-agent voters add {second} --yes"))
+    eventually(lambda: etcd.read(second) == {1})
+
+
+@nightly
+@pytest.mark.parametrize("needs_leader", [False, True])
+def test_second_voter_starts_after_the_agent_dies_during_admit(new_cluster, needs_leader):
+    first, second = single_voter(new_cluster, "touch /run/added; while [ -e /run/added ]; do sleep 1; done")
+    request_admission(first, second, lambda: first.run("test -e /run/added").ok)
+    first.kill("agent")
+    first.check("rm /run/added")
+    if not needs_leader:
+        members = first.check(f"cat {HOOKS}/members").replace(" || !leader", "").rstrip()
+        first.write(f"{HOOKS}/members", members + """ | sed 's/"leader":""/"leader":null/'\n""", 0o755)
+    first.start("agent")
+    if needs_leader:
+        voters = eventually(lambda: " ".join(f"--voter {host.api('/v1/self')['id']}" for host in (first, second)))
+        eventually(lambda: first.check(f"chronik-agent bootstrap complete {voters}"))
+    eventually(lambda: first.cluster.kind.read(second) == {1})
 
 
 @nightly

@@ -3,8 +3,8 @@
 use super::{data_findings::DataFindings, inputs::WriteCheck, intent, observation::Observer};
 use crate::{
     admission::{
-        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, RepairCause, Scheduled,
-        Timeout, VoterCount,
+        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, MembershipWaitReason,
+        RepairCause, Scheduled, Timeout, VoterCount,
     },
     bootstrap::ServerId,
     shared_state::{
@@ -188,8 +188,14 @@ impl Findings<'_> {
             .map(VoterCount::get)
             .or_else(|| Some(intent::recorded_size(inputs)?.checked_sub(1)? | 1))?;
         if voters < desired {
-            let fix =
-                "start another host with an agent and a server, or set --voters to the size that you want";
+            let fix = match self.second_voter() {
+                Some(name) => &format!(
+                    "run `chronik-agent voters add {name}`; writes pause until its server has started"
+                ),
+                None => {
+                    "start another host with an agent and a server, or set --voters to the size that you want"
+                }
+            };
             return Some(Finding::problem(
                 "below_target",
                 None,
@@ -213,6 +219,14 @@ impl Findings<'_> {
                 Some("set --voters 3 on every agent, unless one voter is intended"),
             )
         })
+    }
+
+    /// Returns the name of a server that waits for an operator to add it to a single voter without learners.
+    fn second_voter(&self) -> Option<&str> {
+        self.observer.inputs.server.abilities.changes?;
+        let (outcome, _) = self.decider.waits(None, self.observation, self.observer.inputs.now);
+        let waiting = outcome.waits.iter().filter(|(_, why)| **why == MembershipWaitReason::SingleVoter);
+        waiting.filter_map(|(node, _)| Some(self.observation.agents.get(node)?.name.as_str())).min()
     }
 
     fn layout(&self) -> Option<Finding> {

@@ -110,6 +110,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("no agent or member is called {node:?}", added()),
         ("admit this server with `chronik-agent voters add NODE`", added()),
         ("then run `chronik-agent voters add NODE`", added()),
+        ("run `chronik-agent voters add {name}`; writes pause", added()),
         ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
         (
             "without a gossip key no server is admitted automatically, so run `chronik-agent voters add {name}`",
