@@ -39,6 +39,8 @@ pub(crate) struct BackupState {
     pub(crate) waiting: Option<String>,
     /// The names of the hosts that would hold up a recovery, each with the reason.
     pub(crate) unprepared: Vec<(String, String)>,
+    /// The names of the hosts whose servers still run in a replaced cluster.
+    pub(crate) replaced_servers: Vec<String>,
 }
 
 /// The last record that was read or written.

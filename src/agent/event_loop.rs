@@ -316,7 +316,7 @@ impl EventLoop {
             }
             WakeReason::Backup(_) if self.leaving.deadline.is_some() => {}
             WakeReason::Backup(update) => {
-                let by = self.author("recovery".parse().ok(), now);
+                let by = self.author(super::backup::local_host::AUTHOR.parse().ok(), now);
                 if let Some(event) = update.apply(&mut self.machine, &by, now) {
                     self.publisher.change_events.recovery = Some(event);
                 }

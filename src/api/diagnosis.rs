@@ -25,6 +25,7 @@
 //! | `member_failed` | An agent of a discovery-only cluster has failed |
 //! | `no_contact` | This agent reaches no other agent |
 //! | `no_leader` | There is no leader |
+//! | `old_cluster_running` | A server still runs in a cluster that a recovery has replaced |
 //! | `only_copy` | A member stays because it may hold the only copy of some data |
 //! | `provider_failed` | A seed provider is failing |
 //! | `quorum_lost` | Too few voters are available |

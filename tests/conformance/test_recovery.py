@@ -10,6 +10,7 @@ from aws_double import etcd_group
 from hosts import consistently, eventually
 
 RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
+EXEC = "'^[^ ]*chronik-agent exec'"
 
 
 def store_flag(cluster):
@@ -263,6 +264,26 @@ def test_majority_behind_a_partition_cancels_a_request(cluster):
     assert cluster.kind.read(isolated) == {1} and not isolated.old_data()
 
 
+def test_replaced_majority_stops_when_it_reaches_the_new_cluster(cluster):
+    *majority, isolated = cluster.bootstrap()
+    wait_until_recorded(cluster.hosts, "node")
+    cluster.kind.write(isolated, 1)
+    for host in majority:
+        host.check(f"mount -t tmpfs -o ro tmpfs {cluster.dir}/store")
+    isolated.network(up=False)
+    eventually(lambda: isolated.check(RESTORE))
+    eventually(lambda: cluster.kind.write(majority[0], 2))
+    majority[1].check(f"pkill -STOP -f {EXEC}")
+    isolated.network(up=True)
+    eventually(lambda: not majority[0].run("pgrep -x etcd").ok)
+    eventually(lambda: isolated.problems().get("old_cluster_running", {}).get("node") == str(majority[1]))
+    majority[1].check(f"pkill -CONT -f {EXEC}")
+    for host in majority:
+        host.check(f"umount -l {cluster.dir}/store")
+    assert_recovered(cluster, f"the data of {isolated}")
+    assert all(cluster.kind.read(host) == {1} and host.old_data() for host in cluster.hosts)
+
+
 def test_every_process_is_killed_at_each_step(cluster):
     hosts = cluster.bootstrap()
     cluster.kind.write(cluster.leader(), 1)
@@ -314,7 +335,7 @@ def test_store_that_fails_during_a_recovery_can_be_given_up(cluster):
     first, *others = hosts
     # A stopped `exec` cannot stop its server, so the recovery is never committed.
     for host in others:
-        host.check("pkill -STOP -f '^[^ ]*chronik-agent exec'")
+        host.check(f"pkill -STOP -f {EXEC}")
     eventually(lambda: "timed out" in first.run(f"{RESTORE} {backup} --timeout 0s").text)
     eventually(lambda: all(record(host)["order"] for host in hosts) and not first.run("pgrep -x etcd").ok)
     eventually(lambda: first.api("/v1/status")["writable"] is True and first.health() == "degraded")

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use chronik_core::{
     bootstrap::Attestation,
     disaster_recovery::{HostReport, Peer},
-    membership::Member,
+    membership::{Member, MemberStatus},
     node::NodeId,
 };
 
@@ -85,6 +85,13 @@ pub(super) fn peers(snapshot: &Snapshot) -> BTreeMap<NodeId, Peer> {
             || member.name.as_str() == member.id.to_string()
     };
     snapshot.membership.active().filter(has_server).map(|member| (member.id, peer(member))).collect()
+}
+
+/// Returns the peers, except those that may just have failed.
+pub(super) fn responsive_peers(snapshot: &Snapshot) -> BTreeMap<NodeId, Peer> {
+    let is_alive =
+        |id: &NodeId| !snapshot.quorum.stale && snapshot.membership.members[id].status == MemberStatus::Alive;
+    peers(snapshot).into_iter().filter(|(id, _)| *id == snapshot.about.id || is_alive(id)).collect()
 }
 
 /// Returns this agent's place in the line of the voters' agents that have `--backup`. The leader's comes first.

@@ -12,7 +12,6 @@ use chronik_core::{
         Census, ClusterRecord, Evidence, Peer, RECORD_POLL_INTERVAL, Step, StoreAccess, StoredBackup,
         best_source,
     },
-    membership::MemberStatus,
 };
 use tokio::sync::mpsc;
 
@@ -331,9 +330,8 @@ impl<'a> Coordinator<'a> {
 
 /// Returns the reason for a refusal that may rest on the last report of a failed host.
 fn lost_contact(evidence: &Evidence<'_>, snapshot: &Snapshot) -> Option<String> {
-    let mut others =
-        snapshot.membership.active().filter(|it| it.id != evidence.me && evidence.peers.contains_key(&it.id));
-    let name = &others.find(|it| snapshot.quorum.stale || it.status == MemberStatus::Suspect)?.name;
+    let responsive = context::responsive_peers(snapshot);
+    let (_, Peer { name, .. }) = evidence.peers.iter().find(|(node, _)| !responsive.contains_key(node))?;
     Some(format!("{name} has stopped responding, but does not count as failed yet: try again in 30 s"))
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{Attestation, Author, ClusterId, Reason, ServerId, WaitCause},
+    bootstrap::{Attestation, Author, ClusterId, DirectiveAction, Reason, ServerId, Status, WaitCause},
     disaster_recovery::{
         ClusterRecord, DataCopy, Hold, HostReport, LocalHost, Peer, RECORD_POLL_INTERVAL, ServerState,
     },
@@ -35,6 +35,8 @@ const INTERVAL_WHILE_HELD: Duration = Duration::from_millis(200);
 /// How long replaced data stays in place while the new cluster has no backup. If its only member is lost, this is the best copy.
 const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_ERROR_LEN: usize = 400;
+/// The name under which a recovery abandons the old cluster in gossip.
+pub(crate) const AUTHOR: &str = "recovery";
 
 /// What the event loop must apply.
 #[derive(Debug)]
@@ -102,7 +104,11 @@ pub(super) async fn run(context: &Context, updates: mpsc::Sender<HostUpdate>) {
         let unprepared = record
             .filter(|_| context.link.has_snapshots)
             .map(|it| find_unprepared(it, &snapshot, &mut memory));
-        context.update(|state| (state.duty, state.unprepared) = (duty, unprepared.unwrap_or_default()));
+        let replaced = record.map(|it| find_replaced_servers(it, &snapshot)).unwrap_or_default();
+        context.update(|state| {
+            (state.duty, state.unprepared, state.replaced_servers) =
+                (duty, unprepared.unwrap_or_default(), replaced)
+        });
         tokio::time::sleep(if hold.is_some() { INTERVAL_WHILE_HELD } else { INTERVAL }).await;
     }
 }
@@ -165,7 +171,29 @@ fn observe(context: &Context, snapshot: &Snapshot, state: &BackupState, memory: 
         staged: launcher.and_then(|it| it.staged.clone()),
         access: state.access,
         is_record_served: state.known.as_ref().is_some_and(is_served),
+        is_replaced_in_gossip: is_replaced_in_gossip(bootstrap),
     }
+}
+
+/// The server of a cluster that an operator has abandoned keeps running, so that its data can be copied.
+fn is_replaced_in_gossip(bootstrap: &Status) -> bool {
+    let is_replaced = |id| {
+        bootstrap.words.iter().any(|it| it.said == DirectiveAction::Over(id) && it.by.to_string() == AUTHOR)
+    };
+    bootstrap
+        .decision
+        .reasons()
+        .iter()
+        .any(|it| matches!(it, Reason::ClusterGivenUp { cluster_id } if is_replaced(*cluster_id)))
+}
+
+/// Returns the names of the hosts whose servers still run in a replaced cluster.
+fn find_replaced_servers(record: &ClusterRecord, snapshot: &Snapshot) -> Vec<String> {
+    let runs_replaced = |Peer { report, .. }: &Peer| {
+        report.is_running()
+            && report.data.and_then(|data| data.cluster_id).is_some_and(|id| record.is_replaced(id))
+    };
+    context::responsive_peers(snapshot).into_values().filter(runs_replaced).map(|peer| peer.name).collect()
 }
 
 /// Returns the hosts that would hold up a recovery, so that this is noticed before one is needed.
@@ -174,7 +202,7 @@ fn find_unprepared(
     snapshot: &Snapshot,
     memory: &mut Memory,
 ) -> Vec<(String, String)> {
-    let peers = context::peers(snapshot);
+    let peers = context::responsive_peers(snapshot);
     let differing = peers.iter().filter(|(_, peer)| peer.report.token != Some(record.token));
     memory.differing =
         differing.map(|(node, _)| (*node, memory.differing.get(node).copied().unwrap_or_else(now))).collect();
@@ -182,7 +210,7 @@ fn find_unprepared(
         if memory.differing.get(&node).is_some_and(|since| now() - *since > RECORD_POLL_INTERVAL) {
             return Some((
                 name,
-                "it lacks the record that this host has read; all agents must reach the same --backup"
+                "it has not read the same record as this host; all agents must reach the same --backup"
                     .to_owned(),
             ));
         }

@@ -77,6 +77,8 @@ pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &Back
         (status.health, status.summary, status.failures_tolerated) =
             (Health::Unavailable, summary.to_owned(), None);
     }
+    // A joining server's wait repeats this problem, with the fix for a cluster without a store.
+    status.problems.retain(|it| !backup.supported || it.degrades || it.code != "quorum_lost");
     let recovery = state.record().and_then(|record| record.last_recovery.as_ref());
     if !backup.recovering && recovery.is_some_and(|it| unix_ms.abs_diff(it.unix_ms) < REGROWTH_MS) {
         advise_patience(&mut status.problems);
@@ -86,6 +88,15 @@ pub(crate) fn add(status: &mut ClusterStatus, backup: BackupStatus, state: &Back
     if let Some(why) = blocked {
         let message = format!("the cluster is not recovered automatically, because {why}");
         status.problems.insert(0, StatusProblem::new("recovery_blocked", None, message, None));
+    }
+    for name in &state.replaced_servers {
+        let message =
+            format!("the server of {name} still runs in a replaced cluster, where any writes are lost");
+        let fix = "stop it, unless `exec` does so within 15 s".to_owned();
+        status.problems.insert(0, StatusProblem::new("old_cluster_running", Some(name), message, Some(fix)));
+        if status.health == Health::Healthy {
+            status.health = Health::Degraded;
+        }
     }
     let mut note = |problem| status.problems.push(StatusProblem { degrades: false, ..problem });
     if let Some(error) = state.store_error.as_ref().or(state.backup_error.as_ref()) {

@@ -76,6 +76,8 @@ pub struct LocalHost {
     pub access: StoreAccess,
     /// True if a live agent's server is serving the record's current generation, and has had time to back it up.
     pub is_record_served: bool,
+    /// True if gossip says that a recovery has replaced the local server's cluster. That already keeps it from starting.
+    pub is_replaced_in_gossip: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -107,7 +109,12 @@ impl LocalHost {
             StoreAccess::Read => false,
         };
         let duty = record.map(|record| self.duty_under(record)).unwrap_or_default();
-        Duty { hold: duty.hold.or(needs_store.then_some(Hold::StoreUnread)), ..duty }
+        let stop = (self.is_replaced_in_gossip && self.report.is_running()).then_some(Task::Stop);
+        Duty {
+            hold: duty.hold.or(needs_store.then_some(Hold::StoreUnread)),
+            task: duty.task.or(stop),
+            ..duty
+        }
     }
 
     fn committed(&self, record: Option<&ClusterRecord>) -> Option<&Staged> {

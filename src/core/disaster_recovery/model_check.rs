@@ -25,6 +25,7 @@ enum Mutant {
     TrustsStaleReports,
     SkipsObjectionPeriod,
     IgnoresLogEnds,
+    IgnoresGossip,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -107,7 +108,12 @@ impl Model {
             ..DataCopy::default()
         });
         let current = Some(world.records[host.seen].cluster_id);
+        let knows_successor = |it: &Host| {
+            it.place == host.place && host.data.is_some_and(|(id, _)| world.records[it.seen].is_replaced(id))
+        };
         LocalHost {
+            is_replaced_in_gossip: self.mutant != Some(Mutant::IgnoresGossip)
+                && world.hosts.iter().any(knows_successor),
             node: node(at),
             cluster_id: host.data.unzip().0,
             is_cluster_confirmed: true,
@@ -408,6 +414,19 @@ fn leader_that_cannot_read_the_store_refutes_through_gossip() {
     world.records.push(ClusterRecord { token: 1, order, ..world.records[0].clone() });
     (world.hosts[2].is_running, world.hosts[3].seen) = (true, 1);
     assert!(Model { voters: &[2], mutant: None }.evidence(&world, 3).is_refuted());
+}
+
+#[test]
+fn replaced_majority_stops_without_reading_the_store() {
+    for mutant in [None, Some(Mutant::IgnoresGossip)] {
+        let (model, old) = (Model { voters: &[0, 1, 2], mutant }, (Place::Connected, Some(2)));
+        let mut world = initial_world([GONE, old, old, BLANK]);
+        world.records.push(world.records[0].clone());
+        world.records[1].generations.push([[0xEE; 16].into()].into());
+        (world.hosts[1].is_running, world.hosts[2].is_running, world.hosts[3].seen) = (true, true, 1);
+        model.launch(&mut world, 1).unwrap();
+        assert_eq!(model.is_writable(&world, &world.hosts[2]), mutant.is_some());
+    }
 }
 
 #[test]

@@ -138,6 +138,12 @@ impl Deployment {
             staged: state.inspected_at.and(state.staged.clone()).map(|(staged, _)| staged),
             access: state.access,
             is_record_served: record.is_some_and(is_served),
+            is_replaced_in_gossip: self
+                .world
+                .decision(host)
+                .reasons()
+                .iter()
+                .any(|it| it.code() == "cluster_given_up"),
         };
         let (duty, report) = (local.duty(record), local.report(record));
         let replaced = record.map(ClusterRecord::replaced).unwrap_or_default();
