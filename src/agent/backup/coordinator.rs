@@ -37,6 +37,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const VOLUME_INTERVAL: Duration = Duration::from_secs(60);
 /// The time for which a recovery is not replaced, because a second request is more likely a colleague's than a correction.
 const REPLACE_DELAY: Duration = Duration::from_secs(30);
+/// How long a request waits for the other agents to read a new record, as after a change of the members.
+const ACKNOWLEDGEMENT_TIME: Duration = Duration::from_secs(5);
 const RECORD_CHANGED: &str =
     "another agent has just changed the store's record: check the status, and then try again";
 
@@ -280,6 +282,11 @@ impl<'a> Coordinator<'a> {
         loop {
             let snapshot = self.context.handle.snapshot();
             let mut evidence = gossip_evidence(&known, &snapshot);
+            let is_unread = evidence.peers.values().any(|peer| peer.report.token != Some(known.record.token));
+            if is_unread && evidence.record_age < ACKNOWLEDGEMENT_TIME {
+                tokio::time::sleep(INTERVAL).await;
+                continue;
+            }
             self.complete(&mut evidence, &snapshot).await?;
             let closed =
                 evidence.request(named).map_err(|why| lost_contact(&evidence, &snapshot).unwrap_or(why))?;
