@@ -38,6 +38,7 @@
 //! | `repair_blocked` | A repair cannot proceed |
 //! | `replicas_unavailable` | A member stays until other replicas are current |
 //! | `replication_pending` | A stream, queue or replica lacks a current copy |
+//! | `restart_required` | `voters recover` is waiting for a restart of the local server |
 //! | `scale_down` | A voter will be removed to reach `--voters` |
 //! | `server_down` | A voter's server is down, or held back for the reason in `cause` |
 //! | `server_not_started` | An initial member has not started |

@@ -248,14 +248,14 @@ pub(crate) fn explain(hold: Hold, state: &BackupState, has_snapshots: bool) -> R
         Hold::ClusterExists => WaitCause::CLUSTER_EXISTS.reason(
             &state.record().map(|record| record.cluster_id.to_string()).unwrap_or_default(),
             if has_snapshots {
-                "bring its members back, or run `chronik-agent backup restore`; to start empty, use another --backup URL"
+                "wait for its members, or if they are lost, run `chronik-agent backup restore`; to start empty, use another --backup URL"
             } else {
                 "bring its members back; to start again, use another --backup URL"
             },
         ),
         Hold::Recovering => WaitCause::RECOVERING.reason(
             &detail(state.store_error.as_ref().or(state.waiting.as_ref()).or(error)),
-            "wait; if it cannot finish, see \"A recovery that cannot finish\" in backup.md",
+            "correct any error, or else wait; if it cannot finish, see \"A recovery that cannot finish\" in backup.md",
         ),
         Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(
             &detail(error),

@@ -15,7 +15,7 @@ use crate::{
     backup_state::REPORT_TAG,
     notice::HELD_BACK_FIX,
     os::kubernetes,
-    servers::{LocalServerState, ServerFlag, TlsFiles},
+    servers::{LocalServerState, Recovery, ServerFlag, TlsFiles},
     snapshot::{ProviderReport, Snapshot, held_voters},
 };
 
@@ -94,7 +94,18 @@ pub(super) fn find(
     // After a restore, the quorum is lost only until the operator confirms the data.
     let is_restore = |it: &StatusProblem| phase == Phase::NoQuorum && remedy::confirms_restore(it);
     problems.sort_by_key(|problem| (!problem.degrades, !is_restore(problem)));
-    problems
+    pending_restart(snapshot).filter(|_| phase != Phase::Quorate).into_iter().chain(problems).collect()
+}
+
+/// Returns the step that is left after `voters recover`, which also suspends `--auto-recover`.
+fn pending_restart(snapshot: &Snapshot) -> Option<StatusProblem> {
+    snapshot.founding.decision.group().filter(|group| group.recovers)?;
+    let server: ServerFlag = snapshot.server.as_ref()?.server.parse().ok()?;
+    server.kind().facts().recovery.filter(|how| matches!(how, Recovery::Start))?;
+    let me = own_name(snapshot);
+    let message = format!("{me} is to continue as the only voter, which takes a restart of its server");
+    let fix = "restart it through `exec`, unless you just have".to_owned();
+    Some(StatusProblem::new("restart_required", Some(&me), message, Some(fix)))
 }
 
 /// Adds one problem for each unreachable datacenter, in place of the problems of its voters.

@@ -177,7 +177,10 @@ async fn wait(
                 let message = backup.last_recovery.map(|recovery| recovery.message).unwrap_or_default();
                 writeln!(waiting.output.out, "{}", shown(&message))?;
                 if is_other {
-                    writeln!(waiting.output.err, "a later request has replaced this one")?;
+                    writeln!(
+                        waiting.output.err,
+                        "another recovery has replaced this one, and did not use your backup"
+                    )?;
                 }
                 return Ok(if is_other { Outcome::Failed } else { Outcome::Done });
             }
