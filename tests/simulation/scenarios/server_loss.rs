@@ -316,14 +316,16 @@ fn remaining_duplicate_is_reachable_at_its_own_address() {
     for seed in 0..seed_count::scaled(20) {
         let (mut world, copy) = copied_record(seed);
         world.run_for(3 * SECOND);
-        // It notices that the duplicate is gone before the other nodes do.
+        let has_stopped = [2, copy].map(|node| world.machine(node).gossip().is_duplicate());
+        assert_eq!(has_stopped, [false, true], "seed {seed}: only the copy must stop");
+        // It notices that the original is gone before the other nodes do.
         world.cut(&[2], &[copy]);
-        let goes_on = world.run_until(10 * SECOND, |world| world.decision_name(2) == "bootstrap");
+        let goes_on = world.run_until(10 * SECOND, |world| world.decision_name(copy) == "bootstrap");
         assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
-        world.crash(copy);
+        world.crash(2);
         let is_reached = |world: &Simulation| {
-            let at = |node: HostIndex| world.member(node, 2).unwrap().addr;
-            at(0) == Simulation::addr_of(2) && at(1) == Simulation::addr_of(2)
+            let at = |node: HostIndex| world.member(node, copy).unwrap().addr;
+            at(0) == Simulation::addr_of(copy) && at(1) == Simulation::addr_of(copy)
         };
         let known = world.run_until(10 * SECOND, is_reached);
         assert!(known.is_some(), "seed {seed}\n{}\n{:?}", world.describe(), world.member(0, 2));

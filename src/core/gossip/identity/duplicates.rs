@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::duplicate_challenge::{ChallengeOutcome, DuplicateProcess};
+use super::{
+    duplicate_challenge::{ChallengeOutcome, DuplicateProcess},
+    peer::Peer,
+};
 use crate::node::Epoch;
 
 /// Number of consecutive unanswered challenges after which the duplicate process is considered gone.
@@ -19,6 +22,8 @@ pub(crate) struct DuplicateTracker {
     /// The last process that announced a later start time under this node's key. This node responded by raising its own
     /// start timestamp (epoch) above that time, so that peers prefer this node.
     superseded: Option<SupersededGeneration>,
+    /// The epoch with which this process started, once it has been raised.
+    first_epoch: Option<Epoch>,
 }
 
 #[derive(Debug)]
@@ -27,6 +32,7 @@ struct KnownDuplicate {
     at: SocketAddr,
     /// Epoch (start timestamp) in the most recent proof from the other process with this node's key.
     epoch: Epoch,
+    has_stopped: bool,
     missed: u8,
 }
 
@@ -67,6 +73,18 @@ impl DuplicateTracker {
         self.other.as_ref().map(|other| other.at)
     }
 
+    /// Notes this process's epoch before it is raised.
+    pub(crate) fn record_epoch(&mut self, epoch: Epoch) {
+        self.first_epoch.get_or_insert(epoch);
+    }
+
+    /// Returns the identity by which this process is compared with a duplicate. An original that has outbid its copy
+    /// must not seem the later of the two. Once the duplicate has stopped, it needs the current epoch to resume above it.
+    pub(crate) fn compared_identity(&self, me: Peer) -> Peer {
+        let is_decided = self.other.as_ref().is_some_and(|other| other.has_stopped);
+        self.first_epoch.filter(|_| !is_decided).map_or(me, |epoch| me.with_generation(epoch, 0))
+    }
+
     /// Decides how to react when another process with this node's key announces a later start timestamp (epoch).
     /// Normally this node raises its own epoch above it. If the other process then raises its epoch again, this node
     /// does not react for the duration `quiet`, because the two would otherwise outbid each other forever.
@@ -95,7 +113,12 @@ impl DuplicateTracker {
     pub(crate) fn record_outcome(&mut self, to: SocketAddr, outcome: ChallengeOutcome) -> DuplicateChange {
         if let ChallengeOutcome::Duplicate(duplicate) = outcome {
             let is_news = self.other.is_none();
-            self.other = Some(KnownDuplicate { at: to, epoch: duplicate.peer.epoch(), missed: 0 });
+            self.other = Some(KnownDuplicate {
+                at: to,
+                epoch: duplicate.peer.epoch(),
+                has_stopped: duplicate.has_stopped,
+                missed: 0,
+            });
             return DuplicateChange::Found(duplicate, is_news);
         }
         match &mut self.other {

@@ -124,6 +124,7 @@ impl GossipComponents {
         if epoch >= Epoch::LAST {
             return;
         }
+        self.local_key.duplicates.record_epoch(self.swim.me().epoch());
         let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
         tracing::warn!(
             %epoch,

@@ -110,6 +110,7 @@ impl LocalKey {
 
     /// Signs this process's response to a challenge.
     pub(crate) fn prove(&self, challenge: &Challenge, peer: Peer, has_stopped: bool) -> ChallengeProof {
+        let peer = if has_stopped { peer } else { self.duplicates.compared_identity(peer) };
         ChallengeProof::sign(
             &self.key,
             &self.cluster,
@@ -131,7 +132,7 @@ impl LocalKey {
     /// Returns true if this process started later than `duplicate`, another process with the same node key. The later
     /// one must stop gossiping. Ties are broken by address and then by instance id.
     pub(crate) fn is_later_than(&self, me: &Peer, duplicate: &DuplicateProcess) -> bool {
-        (me.epoch(), me.addr(), self.instance)
+        (self.duplicates.compared_identity(*me).epoch(), me.addr(), self.instance)
             > (duplicate.peer.epoch(), duplicate.peer.addr(), duplicate.instance)
     }
 
