@@ -101,10 +101,10 @@ pub(super) async fn run(context: &Context, updates: mpsc::Sender<HostUpdate>) {
         let (Ok(()), Ok(started_cluster)) = (updates.send(update).await, applied.await) else { return };
         memory.started_cluster = started_cluster;
         memory.applied = memory.applied.filter(|(known, _)| *known == token).or(Some((token, now())));
-        let unprepared = record
-            .filter(|_| context.link.has_snapshots)
-            .map(|it| find_unprepared(it, &snapshot, &mut memory));
-        let replaced = record.map(|it| find_replaced_servers(it, &snapshot)).unwrap_or_default();
+        let peers = context::responsive_peers(&snapshot);
+        let replaced = record.map(|it| find_replaced_servers(it, &peers)).unwrap_or_default();
+        let unprepared =
+            record.filter(|_| context.link.has_snapshots).map(|it| find_unprepared(it, peers, &mut memory));
         context.update(|state| {
             (state.duty, state.unprepared, state.replaced_servers) =
                 (duty, unprepared.unwrap_or_default(), replaced)
@@ -188,21 +188,20 @@ fn is_replaced_in_gossip(bootstrap: &Status) -> bool {
 }
 
 /// Returns the names of the hosts whose servers still run in a replaced cluster.
-fn find_replaced_servers(record: &ClusterRecord, snapshot: &Snapshot) -> Vec<String> {
-    let runs_replaced = |Peer { report, .. }: &Peer| {
+fn find_replaced_servers(record: &ClusterRecord, peers: &BTreeMap<NodeId, Peer>) -> Vec<String> {
+    let runs_replaced = |Peer { report, .. }: &&Peer| {
         report.is_running()
             && report.data.and_then(|data| data.cluster_id).is_some_and(|id| record.is_replaced(id))
     };
-    context::responsive_peers(snapshot).into_values().filter(runs_replaced).map(|peer| peer.name).collect()
+    peers.values().filter(runs_replaced).map(|peer| peer.name.clone()).collect()
 }
 
 /// Returns the hosts that would hold up a recovery, so that this is noticed before one is needed.
 fn find_unprepared(
     record: &ClusterRecord,
-    snapshot: &Snapshot,
+    peers: BTreeMap<NodeId, Peer>,
     memory: &mut Memory,
 ) -> Vec<(String, String)> {
-    let peers = context::responsive_peers(snapshot);
     let differing = peers.iter().filter(|(_, peer)| peer.report.token != Some(record.token));
     memory.differing =
         differing.map(|(node, _)| (*node, memory.differing.get(node).copied().unwrap_or_else(now))).collect();
