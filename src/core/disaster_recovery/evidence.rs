@@ -55,6 +55,7 @@ pub struct DataCopy {
 
 /// The last entry of a stopped server's Raft log. It may be committed without that server knowing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct LogEnd {
     /// The term of the leader that wrote the entry.
     pub term: u64,
@@ -107,6 +108,12 @@ pub struct Evidence<'a> {
     pub backups: Vec<StoredBackup>,
     pub census: Census,
     pub unix_ms: u64,
+}
+
+impl LogEnd {
+    pub fn new(term: u64, index: u64) -> Self {
+        Self { term, index }
+    }
 }
 
 impl HostReport {

@@ -52,7 +52,7 @@ impl LogTail {
     /// Returns the last entry; `None` if the log does not reach the applied index.
     pub(super) fn end(&self) -> Option<LogEnd> {
         let term = self.entries.last().map_or(self.applied_term, |entry| number(entry, 2))?;
-        Some(LogEnd { term, index: self.applied.saturating_add(self.entries.len() as u64) })
+        Some(LogEnd::new(term, self.applied.saturating_add(self.entries.len() as u64)))
     }
 
     /// Returns the clients' requests.
