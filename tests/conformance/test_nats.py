@@ -1,6 +1,7 @@
 """Regression cases for the NATS driver."""
 
 import signal
+import time
 
 import pytest
 from hosts import consistently, eventually
@@ -100,6 +101,40 @@ def test_operator_repairs_and_resizes_the_cluster(new_cluster):
     leaver.destroy()
     cluster.wait_for_voters()
     writer.verify()
+
+
+@NIGHTLY
+def test_stalled_consumer_replica_is_reported(new_cluster):
+    cluster = new_cluster("nats", "system")
+    hosts, nats = cluster.bootstrap(), cluster.kind
+    by_name = {nats.server_name(host): host for host in hosts}
+
+    def consumer():
+        group = nats.request("$JS.API.CONSUMER.INFO.S.C", host=hosts[0])["cluster"]
+        assert "leader" in group, group
+        return group
+
+    def stall_replica():
+        """With NATS 2.9.10, the leader of a new consumer usually never catches up after a crash."""
+        nats.request("$JS.API.CONSUMER.DELETE.S.C")
+        nats.initialize()
+        name = eventually(consumer)["leader"]
+        by_name[name].kill("server")
+        time.sleep(2)
+        by_name[name].start()
+        eventually(lambda: all(peer["active"] for peer in consumer()["replicas"]))
+        consistently(lambda: any(peer.get("lag") for peer in consumer()["replicas"]), 8)
+
+    eventually(stall_replica)
+    for host in hosts:
+        wait_for_pending(host, "consumer C of stream S in account $G has 2 of 3 replicas")
+    leader = by_name[consumer()["leader"]]
+    removal = leader.run(f"chronik-agent voters remove {leader.name} --yes --timeout 5s")
+    assert not removal.ok and "consumer C" in removal.text, removal.text
+
+    nats.request("$JS.API.CONSUMER.LEADER.STEPDOWN.S.C")
+    eventually(nats.check_replicas)
+    cluster.wait_for_voters()
 
 
 @pytest.mark.parametrize("version", ALL_VERSIONS)

@@ -195,15 +195,26 @@ impl Asset {
     /// Returns the peer ids of the leader and of the followers that have caught up.
     fn current(&self, name: &AssetName, earlier: &Inventory) -> BTreeSet<String> {
         let Some(group) = &self.group else { return BTreeSet::new() };
-        let target = earlier.assets.get(name).and_then(Self::leader_position).or(self.leader_position());
+        let earlier = earlier.assets.get(name).unwrap_or(self);
+        let target = earlier.leader_position().or(self.leader_position());
         // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
         // consumer's snapshot is its whole state.
         let has_caught_up = |peer: &&Peer| {
             let Some(position) = self.positions.get(&peer.name) else { return false };
-            peer.is_active() && (Some(*position) >= target || name.consumer.is_some() && peer.current)
+            let has_data = Some(*position) >= target || name.consumer.is_some() && peer.current;
+            peer.is_active() && has_data && !self.is_stalled(peer, earlier)
         };
         let followers = group.replicas.iter().filter(has_caught_up).map(|peer| peer.id.clone());
         followers.chain([member_id(&group.leader)]).collect()
+    }
+
+    /// Returns true if `peer` lacks Raft entries in both listings and made no progress between them. Such a follower
+    /// can still have the leader's position, which acknowledgements, deletions and elections do not change.
+    fn is_stalled(&self, peer: &Peer, earlier: &Self) -> bool {
+        let mut earlier_peers = earlier.group.iter().flat_map(|group| &group.replicas);
+        let was_current = earlier_peers.any(|it| it.id == peer.id && it.current);
+        let has_advanced = self.positions.get(&peer.name) > earlier.positions.get(&peer.name);
+        !peer.current && !was_current && !has_advanced
     }
 
     fn leader_position(&self) -> Option<u64> {
@@ -244,6 +255,34 @@ mod tests {
         let pending = "stream S in account A has 2 of 3 replicas";
         assert_eq!(problem(&at(20, 8), &at(9, 0), "abc").unwrap(), pending);
         assert_eq!(problem(&at(20, 9), &at(9, 0), "abc"), None);
+    }
+
+    #[test]
+    fn stalled_follower_at_leader_sequence_is_not_a_current_copy() {
+        for (group, name) in [
+            ("/cluster", "stream S in account A"),
+            ("/consumer_detail/0/cluster", "consumer C of stream S in account A"),
+        ] {
+            let all = inventory(&[("a", 9), ("b", 9), ("c", 9)], |_, stream| {
+                stream.pointer_mut(group).unwrap()["replicas"][1]["current"] = json!(false);
+            });
+            assert_eq!(problem(&all, &all, "abc").unwrap(), format!("{name} has 2 of 3 replicas"));
+            let groups = all.groups(&all, 3);
+            let stalled = groups.iter().find(|it| it.name == name).unwrap();
+            assert_eq!(stalled.current, [member_id("a"), "b".to_owned()].into());
+        }
+    }
+
+    #[test]
+    fn follower_with_entries_in_flight_is_not_stalled() {
+        let at = |position, current: bool| {
+            inventory(&[("a", position), ("b", position), ("c", position)], |_, stream| {
+                stream["cluster"]["replicas"][1]["current"] = json!(current);
+            })
+        };
+        assert_eq!(problem(&at(20, false), &at(9, false), "abc"), None);
+        assert_eq!(problem(&at(9, false), &at(9, true), "abc"), None);
+        assert_eq!(problem(&at(9, true), &at(9, false), "abc"), None);
     }
 
     #[test]

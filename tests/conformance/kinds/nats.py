@@ -86,12 +86,13 @@ class Server(Kind):
         self.request("$JS.API.CONSUMER.DURABLE.CREATE.S.C", {"stream_name": "S", "config": config})
 
     def work_around(self, host, problem):
-        """Restarts the consumer's leader if it runs NATS 2.9 and keeps omitting a replica."""
+        """Restarts the consumer's leader if it runs NATS 2.9 and keeps omitting a replica or leaving one behind."""
         if "consumer C" not in problem or not host.api("/v1/self")["driver"]["version"].startswith("2.9."):
             return
         for _ in range(15):
             group = self.request("$JS.API.CONSUMER.INFO.S.C")["cluster"]
-            if "leader" not in group or 1 + len(group.get("replicas", [])) >= self.cluster.size:
+            current = 1 + sum(peer["current"] for peer in group.get("replicas", []))
+            if "leader" not in group or current >= self.cluster.size:
                 return
             time.sleep(1)
         for leader in self.cluster.hosts:
