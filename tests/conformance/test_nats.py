@@ -124,10 +124,11 @@ def test_stalled_consumer_replica_is_reported(new_cluster):
         by_name[name].start()
         eventually(lambda: all(peer["active"] for peer in consumer()["replicas"]))
         consistently(lambda: any(peer.get("lag") for peer in consumer()["replicas"]), 8)
+        return name
 
-    eventually(stall_replica)
+    stalled = eventually(stall_replica)
     for host in hosts:
-        wait_for_pending(host, "consumer C of stream S in account $G has 2 of 3 replicas")
+        wait_for_pending(host, f"consumer C of stream S in account $G has 2 of 3 replicas; server {stalled} is behind")
     leader = by_name[consumer()["leader"]]
     removal = leader.run(f"chronik-agent voters remove {leader.name} --yes --timeout 5s")
     assert not removal.ok and "consumer C" in removal.text, removal.text

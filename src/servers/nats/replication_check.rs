@@ -142,7 +142,9 @@ impl Inventory {
     /// Followers of a busy stream always trail their leader. A follower therefore counts as caught up once it has
     /// reached the position that the leader had in `earlier`, a listing taken shortly before this one.
     pub(super) fn first_problem(&self, earlier: &Self, members: &BTreeSet<String>) -> Option<String> {
-        self.assets.iter().find_map(|(name, asset)| {
+        // A stopped server affects most assets, and would otherwise hide a running one that is behind.
+        let lagging = self.assets.iter().filter(|(name, asset)| asset.lagging(name, earlier).is_some());
+        lagging.chain(&self.assets).find_map(|(name, asset)| {
             let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };
             if let Some(removed) = group.replicas.iter().find(|peer| !members.contains(&peer.id)) {
                 return Some(format!(
@@ -154,7 +156,8 @@ impl Inventory {
             let ready = asset.current(name, earlier).len();
             let wanted = asset.replicas.min(members.len());
             if ready < wanted {
-                return Some(format!("{name} has {ready} of {wanted} replicas"));
+                let behind = asset.lagging(name, earlier).map(|it| format!("; server {} is behind", it.name));
+                return Some(format!("{name} has {ready} of {wanted} replicas{}", behind.unwrap_or_default()));
             }
             (name.consumer.is_none() && asset.is_moving()).then(|| format!("{name} is being moved"))
         })
@@ -208,6 +211,14 @@ impl Asset {
         followers.chain([member_id(&group.leader)]).collect()
     }
 
+    /// Returns a follower that is running and holds a copy, but has not caught up.
+    fn lagging(&self, name: &AssetName, earlier: &Inventory) -> Option<&Peer> {
+        let current = self.current(name, earlier);
+        let mut followers = self.group.iter().flat_map(|group| &group.replicas);
+        followers
+            .find(|it| it.is_active() && self.positions.contains_key(&it.name) && !current.contains(&it.id))
+    }
+
     /// Returns true if `peer` lacks Raft entries in both listings and made no progress between them. Such a follower
     /// can still have the leader's position, which acknowledgements, deletions and elections do not change.
     fn is_stalled(&self, peer: &Peer, earlier: &Self) -> bool {
@@ -252,7 +263,7 @@ mod tests {
     #[test]
     fn current_replica_must_also_reach_leader_sequence() {
         let at = |leader, follower| inventory(&[("a", leader), ("b", leader), ("c", follower)], |_, _| {});
-        let pending = "stream S in account A has 2 of 3 replicas";
+        let pending = "stream S in account A has 2 of 3 replicas; server c is behind";
         assert_eq!(problem(&at(20, 8), &at(9, 0), "abc").unwrap(), pending);
         assert_eq!(problem(&at(20, 9), &at(9, 0), "abc"), None);
     }
@@ -266,11 +277,26 @@ mod tests {
             let all = inventory(&[("a", 9), ("b", 9), ("c", 9)], |_, stream| {
                 stream.pointer_mut(group).unwrap()["replicas"][1]["current"] = json!(false);
             });
-            assert_eq!(problem(&all, &all, "abc").unwrap(), format!("{name} has 2 of 3 replicas"));
+            assert_eq!(
+                problem(&all, &all, "abc").unwrap(),
+                format!("{name} has 2 of 3 replicas; server c is behind")
+            );
             let groups = all.groups(&all, 3);
             let stalled = groups.iter().find(|it| it.name == name).unwrap();
             assert_eq!(stalled.current, [member_id("a"), "b".to_owned()].into());
         }
+    }
+
+    #[test]
+    fn stopped_server_does_not_hide_a_stalled_follower() {
+        let all = inventory(&[("a", 9), ("b", 9), ("c", 9)], |_, stream| {
+            stream["cluster"]["replicas"][0]["active"] = json!(0);
+            let followers = &mut stream["consumer_detail"][0]["cluster"]["replicas"];
+            followers[0]["active"] = json!(0);
+            followers[1]["current"] = json!(false);
+        });
+        let expected = "consumer C of stream S in account A has 1 of 3 replicas; server c is behind";
+        assert_eq!(problem(&all, &all, "abc").unwrap(), expected);
     }
 
     #[test]
