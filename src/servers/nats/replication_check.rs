@@ -41,6 +41,8 @@ struct Consumer {
     cluster: Option<Group>,
     config: Config,
     delivered: Position,
+    #[serde(default)]
+    num_ack_pending: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -70,7 +72,8 @@ struct Asset {
     replicas: usize,
     /// The leader's view of the group.
     group: Option<Group>,
-    /// The last sequence number on each server that holds a copy.
+    /// The progress of each server that holds a copy: a stream's last sequence number, or the sum of a consumer's
+    /// deliveries and acknowledgements.
     positions: BTreeMap<String, u64>,
     /// The peer ids of the servers that hold a copy, or that any of those lists.
     peers: BTreeSet<String>,
@@ -111,19 +114,19 @@ impl Inventory {
     }
 
     fn add_stream(&mut self, server: &str, account: &str, stream: Stream) {
-        let mut add = |consumer, replicas, group: Option<Group>, position: Position| {
+        let mut add = |consumer, replicas, group: Option<Group>, position: u64| {
             let name = AssetName { account: account.to_owned(), stream: stream.name.clone(), consumer };
             let asset = self.assets.entry(name).or_default();
             asset.replicas = asset.replicas.max(replicas);
-            asset.positions.insert(server.to_owned(), position.last_seq);
+            asset.positions.insert(server.to_owned(), position);
             let listed = group.iter().flat_map(|group| &group.replicas).map(|peer| peer.id.clone());
             asset.peers.extend(listed.chain([member_id(server)]));
             // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
             let claims = group.filter(|group| group.leader == server).into_iter().chain(asset.group.take());
             asset.group = claims.max_by_key(|group| group.replicas.len());
         };
-        add(None, stream.config.num_replicas, stream.cluster, stream.state);
-        for Consumer { name, cluster, config, delivered } in stream.consumer_detail {
+        add(None, stream.config.num_replicas, stream.cluster, stream.state.last_seq);
+        for Consumer { name, cluster, config, delivered, num_ack_pending } in stream.consumer_detail {
             let replicas = match config.num_replicas {
                 0 if config.durable_name.is_some() => stream.config.num_replicas,
                 // The default for other consumers depends on the version and the retention policy.
@@ -131,7 +134,9 @@ impl Inventory {
                 configured => configured,
             };
             if replicas > 1 {
-                add(Some(name), replicas.min(stream.config.num_replicas), cluster, delivered);
+                let acknowledged = delivered.last_seq.saturating_sub(num_ack_pending);
+                let position = delivered.last_seq.saturating_add(acknowledged);
+                add(Some(name), replicas.min(stream.config.num_replicas), cluster, position);
             }
         }
     }
@@ -220,7 +225,7 @@ impl Asset {
     }
 
     /// Returns true if `peer` lacks Raft entries in both listings and made no progress between them. Such a follower
-    /// can still have the leader's position, which acknowledgements, deletions and elections do not change.
+    /// can still have the leader's position, which deletions and elections do not change.
     fn is_stalled(&self, peer: &Peer, earlier: &Self) -> bool {
         let mut earlier_peers = earlier.group.iter().flat_map(|group| &group.replicas);
         let was_current = earlier_peers.any(|it| it.id == peer.id && it.current);
@@ -309,6 +314,18 @@ mod tests {
         assert_eq!(problem(&at(20, false), &at(9, false), "abc"), None);
         assert_eq!(problem(&at(9, false), &at(9, true), "abc"), None);
         assert_eq!(problem(&at(9, true), &at(9, false), "abc"), None);
+    }
+
+    #[test]
+    fn acknowledgements_are_progress() {
+        let with_pending = |count: u64| {
+            inventory(&[("a", 9), ("b", 9), ("c", 9)], |_, stream| {
+                let consumer = &mut stream["consumer_detail"][0];
+                consumer["num_ack_pending"] = json!(count);
+                consumer["cluster"]["replicas"][1]["current"] = json!(false);
+            })
+        };
+        assert_eq!(problem(&with_pending(0), &with_pending(1), "abc"), None);
     }
 
     #[test]
