@@ -90,13 +90,14 @@ class Server(Kind):
         if "consumer C" not in problem or not host.api("/v1/self")["driver"]["version"].startswith("2.9."):
             return
         for _ in range(15):
-            group = self.request("$JS.API.CONSUMER.INFO.S.C")["cluster"]
+            group = self.request("$JS.API.CONSUMER.INFO.S.C", host=host)["cluster"]
             current = 1 + sum(peer["current"] for peer in group.get("replicas", []))
             if "leader" not in group or current >= self.cluster.size:
                 return
             time.sleep(1)
+        names = {member["member"]: member["name"] for member in host.api("/v1/voters")["members"]}
         for leader in self.cluster.hosts:
-            if self.server_name(leader) == group["leader"]:
+            if leader.name == names.get(group["leader"]):
                 leader.stop("server")
                 leader.start()
 
