@@ -107,7 +107,7 @@ def test_operator_repairs_and_resizes_the_cluster(new_cluster):
 def test_stalled_consumer_replica_is_reported(new_cluster):
     cluster = new_cluster("nats", "system")
     hosts, nats = cluster.bootstrap(), cluster.kind
-    by_name = {nats.server_name(host): host for host in hosts}
+    by_name = nats.hosts_by_server_name(hosts[0])
 
     def consumer():
         group = nats.request("$JS.API.CONSUMER.INFO.S.C", host=hosts[0])["cluster"]

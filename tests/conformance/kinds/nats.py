@@ -95,11 +95,9 @@ class Server(Kind):
             if "leader" not in group or current >= self.cluster.size:
                 return
             time.sleep(1)
-        names = {member["member"]: member["name"] for member in host.api("/v1/voters")["members"]}
-        for leader in self.cluster.hosts:
-            if leader.name == names.get(group["leader"]):
-                leader.stop("server")
-                leader.start()
+        if leader := self.hosts_by_server_name(host).get(group["leader"]):
+            leader.stop("server")
+            leader.start()
 
     def write(self, host, number):
         with self.connect(host) as request:
@@ -113,17 +111,21 @@ class Server(Kind):
 
     def write_unreplicated(self, count):
         first = self.cluster.hosts[0]
-        names = {member["member"]: member["name"] for member in first.api("/v1/voters")["members"]}
+        hosts = self.hosts_by_server_name(first)
         holder = self.request("$JS.API.STREAM.CREATE.ONE", {"name": "ONE"}, first)["cluster"]["leader"]
         for number in range(count):
             self.request("ONE", number, first)
-        return next(host for host in self.cluster.hosts if host.name == names[holder])
+        return hosts[holder]
 
     def read_unreplicated(self, host):
         return self.read(host, "ONE")
 
     def server_name(self, host):
         return next(member["member"] for member in host.api("/v1/voters")["members"] if member["name"] == host.name)
+
+    def hosts_by_server_name(self, observer):
+        members = observer.api("/v1/voters")["members"]
+        return {it["member"]: host for it in members for host in self.cluster.hosts if host.name == it["name"]}
 
     def check_replicas(self):
         for subject in ("$JS.API.STREAM.INFO.S", "$JS.API.CONSUMER.INFO.S.C"):
