@@ -84,7 +84,7 @@ impl BackupStore {
             #[cfg(feature = "backup")]
             Location::Bucket(address) => Arc::new(bucket::Bucket::new(address, &folder)),
             #[cfg(not(feature = "backup"))]
-            Location::Bucket(_) => unreachable!("no URL parses without the feature `backup`"),
+            Location::Bucket(_) => unreachable!("--backup is rejected without the feature `backup`"),
         };
         Self { url: url.to_string().into(), backend, cache: watch::Sender::default() }
     }

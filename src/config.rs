@@ -182,6 +182,7 @@ fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
             "aws",
             cfg!(feature = "aws"),
         ),
+        ("backup", draft.backup.url.as_ref().map(ToString::to_string), "backup", cfg!(feature = "backup")),
         ("dns", draft.dns.map(|addr| addr.to_string()), "dns", cfg!(feature = "dns")),
     ] {
         if let Some(value) = value.filter(|_| !is_built) {

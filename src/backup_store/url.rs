@@ -70,9 +70,6 @@ impl FromStr for StoreUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if !cfg!(feature = "backup") {
-            return Err("is not supported by this build: use one with the feature `backup`".to_owned());
-        }
         Ok(Self::parse(text)?)
     }
 }

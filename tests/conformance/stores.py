@@ -21,8 +21,8 @@ FOLDER = "chronik/backups"
 
 def require_backup():
     """Skips the test if the agent was built without backups."""
-    result = subprocess.run([AGENT, "--check", "--backup", "invalid"], capture_output=True, text=True, check=False)
-    if "the feature `backup`" in result.stderr:
+    result = subprocess.run([AGENT, "--check", "--backup", "/dev/null"], capture_output=True, text=True, check=False)
+    if "the `backup` feature" in result.stderr:
         pytest.skip("NOT TESTED: the agent was built without the feature backup")
 
 
