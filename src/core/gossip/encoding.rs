@@ -1,4 +1,4 @@
-//! The wire format of gossip. `docs/reference/protocol.md` has the rules for changing it.
+//! The wire format of gossip. `src/core/gossip/PROTOCOL.md` has the rules for changing it.
 
 pub(crate) mod cbor;
 #[cfg(test)]

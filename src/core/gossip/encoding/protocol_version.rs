@@ -1,4 +1,4 @@
-//! Protocol versions, and the recognition of agents that speak another one. `docs/reference/protocol.md` has the rules
+//! Protocol versions, and the recognition of agents that speak another one. `src/core/gossip/PROTOCOL.md` has the rules
 //! that later versions must follow.
 //!
 //! Protocol 1 has the same envelopes as protocol 2 but unsigned records and messages. Its agents close the connection
