@@ -1,6 +1,4 @@
-"""The documented hooks for etcd, and slow and failing hooks with a stand-in server."""
-
-import re
+"""The example hooks for etcd, and slow and failing hooks with a stand-in server."""
 
 import pytest
 from hosts import REPO, consistently, eventually
@@ -19,12 +17,11 @@ def start(new_cluster, flags=""):
 def test_documented_hooks_manage_etcd(new_cluster):
     cluster = new_cluster("etcd", "system")
     cluster.agent_flags = "--voters 5 --endpoint peer=:2380"
-    hooks = re.findall(r"```sh\n(#!/bin/sh\n# (\S+)\n.*?)```", (REPO / "docs/servers/hooks.md").read_text(), re.DOTALL)
 
     def add_host():
         host = cluster.add_host()
-        for script, path in hooks:
-            host.write(path, script, 0o755)
+        for hook in (REPO / "examples/etcd-hooks").iterdir():
+            host.write(f"/etc/chronik-agent/hooks/{hook.name}", hook.read_text(), 0o755)
         host.edit("agent", "--server etcd", "--server hooks=/etc/chronik-agent/hooks")
         host.edit("server", "exec --", "exec --template etcd --attest /var/lib/etcd --")
         return host.start()

@@ -119,9 +119,8 @@ def wait_for_failed_restore(host, text, backup=""):
 
 
 def documented_hooks(host):
-    page = (REPO / "docs/servers/hooks.md").read_text()
-    for script, path in re.findall(r"```sh\n(#!/bin/sh\n# (\S+)\n.*?)```", page, re.DOTALL):
-        host.write(path, script, 0o755)
+    for hook in (REPO / "examples/etcd-hooks").iterdir():
+        host.write(f"{HOOKS}/{hook.name}", hook.read_text(), 0o755)
     host.edit("agent", "--server etcd", f"--server hooks={HOOKS} --endpoint peer=:2380")
     host.edit("server", "exec --", "exec --template etcd --attest /var/lib/etcd --")
 
