@@ -1,7 +1,9 @@
-//! Lists the codes of status problems. `docs/reference/codes.md` is generated from this table.
+//! Lists the codes of status problems. `docs/reference/codes.md` is generated from this table and `catalogue`.
+
+pub mod catalogue;
 
 macro_rules! codes {
-    ($($name:ident = $word:literal, $meaning:literal;)+) => {
+    ($($name:ident = $word:literal, $meaning:literal, $fix:literal;)+) => {
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $($name,)+
@@ -10,8 +12,7 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// Each code with its meaning.
-            pub const TABLE: &[(&str, &str)] = &[$(($word, $meaning),)+];
+            pub const TABLE: &[catalogue::Entry] = &[$(($word, $meaning, $fix),)+];
 
             pub fn as_str(&self) -> &str {
                 match self {
@@ -31,79 +32,154 @@ macro_rules! codes {
 }
 
 codes! {
-    AdmittedNotUp = "admitted_not_up", "A new member's server has not started yet";
-    AgentDown = "agent_down", "A voter's agent is down, but its server is up";
-    ApiUnrestricted = "api_unrestricted", "The agent runs as a systemd service, and any local user can make changes";
-    BackupConflict = "backup_conflict", "The backup store belongs to another cluster of this name, so this one is not backed up";
-    BackupFailed = "backup_failed", "The backup store cannot be used, or this agent's last backup failed";
-    BackupOverdue = "backup_overdue", "Changes have gone without a backup for over two intervals";
-    BelowTarget = "below_target", "There are fewer voters than desired";
-    BootstrapStalled = "bootstrap_stalled", "A majority of the initial members is gone";
-    CertificateExpired = "certificate_expired", "A certificate of a server, its agent or their CA has expired";
-    CertificateExpiring = "certificate_expiring", "Such a certificate expires soon";
-    ConfigRejected = "config_rejected", "The last reload of the configuration failed";
-    CrashLoop = "crash_loop", "A server exits after each start";
-    DataDiverged = "data_diverged", "A server's data may have writes that the recovered cluster lacks, so it is not moved aside";
-    DataLost = "data_lost", "A voter's data directory is empty";
-    DataUnavailable = "data_unavailable", "A stream or queue has no leader, or its only server is down";
-    DataUnreadable = "data_unreadable", "A server's data cannot be read";
-    DatacenterUnreachable = "datacenter_unreachable", "All agents of a datacenter have failed";
-    DefragBlocked = "defrag_blocked", "`--auto-defrag` cannot defragment a member that needs it";
-    Defragmenting = "defragmenting", "A member is defragmenting its database, and is not replaced meanwhile";
-    DiskFailing = "disk_failing", "A server's data volume returns errors or is read-only";
-    DiskFull = "disk_full", "A server has failed on a full data volume";
-    DiskNearlyFull = "disk_nearly_full", "A volume with a server's data or an agent's state has less than 10% and less than 1 GiB free";
-    Fault = "fault", "An agent cannot read or write its state";
-    FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters";
-    GossipKey = "gossip_key", "Another agent has a different gossip key, or the key file cannot be loaded";
-    HealthUnconfirmed = "health_unconfirmed", "No fault is known, but the verdict is missing or incomplete";
-    IncompatibleVersion = "incompatible_version", "A server's version is too old or too new for the cluster";
-    LeaderAgentDown = "leader_agent_down", "The leader has no agent. Usually the `cause` of `agent_down`";
-    LeavePending = "leave_pending", "This host has asked to leave permanently, but its server cannot be removed yet";
-    LocalServer = "local_server", "A server reports an error to its agent, or the agent cannot check it";
-    LoginRefused = "login_refused", "The local etcd rejects the agent's login. The `cause` of `local_server`";
-    Maintenance = "maintenance", "Maintenance mode is on";
-    MaintenanceTurn = "maintenance_turn", "A host has the turn to restart or defragment. Also the `cause` while its server is down";
-    MemberFailed = "member_failed", "An agent of a discovery-only cluster has failed";
-    MixedVersions = "mixed_versions", "The members run different versions of the server";
-    NoContact = "no_contact", "This agent reaches no other agent";
-    NoLeader = "no_leader", "There is no leader";
-    OldClusterRunning = "old_cluster_running", "A server still runs in a cluster that a recovery has replaced";
-    OnlyCopy = "only_copy", "A member stays because it may hold the only copy of some data";
-    ProviderFailed = "provider_failed", "A seed provider is failing";
-    QuorumLost = "quorum_lost", "Too few voters are available";
-    QuorumUnknown = "quorum_unknown", "Too little is known about the voters";
-    QuotaNearlyFull = "quota_nearly_full", "An etcd's database has reached 80% of its quota";
-    Recovered = "recovered", "The cluster was rebuilt from one copy, and may have lost writes";
-    RecoveryBlocked = "recovery_blocked", "`--auto-recover` lacks proof that the old majority cannot return";
-    RecoveryUnprepared = "recovery_unprepared", "A host does not share the store or lacks the restore tool, or its server was started before `--backup` was set";
-    RemovalPlanned = "removal_planned", "A member will be removed for the cause in `next_action`";
-    RepairBlocked = "repair_blocked", "A repair cannot proceed";
-    RepairOff = "repair_off", "Failed voters are not replaced, because there is no gossip key or `--replace-failed` is `never`";
-    ReplicasUnavailable = "replicas_unavailable", "A member stays until other replicas are current";
-    ReplicationPending = "replication_pending", "A stream, queue or replica lacks a current copy";
-    RestartRequired = "restart_required", "`voters recover` is waiting for a restart of the local server";
-    ScaleDown = "scale_down", "A voter will be removed to reach `--voters`";
-    ServerDown = "server_down", "A voter's server is down. If the reason is known, `cause` has its code";
-    ServerNotStarted = "server_not_started", "An initial member has not started";
-    ServerUnreachable = "server_unreachable", "A server responds to its agent, but not to the other servers";
-    SharedHost = "shared_host", "Several voters run on one host";
-    SingleVoter = "single_voter", "There is only one voter";
-    SpareNotReady = "spare_not_ready", "A spare cannot take a voter's place";
-    StartDelayed = "start_delayed", "A server waits for a reason that `status` on its host explains";
-    StartRefused = "start_refused", "`exec` does not start a server until an operator has acted";
-    TlsFailing = "tls_failing", "Automatic TLS cannot renew a certificate, or two hosts reject each other's";
-    TlsIncomplete = "tls_incomplete", "With automatic TLS, a server still has a plain port or trusts a retired CA";
-    TurnOverdue = "turn_overdue", "A host has not come back from its turn in time, so no other host may restart";
-    TurnRefused = "turn_refused", "A host asks for a turn, but the cluster cannot run without it";
-    TurnWaiting = "turn_waiting", "A host waits for its turn";
-    UnreplicatedData = "unreplicated_data", "A member holds data with one copy";
-    UpgradeHeldBack = "upgrade_held_back", "Every voter is upgraded, but a spare keeps etcd's cluster version from rising";
-    VolumeMissing = "volume_missing", "A server's data volume is not mounted";
-    VoterBehind = "voter_behind", "A voter lags";
-    VoterFailed = "voter_failed", "A voter's server and agent are down";
-    VoterStalled = "voter_stalled", "A voter responds, but does not replicate";
-    VoterUnverified = "voter_unverified", "A voter shows no evidence of progress";
-    WritesFailing = "writes_failing", "Writes time out or are refused, as with etcd's NOSPACE alarm";
-    ZoneImbalance = "zone_imbalance", "A voter will be removed to spread the voters";
+    AdmittedNotUp = "admitted_not_up", "A new member's server has not started yet",
+        "Start that server";
+    AgentDown = "agent_down", "A voter's agent is down, but its server is up",
+        "Start the agent";
+    ApiUnrestricted = "api_unrestricted", "The agent runs as a systemd service, and any local user can make changes",
+        "Set `--http-token-file`";
+    BackupConflict = "backup_conflict", "The backup store belongs to another cluster of this name, so this one is not backed up",
+        "Give this cluster its own `--backup`";
+    BackupFailed = "backup_failed", "The backup store cannot be used, or this agent's last backup failed",
+        "Correct the reported error";
+    BackupOverdue = "backup_overdue", "Changes have gone without a backup for over two intervals",
+        "Run `backup now` on the leader's host to see why";
+    BelowTarget = "below_target", "There are fewer voters than desired",
+        "Start another host";
+    BootstrapStalled = "bootstrap_stalled", "A majority of the initial members is gone",
+        "Bring them back with their state directories";
+    CertificateExpired = "certificate_expired", "A certificate of a server, its agent or their CA has expired",
+        "[Renew it](../how-to/tls.md)";
+    CertificateExpiring = "certificate_expiring", "Such a certificate expires soon",
+        "Renew it";
+    ConfigRejected = "config_rejected", "The last reload of the configuration failed",
+        "Run `config reload` to see the error";
+    CrashLoop = "crash_loop", "A server exits after each start",
+        "Read the server's log";
+    DataDiverged = "data_diverged", "A server's data may have writes that the recovered cluster lacks, so it is not moved aside",
+        "Keep that data, and see [Split brain](../how-to/runbook.md#split-brain)";
+    DataLost = "data_lost", "A voter's data directory is empty",
+        "Mount the data if it still exists; otherwise the voter must be replaced";
+    DataUnavailable = "data_unavailable", "A stream or queue has no leader, or its only server is down",
+        "Start the servers that hold it";
+    DataUnreadable = "data_unreadable", "A server's data cannot be read",
+        "Check the disk and the permissions";
+    DatacenterUnreachable = "datacenter_unreachable", "All agents of a datacenter have failed",
+        "Check the network connection to it";
+    DefragBlocked = "defrag_blocked", "`--auto-defrag` cannot defragment a member that needs it",
+        "Remove the reported obstacle";
+    Defragmenting = "defragmenting", "A member is defragmenting its database, and is not replaced meanwhile",
+        "Wait";
+    DiskFailing = "disk_failing", "A server's data volume returns errors or is read-only",
+        "Copy the data to a working volume";
+    DiskFull = "disk_full", "A server has failed on a full data volume",
+        "Free space, or grow the volume";
+    DiskNearlyFull = "disk_nearly_full", "A volume with a server's data or an agent's state has less than 10% and less than 1 GiB free",
+        "Free space, or grow the volume";
+    Fault = "fault", "An agent cannot read or write its state",
+        "Repair its state directory";
+    FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters",
+        "Give it more replicas";
+    GossipKey = "gossip_key", "Another agent has a different gossip key, or the key file cannot be loaded",
+        "Give every host the same key or secrets file";
+    HealthUnconfirmed = "health_unconfirmed", "No fault is known, but nothing confirms that writes commit",
+        "If this persists, check that the voters' agents have `--server` and are reachable";
+    IncompatibleVersion = "incompatible_version", "A server's version is too old or too new for the cluster",
+        "Install an accepted version";
+    LeaderAgentDown = "leader_agent_down", "The leader has no agent. Usually the `cause` of `agent_down`",
+        "Start that agent";
+    LeavePending = "leave_pending", "This host has asked to leave permanently, but its server cannot be removed yet",
+        "Remove the reported obstacle";
+    LocalServer = "local_server", "A server reports an error to its agent, or the agent cannot check it",
+        "Correct the reported error";
+    LoginRefused = "login_refused", "The local etcd rejects the agent's login. The `cause` of `local_server`",
+        "Correct `--server-secret-file`";
+    Maintenance = "maintenance", "Maintenance mode is on",
+        "Wait, or run `maintenance off`";
+    MaintenanceTurn = "maintenance_turn", "A host has the turn to restart or defragment. Also the `cause` while its server is down",
+        "Wait";
+    MemberFailed = "member_failed", "An agent of a discovery-only cluster has failed",
+        "Start it, or run `forget NODE` if it is permanently gone";
+    MixedVersions = "mixed_versions", "The members run different versions of the server",
+        "Finish the upgrade";
+    NoContact = "no_contact", "This agent reaches no other agent",
+        "Check the seeds, the gossip port and the gossip key";
+    NoLeader = "no_leader", "There is no leader",
+        "Check that a majority of the servers can reach each other";
+    OldClusterRunning = "old_cluster_running", "A server still runs in a cluster that a recovery has replaced",
+        "Stop that server now, and keep its data";
+    OnlyCopy = "only_copy", "A member stays because it may hold the only copy of some data",
+        "Start it, and copy that data elsewhere";
+    ProviderFailed = "provider_failed", "A seed provider is failing",
+        "Correct the error that `discovery` shows";
+    QuorumLost = "quorum_lost", "Too few voters are available",
+        "Bring them back, or see [Lost majority](../how-to/runbook.md#lost-majority)";
+    QuorumUnknown = "quorum_unknown", "Too little is known about the voters",
+        "Run `bootstrap` for the reason";
+    QuotaNearlyFull = "quota_nearly_full", "An etcd's database has reached 80% of its quota",
+        "Compact and defragment it, or raise the quota";
+    Recovered = "recovered", "The cluster was rebuilt from one copy, and may have lost writes",
+        "Check whether applications depend on those writes";
+    RecoveryBlocked = "recovery_blocked", "`--auto-recover` lacks proof that the old majority cannot return",
+        "Bring the voters back, or see [Lost majority](../how-to/runbook.md#lost-majority)";
+    RecoveryUnprepared = "recovery_unprepared", "A host does not share the store or lacks the restore tool, or its server was started before `--backup` was set",
+        "Supply what is missing, or restart that server";
+    RemovalPlanned = "removal_planned", "A member will be removed for the cause in `next_action`",
+        "See [Repair causes](#repair-causes)";
+    RepairBlocked = "repair_blocked", "A repair cannot proceed",
+        "Remove the reported obstacle";
+    RepairOff = "repair_off", "Failed voters are not replaced, because there is no gossip key or `--replace-failed` is `never`",
+        "Change that setting, or run `voters replace NODE`";
+    ReplicasUnavailable = "replicas_unavailable", "A member stays until other replicas are current",
+        "Start their servers";
+    ReplicationPending = "replication_pending", "A stream, queue or replica lacks a current copy",
+        "If this persists, read the server's log";
+    RestartRequired = "restart_required", "`voters recover` is waiting for a restart of the local server",
+        "Restart it through `exec`";
+    ScaleDown = "scale_down", "A voter will be removed to reach `--voters`",
+        "Raise `--voters` to keep it";
+    ServerDown = "server_down", "A voter's server is down. If the reason is known, `cause` has its code",
+        "Start or restart the server";
+    ServerNotStarted = "server_not_started", "An initial member has not started",
+        "Start it through `exec`; if it runs, check its ports";
+    ServerUnreachable = "server_unreachable", "A server responds to its agent, but not to the other servers",
+        "Check its listen address and the firewall";
+    SharedHost = "shared_host", "Several voters run on one host",
+        "Run each voter on its own host";
+    SingleVoter = "single_voter", "There is only one voter",
+        "Set `--voters 3` and add hosts. A server without learners also needs `voters add NODE`";
+    SpareNotReady = "spare_not_ready", "A spare cannot take a voter's place",
+        "Check its server's log, disk and network";
+    StartDelayed = "start_delayed", "A server waits for a reason that `status` on its host explains",
+        "Run `status` there";
+    StartRefused = "start_refused", "`exec` does not start a server until an operator has acted",
+        "Correct the reported error";
+    TlsFailing = "tls_failing", "Automatic TLS cannot renew a certificate, or two hosts reject each other's",
+        "Give every host the same valid CA file";
+    TlsIncomplete = "tls_incomplete", "With automatic TLS, a server still has a plain port or trusts a retired CA",
+        "Finish the [move to TLS or the rotation](../how-to/tls.md)";
+    TurnOverdue = "turn_overdue", "A host has not come back from its turn in time, so no other host may restart",
+        "Bring it back, or [end its turn](../how-to/maintenance.md)";
+    TurnRefused = "turn_refused", "A host asks for a turn, but the cluster cannot run without it",
+        "Add voters, or remove the reported obstacle";
+    TurnWaiting = "turn_waiting", "A host waits for its turn",
+        "Wait";
+    UnreplicatedData = "unreplicated_data", "A member holds data with one copy",
+        "Give that data more replicas";
+    UpgradeHeldBack = "upgrade_held_back", "Every voter is upgraded, but a spare keeps etcd's cluster version from rising",
+        "Upgrade the spare";
+    VolumeMissing = "volume_missing", "A server's data volume is not mounted",
+        "Mount it";
+    VoterBehind = "voter_behind", "A voter lags",
+        "If this persists, check its disk and network";
+    VoterFailed = "voter_failed", "A voter's server and agent are down",
+        "Start them, or start a new host to take its place";
+    VoterStalled = "voter_stalled", "A voter responds, but does not replicate",
+        "Check its disk and network";
+    VoterUnverified = "voter_unverified", "A voter shows no evidence of progress",
+        "If this persists, run `status` on its host";
+    WritesFailing = "writes_failing", "Writes time out or are refused, as with etcd's NOSPACE alarm",
+        "Check the servers' disks, quota and network";
+    ZoneImbalance = "zone_imbalance", "A voter will be removed to spread the voters",
+        "Wait";
 }

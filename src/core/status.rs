@@ -32,7 +32,7 @@ pub use self::{
     reason_advice::ReasonContext,
     voters::{Progress, ServerStatus, VoterState},
 };
-pub use crate::problem_code::Code;
+pub use crate::problem_code::{Code, catalogue};
 
 #[derive(Debug, Clone)]
 pub struct Status {

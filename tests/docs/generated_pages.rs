@@ -13,6 +13,7 @@ use chronik_agent::{
     notice::TEMPLATES,
     string_enum::StringEnum as _,
 };
+use chronik_core::status::{Code, catalogue};
 
 use crate::support::process::AgentProcess;
 
@@ -26,140 +27,73 @@ pub(crate) fn check(page: &str, expected: &str) {
     assert_eq!(there, expected, "{page} is out of date: run this test once with UPDATE_PAGES=1");
 }
 
+/// Returns the string literals of the `code` method in a file of the admission rules.
+fn admission_codes(source: &'static str) -> impl Iterator<Item = &'static str> {
+    let (_, method) = source.split_once("pub fn code(").unwrap();
+    method.split_once("\n    }").unwrap().0.split('"').skip(1).step_by(2)
+}
+
+/// Returns each section's heading and introduction, its entries, and the codes that the agent uses there.
+fn code_sections() -> [(&'static str, &'static [catalogue::Entry], BTreeSet<&'static str>); 5] {
+    let event_causes = TEMPLATES.iter().filter_map(|row| row.cause).filter(|cause| !cause.starts_with('{'));
+    [
+        (
+            "Status problems\n\nThese are `problems[].code` and `cause` in [`GET /v1/status`](status.md), which also lists \
+             reasons to wait and voter waits.",
+            Code::TABLE,
+            Code::TABLE.iter().map(|entry| entry.0).collect(),
+        ),
+        (
+            "Reasons to wait\n\nThese say why the local server may not start. They are `reasons[].code` and `cause` in \
+             `GET /v1/bootstrap`.",
+            catalogue::REASONS,
+            Reason::TABLE.iter().map(|it| it.code).chain(WaitCause::ALL.iter().map(|it| it.code)).collect(),
+        ),
+        (
+            "Voter waits\n\nThese say why a server is not yet added, promoted or removed. They are `waits[].code` in \
+             `GET /v1/voters`.",
+            catalogue::VOTER_WAITS,
+            admission_codes(include_str!("../../src/core/admission/wait_reason.rs"))
+                .chain(admission_codes(include_str!("../../src/core/admission/safeguards.rs")))
+                .collect(),
+        ),
+        (
+            "Repair causes\n\nThese are the `cause` of a [repair](../repair.md#waits) in `next_action`, events and \
+             metrics. The repair itself is automatic.",
+            catalogue::REPAIR_CAUSES,
+            admission_codes(include_str!("../../src/core/admission/candidate.rs")).collect(),
+        ),
+        (
+            "Events\n\nThese are the `event` and `cause` in the log, in `monitor` and for `--on`. Changes that happen \
+             together make one event, after one second without further changes. Its `since` is the time at which the \
+             condition began.",
+            catalogue::EVENTS,
+            TEMPLATES.iter().map(|row| row.kind.word()).chain(event_causes).collect(),
+        ),
+    ]
+}
+
 #[test]
-fn reasons_page_matches_reason_table() {
-    let mut page = "# Why a server waits\n\n\
-        Each reason in `GET /v1/bootstrap` has a machine-readable code and a message that ends with the suggested fix. Names in\n\
-        braces are placeholders. For lost or old data, the agent adapts the fix to its driver and gossip key; see\n\
-        [Disaster recovery](how-to/disaster-recovery.md). This page is generated from the table in `src/core/bootstrap/decision/reason.rs`.\n\n\
-        | code | message | what to do |\n|---|---|---|\n"
+fn codes_page_explains_every_code_once() {
+    let mut page = "# Codes\n\nIn scripts, match on these codes, not on messages. The tables give the usual fix; prefer the one \
+        that `chronik-agent status` prints, which takes the state of your cluster into account. Commands are those of \
+        `chronik-agent`. This page is generated from the source.\n"
         .to_owned();
-    for entry in Reason::TABLE {
-        writeln!(page, "| `{}` | {} | {} |", entry.code, entry.sentence, entry.remedy).unwrap();
+    let mut explained = BTreeSet::new();
+    for (introduction, entries, used) in code_sections() {
+        let above = Vec::from_iter(used.intersection(&explained).map(|code| format!("`{code}`")));
+        writeln!(page, "\n## {introduction}\n\n| Code | Meaning | Fix |\n|---|---|---|").unwrap();
+        for (code, meaning, fix) in entries {
+            assert!(used.contains(code) && explained.insert(*code), "{code} is unused or has two entries");
+            writeln!(page, "| `{code}` | {meaning} | {fix} |").unwrap();
+        }
+        let missing = Vec::from_iter(used.difference(&explained));
+        assert!(missing.is_empty(), "add {missing:?} to src/core/problem_code/catalogue.rs");
+        if !above.is_empty() {
+            writeln!(page, "\nCodes from above that also occur here: {}.", above.join(", ")).unwrap();
+        }
     }
-    page += "\n## Causes\n\nIf `not_admitted` does not concern admission, the reason also has a `cause`.\n\n\
-        | cause | message | `status` lists it as |\n|---|---|---|\n";
-    for cause in WaitCause::ALL {
-        let severity = if cause.degrades { "a problem" } else { "a note" };
-        writeln!(page, "| `{}` | {} | {severity} |", cause.code, cause.sentence.replace("{}", "…")).unwrap();
-    }
-    check("docs/reasons.md", &page);
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
-}
-
-/// Returns a table row for each arm of the `code` method in a file of the admission rules, with the documentation of
-/// the arm's variant.
-fn variant_rows(file: &str, name: &str) -> String {
-    let text = read(format!("src/core/admission/{file}.rs"));
-    let (_, text) = text.split_once(&format!("pub enum {name} {{")).unwrap();
-    let (_, method) = text.split_once("pub fn code(").unwrap();
-    let first_word = |text: &str| text.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
-    let mut rows = BTreeSet::new();
-    for arm in method.split_once("\n    }").unwrap().0.split("Self::").skip(1) {
-        let above: Vec<_> =
-            text.lines().map(str::trim).take_while(|line| first_word(line) != first_word(arm)).collect();
-        let above = above.iter().rev().filter(|line| !line.starts_with("#["));
-        let mut meaning: Vec<_> = above.map_while(|line| line.strip_prefix("/// ")).collect();
-        assert!(!meaning.is_empty(), "{name}::{arm} has no documentation");
-        meaning.reverse();
-        let code = arm.split('"').nth(1).unwrap();
-        rows.insert(format!("| `{code}` | {} |\n", meaning.join(" ").trim_end_matches('.')));
-    }
-    rows.into_iter().collect()
-}
-
-#[test]
-fn codes_page_lists_every_code() {
-    let rows =
-        chronik_core::status::Code::TABLE.iter().map(|(code, meaning)| format!("| `{code}` | {meaning} |"));
-    let problems = format!("| Code | Meaning |\n|---|---|\n{}", Vec::from_iter(rows).join("\n"));
-    let waits = variant_rows("wait_reason", "MembershipWaitReason") + &variant_rows("safeguards", "Hold");
-    let causes = variant_rows("candidate", "RepairCause");
-    let page = format!(
-        "# Codes\n\nMatch on these codes, not on messages. This page is generated from the source.\n\n\
-        ## Status problems\n\n`problems[].code` and `cause` in [`GET /v1/status`](status.md). Voter waits and the local server's\n\
-        [reasons to wait](../reasons.md) appear there too.\n\n{problems}\n\n\
-        ## Voter waits\n\n`waits[].code` in `GET /v1/voters`: why a server is not yet added, promoted or removed.\n\n\
-        | Code | Meaning |\n|---|---|\n{waits}\n\
-        ## Repair causes\n\nThe `cause` of a [repair](../repair.md#waits) in `next_action`, events and metrics.\n\n\
-        | Code | Meaning |\n|---|---|\n{causes}"
-    );
     check("docs/reference/codes.md", &page);
-}
-
-/// Returns the string literals in a call, given the text after its opening parenthesis.
-fn literals(call: &str) -> Vec<String> {
-    let (mut found, mut depth, mut chars) = (Vec::new(), 1, call.chars());
-    while let Some(char) = chars.next() {
-        match char {
-            '(' => depth += 1,
-            ')' if depth == 1 => break,
-            ')' => depth -= 1,
-            '"' => {
-                let mut text = String::new();
-                while let Some(char) = chars.next().filter(|char| *char != '"') {
-                    match char {
-                        '\\' => match chars.next() {
-                            Some('\n') => chars = chars.as_str().trim_start().chars(),
-                            escaped => text.extend(escaped),
-                        },
-                        char => text.push(char),
-                    }
-                }
-                found.push(text);
-            }
-            _ => {}
-        }
-    }
-    found
-}
-
-/// Collects the warning and error messages logged under `folder`, with their levels.
-fn logged(folder: &Path, found: &mut BTreeSet<(&'static str, String)>) {
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            logged(&path, found);
-        } else if path.extension().is_some_and(|kind| kind == "rs") && !path.ends_with("notice.rs") {
-            let text = fs::read_to_string(&path).unwrap();
-            for (level, call) in [("ERROR", "tracing::error!("), ("WARN", "tracing::warn!(")] {
-                found
-                    .extend(text.split(call).skip(1).filter_map(|rest| Some((level, literals(rest).pop()?))));
-            }
-        }
-    }
-}
-
-#[test]
-fn log_page_lists_every_actionable_message() {
-    let mut page = "# Log messages that need action\n\n\
-        Names in braces are placeholders. Nodes are named as in `chronik-agent members`. The `since` field of a log line is the\n\
-        time at which the condition began. This page is generated from the table in `src/notice.rs` and the logging calls in the source.\n\n\
-        ## Events\n\n\
-        Changes that happen together are logged together, after one second without further changes, so a partition produces one\n\
-        line. The `event` field holds the name of the event, and `cause` distinguishes its meanings.\n\n\
-        | event | cause | level | message | what to do |\n|---|---|---|---|---|\n"
-        .to_owned();
-    for row in TEMPLATES {
-        let remedy = if row.remedy.is_empty() { "nothing" } else { row.remedy };
-        let cause = row.cause.map(|cause| format!("`{cause}`")).unwrap_or_default();
-        writeln!(page, "| `{}` | {cause} | {} | {} | {remedy} |", row.kind.word(), row.level, row.sentence)
-            .unwrap();
-    }
-    page += "\nA `conflict` event uses the messages of the `two_clusters` and `duplicate_id` [reasons](reasons.md).\n\n\
-        ## Other warnings and errors\n\n\
-        Each of these messages says what to do, or includes an error that does.\n\n| level | message |\n|---|---|\n";
-    let mut found = BTreeSet::new();
-    logged(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
-    // A message that is only a placeholder takes its text from a reason or an error.
-    let is_placeholder = |line: &str| line.starts_with('{') && line.ends_with('}') && !line.contains(' ');
-    for (level, line) in found.into_iter().filter(|(_, line)| !is_placeholder(line)) {
-        writeln!(page, "| {level} | {line} |").unwrap();
-    }
-    check("docs/log.md", &page);
 }
 
 #[test]
