@@ -100,7 +100,7 @@ fn unrestricted_api(config: &Config) -> Option<Problem> {
              `systemctl reload chronik-agent`"
         )
     } else {
-        "create an API token, as under \"Restrict changes\" in install.md".to_owned()
+        "create an API token, as under \"Restrict changes\" in manual-setup.md".to_owned()
     };
     let message = "any user on this host can change the cluster through the agent's API";
     Some(Problem::note(Code::ApiUnrestricted, Some(config.node_name.as_str()), message).with_fix(fix))

@@ -386,7 +386,7 @@ fn explain_system_token() -> Option<String> {
     let cause = if error.kind() == io::ErrorKind::PermissionDenied {
         "this user cannot read: run the command as root"
     } else if fs::read_to_string("/etc/chronik-agent.toml").ok()?.contains(SYSTEM_FILE) {
-        "is missing: create it again, as under \"Restrict changes\" in install.md"
+        "is missing: create it again, as under \"Restrict changes\" in manual-setup.md"
     } else {
         return None;
     };

@@ -155,7 +155,7 @@ fn check_data(secrets: &Secrets, host: &HostState) -> Result<(), String> {
     let has_data = |dir| {
         format!(
             "{dir} holds data, which the new cluster would not have: stop etcd and move the directory aside to start \
-             empty, or see \"Keep Debian's data\" in install.md"
+             empty, or see \"Keep Debian's data\" in manual-setup.md"
         )
     };
     Err(if host.data == DataState::Used {

@@ -21,7 +21,7 @@ ROUTES = {"dns": "## Patroni", "haproxy": "Or through [HAProxy]"}
 
 def add_observer(cluster):
     flags, cluster.agent_flags = cluster.agent_flags, documented(PAGE, "## Any other client").strip()
-    observer = cluster.add_host(documented(PAGE))
+    observer = cluster.add_host(documented(PAGE, "## Run an observer"))
     cluster.agent_flags = flags
     forwarding = observer.write("/etc/forwarding.conf", documented(PAGE, language="ini"))
     observer.commands["resolver"] = f"dnsmasq --no-daemon --no-resolv --conf-file={forwarding}"

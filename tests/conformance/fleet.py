@@ -11,7 +11,7 @@ from cluster import documented
 from hosts import TIMEOUT, eventually
 from installation import follow, install, on_each, start_agent
 
-PAGE = "docs/how-to/patching.md"
+PAGE = "docs/how-to/maintenance.md"
 INSTALL_NEW_ETCD = "install /srv/new-etcd/* /usr/bin/"
 UPGRADE = f"sh -c '{INSTALL_NEW_ETCD} && systemctl restart etcd'"
 FILE_SIZE, USED_SIZE = "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"
@@ -52,7 +52,7 @@ class Fleet:
 
     def install(self, host, *, upgraded=False):
         install(host, self.package)
-        host.check("set -e\n" + documented("docs/how-to/systemd-and-containers.md", "### Back up to a directory"))
+        host.check("set -e\n" + documented("docs/how-to/manual-setup.md", "### Back up to a directory"))
         follow(host, "## etcd")
         if upgraded:
             host.check(INSTALL_NEW_ETCD)
@@ -106,7 +106,7 @@ class Fleet:
 
     def reboot(self):
         with self.rebooting(self.hosts):
-            self.run_everywhere(f"systemd-run {documented(PAGE)}")
+            self.run_everywhere(f"systemd-run {documented('docs/how-to/install.md', '## Reboot and patch')}")
 
     def upgrade(self):
         with self.keeping_members():

@@ -219,7 +219,7 @@ def latest_record(group):
 
 def restore(hosts):
     eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in hosts))
-    hosts[0].check(documented("docs/how-to/autoscaling.md", "## Recover the cluster").strip() + " --yes")
+    hosts[0].check(documented("docs/how-to/runbook.md", "## Lost majority").strip() + " --yes")
 
 
 @pytest.mark.nightly

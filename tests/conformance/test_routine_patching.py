@@ -1,4 +1,4 @@
-"""The recipes of docs/how-to/patching.md, on all hosts at once, with real package upgrades and reboots."""
+"""The recipes of docs/how-to/maintenance.md, on all hosts at once, with real package upgrades and reboots."""
 
 import itertools
 import json

@@ -68,8 +68,8 @@ def test_new_installation_beside_debians_etcd(package, new_cluster, keeps_data):
 
 def restore_a_snapshot(cluster):
     first, *others = hosts = cluster.hosts
-    page = (REPO / "docs/how-to/backup.md").read_text().replace("etcdutl", "etcdctl")
-    save, restore = re.findall(r"(?s)```sh\n(.*?)```", page.partition("## Take a snapshot by hand")[2])
+    save = documented("docs/how-to/backup.md", "## Take a snapshot by hand").replace("etcdutl", "etcdctl")
+    restore = documented("docs/how-to/runbook.md", "## Restore a snapshot").replace("etcdutl", "etcdctl")
     first.check(f"set -e; cd /srv; etcdctl put key saved\n{save}etcdctl put key later")
     for host in others:
         shutil.copy(first.path("/srv/backup.db"), host.path("/srv/backup.db"))
@@ -127,7 +127,7 @@ def test_exec_as_the_servers_parent(package, new_cluster):
     cluster = new_cluster("etcd")
     host = host_with_tarball(cluster)
     host.check("dpkg-deb --fsys-tarfile /srv/debs/etcd-client_*.deb | tar -x -C / ./usr/bin/etcdctl")
-    host.check("set -e\n" + documented("docs/how-to/systemd-and-containers.md", "### Back up to a directory"))
+    host.check("set -e\n" + documented("docs/how-to/manual-setup.md", "### Back up to a directory"))
     host.write(KEY, cluster.key)
     host.check(f"chown chronik-agent {KEY} && chmod 600 {KEY}")
     settings = f'backup = "/mnt/shared/backups"\nencrypt-key-file = "{KEY}"\n'

@@ -9,7 +9,7 @@ import pytest
 from booted_host import BootedHost
 from cluster import documented
 from hosts import AGENT, REPO, TIMEOUT, eventually, shell
-from installation import CONFIG, on_each
+from installation import CONFIG, follow, on_each
 from stores import Seaweed, etcd_with_store, require_backup
 
 pytestmark = pytest.mark.nightly
@@ -25,9 +25,9 @@ def guide(heading):
     return "set -e; cd /srv\n" + documented("docs/how-to/install.md", heading).strip()
 
 
-def blank_host(cluster, package):
+def blank_host(cluster, package, mounts=None):
     """Not thread-safe. Returns a host on which `install` has yet to run."""
-    host = BootedHost(cluster)
+    host = BootedHost(cluster, mounts)
     shutil.copy(package, host.path("/srv/chronik-agent_test.deb"))
     return host
 
@@ -172,6 +172,32 @@ def test_secured_cluster_outlives_its_certificates_hosts_and_disks(package, new_
         assert_closed(first)
 
 
+def test_rehearsal_and_starting_again(package, new_cluster):
+    require_backup()
+    cluster = new_cluster("etcd")
+    (share := cluster.dir / "share").mkdir()
+    store = "/mnt/shared/backups"
+    host, drill = on_each([blank_host(cluster, package, {"/mnt/shared": share}) for _ in range(2)], install)
+    host.check(f"{guide('## Create the secrets')}\n{guide('A shared directory')}\n{ALONE} --backup {store}")
+    eventually(lambda: host.check(guide("## Use the cluster")))
+    eventually(lambda: host.check(guide("## Check the backups")))
+    before = state(host)
+
+    drill.write(SECRETS, host.path(SECRETS).read_text(), 0o600)
+    drill.check("mount -o remount,bind,ro /mnt/shared")
+    drill.check(guide("## Rehearse a restore"))
+    drill.check(guide("Restore the latest backup").replace("s3://backups/etcd", store) + " --yes")
+    assert drill.check(guide("Read the restored key")) == "hello\n"
+    assert host.votes() and state(host) == before
+
+    host.check("systemctl stop etcd chronik-agent")
+    host.check("set -e\n" + documented("docs/how-to/runbook.md", "## Start again"))
+    host.check(f"install -d -m 700 -o chronik-agent {store}/new && sed -i 's|{store}|&/new|' {CONFIG}")
+    host.check("systemctl start --no-block chronik-agent etcd")
+    assert eventually(lambda: host.check(f"{ETCDCTL} get greeting")) == ""
+    host.check("test -f /var/backups/old-cluster.*/member/snap/db")
+
+
 def test_dry_run_interruption_rotation_and_reboot(host, package):
     store = '/mnt/a "b" %h $x\'s'
     command = f"umask 077; {ALONE} --backup {shlex.quote(store)}"
@@ -231,7 +257,7 @@ def test_debians_used_data_is_refused_and_can_be_kept(host):
     host.check(f"etcdctl snapshot save /srv/db && {reset} && {restore} && systemctl start etcd")
     assert_refused(host, ALONE, "/var/lib/etcd holds data")
 
-    host.check(guide("## Keep Debian's data"))
+    follow(host, "## Keep Debian's data")
     host.check(guide("A shared directory"))
     host.check(f"{ALONE} --backup /mnt/shared/backups --restore-from /var/backups/etcd.db")
     eventually(lambda: host.check(f"{ETCDCTL} get a") == "a\nb\n")

@@ -81,7 +81,7 @@ def test_ca_is_rotated_under_writes(new_cluster, version):
     cluster = new_cluster("etcd", version)
     hosts = start(cluster, "")
     writer, old = cluster.start_writer(), cluster.kind.client_flags
-    assert hosts[0].check("cd; set -e\n" + documented(PAGE, "## Connect a client")).endswith("OK\n")
+    assert hosts[0].check("cd; set -e\n" + documented("docs/how-to/clients.md", "## Connect a client")).endswith("OK\n")
     tls(cluster, "rotate")
     for host in hosts:
         install_ca(host)

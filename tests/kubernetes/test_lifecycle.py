@@ -12,7 +12,7 @@ import images
 import pytest
 from commands import attempt, eventually, run
 from hosts import consistently
-from release import cordoned, is_ready
+from release import RUNBOOK, cordoned, is_ready
 
 nightly = pytest.mark.nightly
 
@@ -82,7 +82,7 @@ def test_resize_with_retained_volumes(installed):
 @nightly
 def test_lost_volume(installed):
     with installed.step("delete a volume and its pod", 3):
-        installed.follow_guide("Replace a volume")
+        installed.follow_guide("Replace a volume", RUNBOOK)
     for ordinal in range(3):
         assert "systemctl" not in installed.log(ordinal)
     assert "start etcd-2" not in installed.log(2) + installed.log(2, "etcd")
@@ -127,7 +127,7 @@ def test_lost_majority(installed):
             assert not is_ready(installed.pods()["etcd-0"])
             status = attempt("kubectl", "exec", "etcd-0", "-c", "agent", "--", "/chronik-agent", "status").stdout
             assert "kubectl" in status and "systemctl" not in status, status
-        installed.follow_guide("Recover from a lost majority", stop_on_error=False)
+        installed.follow_guide("Recover a release without backups", RUNBOOK, stop_on_error=False)
 
 
 @nightly

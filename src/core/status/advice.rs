@@ -213,7 +213,7 @@ fn last_resort(step: &LastResort) -> String {
         LastResort::GiveUp(name) => {
             format!("stop the agent and the server on {name} to give up its copy, and check the status again")
         }
-        LastResort::Manual => "see \"Lost majority\" in disaster-recovery.md".to_owned(),
+        LastResort::Manual => "see \"Lost majority\" in runbook.md".to_owned(),
         LastResort::ServerProcedure => "follow the server's own disaster recovery procedure".to_owned(),
     }
 }

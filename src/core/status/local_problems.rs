@@ -89,7 +89,7 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         Reason::TwoClusters { ours, rival, .. } => {
             let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");
             Some(Advice::Text(format!(
-                "if both clusters are wanted, see \"Split brain\" in disaster-recovery.md; only if one is to be abandoned, run either {} or {}",
+                "if both clusters are wanted, see \"Split brain\" in runbook.md; only if one is to be abandoned, run either {} or {}",
                 keep(ours),
                 keep(rival)
             )))

@@ -9,7 +9,7 @@ use crate::{
     survivors::Position,
 };
 
-pub(super) const DIVERGED_FIX: &str = "keep that data, and see \"Split brain\" in disaster-recovery.md";
+pub(super) const DIVERGED_FIX: &str = "keep that data, and see \"Split brain\" in runbook.md";
 
 /// What [`Reason::remedy`] does not know.
 #[derive(Debug)]

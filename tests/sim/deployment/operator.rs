@@ -187,7 +187,7 @@ impl Deployment {
                 self.check_accepted(result, "recover")
             }
             LastResort::StopSurvivors(names) => {
-                // As disaster-recovery.md says, they are started again afterwards.
+                // As runbook.md says, they are started again afterwards.
                 hosts(names)
                     .into_iter()
                     .for_each(|it| self.inject(FaultKind::ServerStop, it, 4 * DETECTION_DELAY));

@@ -94,7 +94,7 @@ pub(super) fn explain(
         ),
         Hold::Recovering => WaitCause::RECOVERING.reason(
             &detail(state.store_error.as_ref().or(state.waiting.as_ref()).or(error)),
-            "correct any error, or else wait; if it cannot finish, see \"A recovery that cannot finish\" in backup.md",
+            "correct any error, or else wait; if it cannot finish, see \"A recovery that cannot finish\" in runbook.md",
         ),
         Hold::Replaced if state.conflict.is_some() => WaitCause::CLUSTER_REPLACED.reason(
             &detail(error),
@@ -104,7 +104,7 @@ pub(super) fn explain(
         Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(
             &detail(error),
             "run the server through `exec`, which moves the data aside once it reaches the new cluster; if the recovery was \
-             a mistake, see \"Reinstate a cluster\" in backup.md",
+             a mistake, see \"Reinstate a cluster\" in runbook.md",
         ),
     }
 }
