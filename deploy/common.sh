@@ -158,7 +158,9 @@ install_files() {
     sed "s|/usr/local/bin/|$prefix/bin/|" deploy/systemd/chronik-agent.service >"$dir/lib/systemd/system/chronik-agent.service"
     sed "s|/usr/local/bin/|$prefix/bin/|" deploy/systemd/etcd.service >"$doc/examples/etcd.service"
     install -m 644 deploy/chronik-agent.toml deploy/systemd/token.conf deploy/prometheus/alerts.yaml "$doc/examples/"
-    install -m 644 docs/how-to/{install,manual-setup}.md "$doc/"
+    # Messages name pages of the manual, and those link to the others.
+    (cd docs && find . -name '*.md' -exec install -D -m 644 {} "$doc/{}" ';')
+    ln -s how-to/{install,manual-setup,runbook,encryption}.md "$doc/"
     gzip -9n <CHANGELOG.md >"$doc/changelog.gz"
 }
 
