@@ -476,6 +476,7 @@ impl Planner {
             Some(Safeguard::WorkingSuccessor) => {
                 Facts { failed_joins: none.failed_joins, unfit: none.unfit, ..facts }
             }
+            Some(Safeguard::ProvenSpare) => Facts { learners: none.learners, ..facts },
             Some(Safeguard::TurnHold) => Facts { turn: None, ..facts },
             Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
         }

@@ -270,8 +270,8 @@ impl ChangeApplier {
                 fault: Fault::Refused(problem),
             });
         };
-        let is_here = self.driver.kind().facts().takes_place_itself
-            && self.pending_joins.record_change(&planned.step.change, &change);
+        let is_here =
+            self.driver.joins_itself() && self.pending_joins.record_change(&planned.step.change, &change);
         match &planned.data_given_up {
             _ if is_here => Ok(()),
             None => self.driver.change(&change, planned.step.on_version).await,
@@ -295,8 +295,8 @@ impl ChangeApplier {
     ) -> Result<(), Stopped> {
         let Change::AdmitVoter(joiner) = change else { return Ok(()) };
         let listed = observation.list.members.values().filter(|member| member.is_voter);
-        let is_second = listed.clone().count() == 1 && !self.driver.kind().facts().takes_place_itself;
-        if !is_second && (response.index.is_some() || joiner.number.is_none()) {
+        let is_second = listed.clone().count() == 1;
+        if self.driver.joins_itself() || !is_second && (response.index.is_some() || joiner.number.is_none()) {
             return Ok(());
         }
         // A new number already tells a former voter that it has been added again.

@@ -96,6 +96,7 @@ impl Poll<'_> {
                 is_status_optional: kind.properties().is_status_optional,
                 is_leader_optional: driver.is_leader_optional(),
                 can_move_voter: driver.can_move_voter(),
+                joins_itself: driver.joins_itself(),
                 can_hand_over: driver.hand_over(response, &response.identity.member).is_some(),
                 takeover,
             },

@@ -4,7 +4,7 @@ use chronik_core::{membership::Member, node::Endpoints};
 
 use super::voter_agents;
 use crate::{
-    servers::{ClusterMatch, Driver, LocalServerState, ServerMember, ServerPollResult},
+    servers::{ClusterMatch, Driver, Kind, LocalServerState, ServerMember, ServerPollResult},
     snapshot::Snapshot,
 };
 
@@ -81,6 +81,17 @@ impl Verifier<'_> {
         })
     }
 
+    /// Returns true if `member`, whose address this agent does not announce, is nevertheless its recorded voter. Without a
+    /// built-in driver, the id in the data does not name the member.
+    fn has_moved(&self, member: &ServerMember) -> bool {
+        let snapshot = self.snapshot;
+        let recorded = voter_agents::agent_by_ordinal(member, snapshot)
+            .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot));
+        self.driver.kind() == Kind::Hooks
+            && snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established)
+            && recorded == Some(snapshot.about.id)
+    }
+
     /// Checks that the server which answered the poll belongs to this agent. It does if this agent advertises its peer
     /// address, or has earlier reported holding its data. If it does not, returns the state to show for the local
     /// server and an error message.
@@ -94,7 +105,7 @@ impl Verifier<'_> {
         let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
         let is_announced = |announced: &String| addresses.contains(announced);
         let is_mine = self.own_endpoints.values().any(is_announced);
-        if is_mine || holder == Some(about.id) {
+        if is_mine || holder == Some(about.id) || me.is_some_and(|me| self.has_moved(me)) {
             return None;
         }
         let others = snapshot.membership.active().filter(|member| member.id != about.id);

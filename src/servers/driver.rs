@@ -171,6 +171,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns true if a new server adds itself when it starts, so that [`MemberChange::Admit`] is never needed.
+    #[doc(hidden)]
+    fn joins_itself(&self) -> bool {
+        self.kind().facts().takes_place_itself
+    }
+
     /// Makes the running server continue as the only member, keeping its data, to recover from quorum loss. Returns
     /// within six seconds.
     fn go_alone(&self) -> ServerChangeFuture<'_> {

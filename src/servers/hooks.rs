@@ -240,10 +240,16 @@ impl Driver for Hooks {
         matches!(self.transport, Transport::Programs(_)) && !self.has_comparable_index()
     }
 
-    /// Uses learners only if their progress can be checked.
+    fn joins_itself(&self) -> bool {
+        match &self.transport {
+            Transport::Programs(programs) => programs.joins_itself(),
+            Transport::Api(..) => self.status.borrow().joins_itself,
+        }
+    }
+
     fn ability(&self) -> Option<ReconfigCapabilities> {
-        let learner_room = usize::from(self.supports(StepAction::Promote) && self.has_comparable_index());
-        (self.supports(StepAction::Add) && self.supports(StepAction::Remove))
+        let learner_room = usize::from(self.supports(StepAction::Promote));
+        ((self.supports(StepAction::Add) || self.joins_itself()) && self.supports(StepAction::Remove))
             .then_some(ReconfigCapabilities { learner_room, can_swap: false, admits_beside_the_dead: true })
     }
 

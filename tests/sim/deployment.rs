@@ -54,6 +54,8 @@ pub(crate) enum ServerKind {
     Etcd,
     ZooKeeper,
     WithoutLearners,
+    /// Has learners and no driver, and reports neither its progress nor its contact with the members.
+    WithoutProgress,
 }
 
 /// Whether the agents have `--backup` and `--auto-recover`.
@@ -142,13 +144,15 @@ impl ServerKind {
             Self::Etcd => (1, Takeover::MoveLeadership),
             Self::ZooKeeper => (usize::MAX, Takeover::ThroughFollower),
             Self::WithoutLearners => (0, Takeover::Unsupported),
+            Self::WithoutProgress => (1, Takeover::Unsupported),
         };
         let (can_swap, admits_beside_the_dead) = (self == Self::ZooKeeper, self != Self::Etcd);
         Abilities {
             changes: Some(ReconfigCapabilities { learner_room, can_swap, admits_beside_the_dead }),
-            has_comparable_index: true,
+            has_comparable_index: self != Self::WithoutProgress,
             can_move_learner: self != Self::Etcd,
-            is_status_optional: false,
+            is_status_optional: self == Self::WithoutProgress,
+            joins_itself: false,
             is_leader_optional: false,
             can_move_voter: true,
             can_hand_over: self == Self::Etcd,

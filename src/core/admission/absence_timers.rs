@@ -55,7 +55,10 @@ impl AbsenceTimers {
 
     /// Continues the timer of a learner that was up only briefly, so that one in a crash loop is removed too.
     fn extend_learner_outages(&mut self, observation: &ClusterObservation, now: Instant) {
-        self.learner_outages.retain(|_, (_, seen)| now.saturating_duration_since(*seen) < STABILISATION_TIME);
+        self.learner_outages.retain(|id, (_, seen)| {
+            observation.list.members.contains_key(id)
+                && now.saturating_duration_since(*seen) < STABILISATION_TIME
+        });
         for (id, _) in observation.learners() {
             let Some(since) = self.not_up.get_mut(id) else { continue };
             *since = self.learner_outages.get(id).map_or(*since, |(first, _)| *first);

@@ -53,6 +53,10 @@ pub(crate) struct LearnerFacts {
     pub(crate) absent: BTreeSet<NodeId>,
     /// True if a learner must be removed and added again to change its address.
     pub(crate) is_address_fixed: bool,
+    /// True if the server promotes every learner by itself, so that each one is a future voter.
+    pub(crate) promote_themselves: bool,
+    /// True if nothing shows whether a learner has caught up, until the server accepts or refuses its promotion.
+    pub(crate) is_progress_unknown: bool,
 }
 
 impl Facts {

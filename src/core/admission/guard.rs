@@ -36,6 +36,7 @@ pub(super) fn check(policy: &PolicyEvaluator<'_>, change: &Change) -> Result<(),
             {
                 return Err(policy.not_started_reason(id, late));
             }
+            policy.check_no_future_voter()?;
             check_growth(policy)?;
             // Only an operator adds a second voter, after a warning that the quorum is suspended until it starts.
             let is_safe = tally.with_voter(false).has_quorum()

@@ -309,6 +309,7 @@ impl<'a> PolicyEvaluator<'a> {
         if let Some((id, late)) = self.first_not_started().filter(|_| self.rules.has(Rule::OneAtATime)) {
             return Err(self.not_started_reason(id, late));
         }
+        self.check_no_future_voter()?;
         if let Some((down, voter)) = self.first_down(None).filter(|_| !self.may_grow()) {
             return Err(self.voter_down_reason(down, voter));
         }
@@ -319,6 +320,14 @@ impl<'a> PolicyEvaluator<'a> {
             1 => Err(MembershipWaitReason::SingleVoter),
             voters => Err(MembershipWaitReason::QuorumLost { up: self.tally.up, voters }),
         }
+    }
+
+    /// Checks that the server is not about to promote a learner by itself. One without an agent is a read replica.
+    pub(super) fn check_no_future_voter(&self) -> Result<(), MembershipWaitReason> {
+        let mut learners = self.observation.learners().filter(|_| self.facts.learners.promote_themselves);
+        learners.find(|(_, it)| it.node.is_some()).map_or(Ok(()), |(id, it)| {
+            Err(MembershipWaitReason::LearnerFirst { learner: named_member(id, it) })
+        })
     }
 
     /// Checks whether another learner can be added.

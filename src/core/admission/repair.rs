@@ -189,6 +189,9 @@ impl RepairRules<'_> {
             _ if guard::worsens_spread(&self.policy, voter.node, spare.node) => {
                 Timeout::Long(guard::WORSE_SPREAD)
             }
+            _ if self.policy.facts.learners.is_progress_unknown => {
+                Timeout::Long("its data may be intact, and the server does not report the spare's progress")
+            }
             RepairCause::HostFailed => Timeout::Short(HOST_FAILED_TIMEOUT),
             RepairCause::ServerDown | RepairCause::Stalled => Timeout::Short(RESTART_TIMEOUT),
             RepairCause::HostStopped

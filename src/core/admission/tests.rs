@@ -7,6 +7,7 @@ use super::{
     ClusterObservation, JoiningServer, MembershipWaitReason, ObservedHealth, OperatorRequest,
     PersistedOrdinals, PolicyOutcome, ReconfigCapabilities, Removal, RequestEvaluation,
     absence_timers::{AbsenceTimers, MAX_OBSERVATION_GAP},
+    facts::Facts,
     fixture::{CHRONIK, ETCD, ZOOKEEPER, agent, id, look, mark_down, member, member_entry, start},
     mutants::Rules,
     policy::{PolicyEvaluator, named_member},
@@ -88,6 +89,32 @@ fn joining_server_is_added_as_learner_then_promoted() {
         (step(&observation, 0).as_str(), waits(&observation)),
         ("", vec![("d".to_owned(), "voter_to_replace")])
     );
+}
+
+#[test]
+fn learner_that_promotes_itself_holds_the_vacant_vote() {
+    let mut observation = look(CHRONIK, 2, 1);
+    observation.settings.founders = 3;
+    add(&mut observation, 3, false, ObservedHealth::Up);
+    let (timers, mut facts) = (AbsenceTimers::default(), Facts::default());
+    for (promote_themselves, admissions) in [(true, 0), (false, 1)] {
+        facts.learners.promote_themselves = promote_themselves;
+        assert_eq!(
+            PolicyEvaluator::with_facts(&observation, &timers, &facts, start()).admissions().len(),
+            admissions
+        );
+    }
+}
+
+#[test]
+fn learner_that_is_added_again_gets_a_new_startup_timeout() {
+    let (without, mut with) = (look(ETCD, 3, 0), look(ETCD, 3, 0));
+    add(&mut with, 3, false, ObservedHealth::Down);
+    let (mut timers, begin, second) = (AbsenceTimers::default(), start(), Duration::from_secs(1));
+    for (seconds, observation) in (0..).zip([&with, &without, &with]) {
+        timers.observe(observation, begin + second * seconds);
+    }
+    assert_eq!(timers.not_up_since(&member(3)), Some(begin + 2 * second));
 }
 
 #[test]

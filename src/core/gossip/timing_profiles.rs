@@ -49,7 +49,7 @@ pub const REAPED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 impl Timing {
     /// The profile for one data centre. It tolerates a process stall of about a second (300 + 800 ms) and a host outage
     /// of about half a second (300 + 400 ms). All members learn of an unresponsive host after about a second.
-    /// `docs/performance.md` gives the cost of other values.
+    /// Shorter values detect it sooner, but declare briefly paused processes failed.
     pub const LAN: Self = Self {
         probe_period: Duration::from_millis(300),
         probe_rtt: Duration::from_millis(100),

@@ -96,10 +96,24 @@ pub struct Abilities {
     pub is_leader_optional: bool,
     /// True if the server may work without naming a leader, and may leave its members' liveness to their agents.
     pub is_status_optional: bool,
+    /// True if a new server adds itself once it may start.
+    pub joins_itself: bool,
     /// True if the leader can transfer its leadership.
     pub can_hand_over: bool,
     /// How another agent takes over from the leader's.
     pub takeover: Takeover,
+}
+
+impl Abilities {
+    /// Returns true if a new server becomes a voter without a step, even if it is listed as a learner at first.
+    pub(super) fn promotes_itself(&self) -> bool {
+        self.joins_itself && self.changes.is_some_and(|it| !it.has_learners())
+    }
+
+    /// Returns true if the server has no built-in driver, and reports no position in its log.
+    pub(super) fn is_progress_unknown(&self) -> bool {
+        self.is_status_optional && !self.has_comparable_index
+    }
 }
 
 /// How membership changes continue while the leader's agent is gone.
@@ -214,6 +228,8 @@ pub enum Safeguard {
     DefragHold,
     /// The space alarm stays until the spare has room too.
     SpareRoom,
+    /// A spare whose progress is unknown does not shorten the wait for a voter that may return with its data.
+    ProvenSpare,
 }
 
 impl Inputs<'_> {

@@ -153,6 +153,8 @@ impl Observer<'_> {
             slow: ids.filter(|id| self.progress.is_slow(id, now)).cloned().collect(),
             absent: nodes.filter(|node| agents.members.get(node).is_none_or(is_absent)).collect(),
             is_address_fixed: !server.abilities.can_move_learner,
+            promote_themselves: server.abilities.promotes_itself(),
+            is_progress_unknown: server.abilities.is_progress_unknown(),
         }
     }
 

@@ -51,6 +51,7 @@ struct MemberProgress {
     unstable_since: Option<Instant>,
     acknowledged_since: Option<Instant>,
     unacknowledged_since: Option<Instant>,
+    leaderless_since: Option<Instant>,
 }
 
 impl Progress {
@@ -80,9 +81,22 @@ impl Progress {
                 keep(it.unacknowledged_since, evidence.acknowledging.get(id) == Some(&false));
             it.acknowledged_since =
                 keep(it.acknowledged_since, evidence.acknowledging.get(id) == Some(&true));
+            let has_leader = knows_leader(member, inputs, evidence);
+            it.leaderless_since = match has_leader {
+                // Some servers, such as dqlite, name the leader only on a voter.
+                Some(has_leader) => {
+                    keep(it.leaderless_since, !has_leader && member.is_voter && member.is_up.is_none())
+                }
+                // One missed report must not restart the wait for a repair.
+                None => it.leaderless_since.filter(|_| answers == Some(true) && !evidence.reports.is_empty()),
+            }
+            .filter(|_| inputs.has_leader() && *id != inputs.server.me);
             it.set_state(self.judge((id, member), &it, answers, inputs, evidence));
-            it.current_since =
-                keep(it.current_since, it.state == Some(MemberState::Current) && it.applied.is_some());
+            let abilities = inputs.server.abilities;
+            let follows = it.applied.is_some() || abilities.is_progress_unknown() && has_leader.is_some();
+            let is_promotable =
+                it.state == Some(MemberState::Current) && follows && !abilities.promotes_itself();
+            it.current_since = keep(it.current_since, is_promotable);
             it.unstable_since = keep(it.unstable_since, !it.is_stable(now) && !evidence.reports.is_empty());
             (id.clone(), it)
         });
@@ -168,6 +182,12 @@ impl Progress {
                 Some(_) if may_be_copying(member, inputs, evidence) => MemberState::Behind,
                 Some(_) => MemberState::Down,
             };
+        }
+        // A member that lacks only its index is copying a snapshot.
+        if it.leaderless_since.is_some_and(|at| age(at) > STALL_TIME)
+            && (!is_comparable || it.applied.is_some())
+        {
+            return MemberState::Stalled;
         }
         if !is_comparable {
             return MemberState::Current;
@@ -256,6 +276,14 @@ fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidenc
             && evidence.reports.get(&node).is_some_and(|report| applied(report).is_none())
     };
     inputs.server.abilities.is_status_optional && member.node.is_some_and(is_copying)
+}
+
+/// Returns whether a server without a built-in driver tells its own agent of a leader. If the server reports neither
+/// contact nor progress, nothing else reveals a member that runs but is cut off.
+fn knows_leader(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<bool> {
+    let report =
+        evidence.reports.get(&member.node?).filter(|_| inputs.server.abilities.is_status_optional)?;
+    Some(report.host()?.server?.reaches_quorum)
 }
 
 fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {

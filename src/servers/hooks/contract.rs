@@ -42,6 +42,9 @@ pub struct ServerStatus {
     /// The optional steps that the server can carry out: `promote`, `handover` and `move`.
     #[serde(default)]
     pub supports: Vec<StepAction>,
+    /// True if a new server adds itself when it starts, so that the leader gets no `add` step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joins_itself: bool,
     /// The reason why the last step failed.
     #[serde(default)]
     pub error: Option<String>,
@@ -81,7 +84,7 @@ fn votes() -> bool {
 pub enum StepAction {
     /// Add a member, as a learner unless `votes` is true. Its server starts afterwards.
     Add,
-    /// Make a learner a voter.
+    /// Make a learner a voter. A server that reports no `applied` must refuse until the learner has caught up.
     Promote,
     /// Remove a member.
     Remove,

@@ -24,6 +24,8 @@ use crate::servers::{
 
 const MEMBERS: &str = "members";
 const INITIALIZE: &str = "initialize";
+/// A file that takes the place of `admit`. Its contents are ignored.
+const JOINS_ITSELF: &str = "joins-itself";
 pub(super) const SNAPSHOT: &str = "snapshot";
 pub(super) const RESTORE: &str = "restore";
 pub(super) const STORED_INDEX: &str = "stored-index";
@@ -99,6 +101,10 @@ impl Programs {
     /// Looks at the directory on each call, so a new hook takes effect at once.
     pub(super) fn supports(&self, action: StepAction) -> bool {
         program(action).is_some_and(|name| self.dir.join(name).exists())
+    }
+
+    pub(super) fn joins_itself(&self) -> bool {
+        self.dir.join(JOINS_ITSELF).exists()
     }
 
     pub(super) async fn status(&self) -> Result<ServerStatus, ServerRequestError> {

@@ -94,10 +94,6 @@ impl StatusLink {
         is_removed: bool,
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
-        if status.supports.contains(&StepAction::Promote) && status.applied.is_none() && status.leads() {
-            let problem = "`supports` has `promote`, which needs the members' progress: also send `applied`";
-            return Err(StatusRefused::Invalid(problem.to_owned()));
-        }
         let me = status.find(&status.member).cloned();
         let me = me.unwrap_or_else(|| ReportedMember::new(&status.member, ""));
         let stop = ServerStep::new(StepAction::Stop, me, &status);

@@ -69,7 +69,8 @@ impl Deployment {
             abilities: self.setup.kind.abilities(),
             me: server_id(self.raft.data(host).member),
             leader: self.raft.process(host).leader.map(server_id),
-            index: Some(self.raft.data(host).applied as u64),
+            index: (self.setup.kind != ServerKind::WithoutProgress)
+                .then_some(self.raft.data(host).applied as u64),
             version: (self.setup.kind == ServerKind::ZooKeeper).then_some(version as u64),
             software_version: Some(format!("{}.0", self.server_version(host))),
             data_bytes: Some(DATA_BYTES),
@@ -130,7 +131,7 @@ impl Deployment {
         };
         let report = EstablishedReport {
             cluster_id: cluster.id,
-            config_index: view.index,
+            config_index: Some(self.raft.data(host).applied as u64),
             voters: voters().map(voter).collect(),
             highest_number: view.members.values().filter_map(|member| member.number).max(),
             adopt: false,
@@ -147,6 +148,9 @@ impl Deployment {
     /// Returns the results of the probes, and how long they take.
     pub(super) fn probe_members(&self, host: HostIndex, asks_leader: bool) -> (Evidence, Duration) {
         let mut evidence = Evidence { cluster_version: Some(CLUSTER_VERSION), ..Evidence::default() };
+        if self.setup.kind == ServerKind::WithoutProgress {
+            return (evidence, Duration::ZERO);
+        }
         let mut took = if asks_leader { ANSWER_TIME } else { Duration::ZERO };
         for (id, seat) in self.raft.applied_configuration(host).unwrap().1 {
             if !self.can_probe(host, seat.host) {

@@ -369,6 +369,10 @@ impl Raft {
         {
             return Err("no quorum of the new configuration is connected");
         }
+        let mut new_voters = voters(new).filter(|(id, _)| old.get(id).is_none_or(|seat| !seat.is_voter));
+        if self.kind == ServerKind::WithoutProgress && new_voters.any(|(id, peer)| !self.works(id, peer)) {
+            return Err("the learner has not caught up");
+        }
         if self.kind != ServerKind::Etcd {
             return Ok(());
         }

@@ -139,6 +139,22 @@ fn replacement_finishes_although_the_agent_restarts_at_each_step() {
 }
 
 #[test]
+fn spare_of_unknown_progress_replaces_a_voter_only_after_the_long_timeout() {
+    let setup = Setup { kind: ServerKind::WithoutProgress, ..Setup::etcd(3, 1) };
+    check_needs(Safeguard::ProvenSpare, &setup, |run| {
+        run.inject(FaultKind::HungDisk, 3, FOREVER);
+        run.inject(FaultKind::PowerCut, 1, 40 * SECOND);
+        keeps_voters(run, 60 * SECOND)
+    });
+    for fault in [FaultKind::HostLoss, FaultKind::PeerPortBlocked] {
+        check(&setup, |run| {
+            run.inject(fault, 1, FOREVER);
+            reaches(run, &[0, 2, 3], LONG_TIMEOUT + 40 * SECOND)
+        });
+    }
+}
+
+#[test]
 fn spare_with_hung_disk_replaces_no_voter() {
     check_needs(Safeguard::Progress, &Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::HungDisk, 3, FOREVER);
