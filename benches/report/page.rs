@@ -28,14 +28,9 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
         ("{round_trips}", tables::round_trips(&rows)),
         ("{datacenters}", tables::datacenters(&rows)),
         ("{lan_baseline}", tables::lan_baseline(&rows)),
-        ("{bootstrap_cost}", tables::bootstrap_cost(&rows)),
-        ("{simulated_datacenters}", tables::simulated_datacenters(&rows)),
         ("{bootstrap}", tables::bootstrap_time(&rows)),
         ("{faults}", tables::faults(&rows)),
         ("{denial_of_service}", tables::denial_of_service(&rows)),
-        ("{cluster_sizes}", tables::cluster_sizes(&rows)),
-        ("{timeouts}", tables::timeouts(&rows)),
-        ("{stalls}", tables::stalls(&rows)),
     ];
     let template = include_str!("template.txt").to_owned();
     Ok(placeholders.iter().fold(template, |page, (name, text)| page.replace(name, text.trim_end())))

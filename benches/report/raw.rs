@@ -80,7 +80,7 @@ impl Row {
         if samples.is_empty() { Vec::from_iter(sample(&self.0)) } else { samples }
     }
 
-    /// Describes the machine. Simulated results have none.
+    /// Describes the machine.
     pub(super) fn machine(&self) -> Option<String> {
         let machine = &self.0["machine"];
         let (cpu, kernel) = (machine["cpu"].as_str()?, machine["kernel"].as_str()?);

@@ -1,7 +1,5 @@
 //! Builds the Markdown tables and figures of the performance page.
 
-use std::collections::BTreeSet;
-
 use super::{
     raw::Row,
     samples::{Sample, Summary, format_number},
@@ -160,84 +158,6 @@ pub(super) fn denial_of_service(rows: &[Row]) -> String {
         line(&label, [none, set, stolen, cell(row, "/bound")])
     });
     table(&["Per agent", "No key", "Key", "Stolen key", "Limit"], lines)
-}
-
-/// Tabulates the simulated cost of a bootstrap by cluster size.
-pub(super) fn bootstrap_cost(rows: &[Row]) -> String {
-    let runs = || select(rows, "sim", "bootstrap_cost");
-    let sizes: BTreeSet<_> = runs().map(Row::members).collect();
-    let lines = sizes.into_iter().map(|size| {
-        let cells = ["/cpu_ms_per_agent", "/kb_per_agent"]
-            .map(|pointer| summarise(runs().filter(|row| row.members() == size), pointer).to_string());
-        line(&size.to_string(), cells)
-    });
-    table(&["Members", "CPU (ms/member)", "Traffic (kB/member)"], lines)
-}
-
-/// Tabulates simulated clusters that span several datacenters.
-pub(super) fn simulated_datacenters(rows: &[Row]) -> String {
-    let lines = select(rows, "sim", "datacenters").map(|row| {
-        let pointers = ["/datacenters", "/cross_site_share", "/crash_local_s", "/crash_all_s"];
-        line(&row.members().to_string(), pointers.map(|pointer| cell(row, pointer)))
-    });
-    let columns = [
-        "Members",
-        "Datacenters",
-        "Share of idle bytes between datacenters",
-        "Crash, known in its datacenter (s)",
-        "Crash, known everywhere (s)",
-    ];
-    table(&columns, lines)
-}
-
-/// Tabulates simulated clusters by size.
-pub(super) fn cluster_sizes(rows: &[Row]) -> String {
-    let columns =
-        [("join", "/seconds"), ("join", "/sent_kb"), ("crash", "/seconds"), ("rest", "/bytes_per_s")];
-    let sizes: BTreeSet<_> = select(rows, "sim", "join").map(Row::members).collect();
-    let lines = sizes.into_iter().map(|size| {
-        let runs = |scenario| select(rows, "sim", scenario).filter(move |row| row.members() == size);
-        let cells = columns.map(|(scenario, pointer)| {
-            median_and_worst(runs(scenario).filter_map(|row| row.number(pointer)))
-        });
-        line(&size.to_string(), [runs("join").count().to_string()].into_iter().chain(cells))
-    });
-    table(
-        &["Members", "Runs", "Join (s)", "Join traffic (kB/member)", "Crash (s)", "Idle payload (bytes/s)"],
-        lines,
-    )
-}
-
-/// Tabulates detection time against tolerated pauses, for several suspicion timeouts and probe periods.
-pub(super) fn timeouts(rows: &[Row]) -> String {
-    let lines = select(rows, "tradeoff", "tradeoff").map(|row| {
-        let cells = ["/probe_ms", "/silent_s", "/pause_ms"].map(|pointer| cell(row, pointer));
-        line(&cell(row, "/suspicion_ms"), cells)
-    });
-    table(
-        &["Suspicion timeout (ms)", "Probe period (ms)", "Unresponsive host (s)", "Tolerated pause (ms)"],
-        lines,
-    )
-}
-
-/// Tabulates the totals of the two Lifeguard experiments for each implementation.
-pub(super) fn stalls(rows: &[Row]) -> String {
-    let agents: BTreeSet<_> = select(rows, "campaign", "threshold").map(Row::agent).collect();
-    let lines = agents.into_iter().map(|agent| {
-        let columns = [("/false_failed", 1.0), ("/anomalous_failed", 1.0), ("/bytes", 1e6)];
-        let cells = columns.map(|(pointer, divisor)| {
-            let totals = ["threshold", "interval"].map(|experiment| {
-                let runs = select(rows, "campaign", experiment).filter(|row| row.agent() == agent);
-                format_number(runs.filter_map(|row| row.number(pointer)).sum::<f64>() / divisor)
-            });
-            totals.join(" / ")
-        });
-        line(if agent == "chronik" { "chronik-agent" } else { agent }, cells)
-    });
-    table(
-        &["One stall / repeated stalls", "False failures", "Stalled members declared failed", "Traffic (MB)"],
-        lines,
-    )
 }
 
 fn select<'a>(rows: &'a [Row], suite: &'a str, scenario: &'a str) -> impl Iterator<Item = &'a Row> {

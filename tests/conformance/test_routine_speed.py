@@ -1,4 +1,4 @@
-"""Measures the longest write gap of routine work for docs/performance.md, with maintenance turns and by hand."""
+"""Measures the longest write gap of routine work, with maintenance turns and by hand."""
 
 import json
 import os

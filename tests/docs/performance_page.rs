@@ -18,12 +18,12 @@ fn invalid_raw_result_is_reported_with_file_and_line() {
     let dir = TestDir::new();
     let raw = dir.0.join("docs/performance");
     fs::create_dir_all(&raw).unwrap();
-    let valid = r#"{"suite":"sim","scenario":"join","n":1000,"seed":1,"seconds":1.25}"#;
+    let valid = r#"{"suite":"founding","scenario":"founding","n":3,"seconds":1.25}"#;
     let render = |lines: &str| {
         fs::write(raw.join("a.jsonl"), lines).unwrap();
         page::render(&dir.0)
     };
-    assert!(render(valid).unwrap().contains("| 1000 | 1 | 1.25 | - | - | - |"));
+    assert!(render(valid).unwrap().contains("a bootstrap 1.25 s after"));
     let invalid = [
         ("{", "line 2: invalid JSON `{`"),
         (r#"{"suite":"sim","n":3}"#, "line 2: missing `scenario`; correct or remove the line"),
