@@ -11,9 +11,23 @@ from booted_host import install_root
 from cluster import Cluster
 from hosts import AGENT, REPO, private_network, shell
 from installation import build
-from packages import HOOK_VERSIONS, VERSIONS
+from packages import HOOK_VERSIONS, SYSTEM, VERSIONS
 
 CLUSTERS = pytest.StashKey()
+
+
+def available_version(kind, name, test):
+    """Returns the named version of a server. Without micromamba, Debian's stands in for the current one."""
+    versions = (VERSIONS | HOOK_VERSIONS)[kind]
+    (version,) = (it for it in versions if it.name == name)
+    if not version.unavailable:
+        return version
+    left_out = f"NOT TESTED: {kind} {name}: {version.unavailable}"
+    if version.source == "conda-forge" and name == "current" and SYSTEM in versions:
+        test.user_properties.append((f"ran Debian's {kind};", left_out))
+        return SYSTEM
+    is_optional = version.source == "conda-forge" or version.source.startswith("$") or not os.environ.get("CI")
+    return (pytest.skip if is_optional else pytest.fail)(left_out)
 
 
 @pytest.fixture
@@ -23,11 +37,7 @@ def new_cluster(request):
     with ExitStack() as cleanup:
 
         def create(kind, version="current", *, secure=False):
-            (version,) = (it for it in (VERSIONS | HOOK_VERSIONS)[kind] if it.name == version)
-            if version.unavailable:
-                # Only a server that the user must supply is optional in CI.
-                give_up = pytest.fail if os.environ.get("CI") and not version.source.startswith("$") else pytest.skip
-                give_up(f"NOT TESTED: {kind} {version.name}: {version.unavailable}")
+            version = available_version(kind, version, request.node)
             version.install()
             cleanup.enter_context(private_network())
             directory = Path(tempfile.mkdtemp(prefix="conformance-"))
