@@ -1,7 +1,6 @@
 """A replicated key-value store on PySyncObj. Clients use `PUT /KEY` and `GET /` on port 8000."""
 
 import json
-import os
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from queue import Empty, Queue
@@ -12,17 +11,6 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjException
 from pysyncobj.batteries import ReplDict
 
 TIMEOUT = 3
-
-
-def write_durably(path: Path, text: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.with_suffix(".new").open("w") as file:
-        print(text, file=file, flush=True)
-        os.fsync(file)
-    path.with_suffix(".new").replace(path)
-    directory = os.open(path.parent, os.O_RDONLY)
-    os.fsync(directory)
-    os.close(directory)
 
 
 class Store:
@@ -68,8 +56,8 @@ class Store:
             ],
         }
 
-    def change(self, action: str, address: str) -> str | None:
-        """Carries out a step, and returns its error, if any."""
+    def change(self, step: dict[str, Any]) -> None:
+        """Carries out a step."""
         raft = self.raft
         steps = {
             "add": raft.addNodeToCluster,
@@ -77,9 +65,10 @@ class Store:
             "handover": raft.transferLeadership,
         }
         results: Queue[int] = Queue()
-        steps[action](address, lambda _, code: results.put(code))
+        steps[step["action"]](step["address"], lambda _, code: results.put(code))
         try:
             code = results.get(timeout=TIMEOUT)
         except Empty:
-            return f"not committed within {TIMEOUT} s"
-        return None if code == FAIL_REASON.SUCCESS else f"PySyncObj error {code}"
+            raise TimeoutError(f"not committed within {TIMEOUT} s") from None
+        if code != FAIL_REASON.SUCCESS:
+            raise OSError(f"PySyncObj error {code}")

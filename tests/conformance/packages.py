@@ -121,10 +121,13 @@ VERSIONS = {
     "chronik": [Version("current", "$CHRONIK_SERVER")],
 }
 
-# Servers that run through hooks. They have their own tests, and are not in the drivers' matrix.
+# Servers that run through hooks or the HTTP API. They have their own tests, and are not in the drivers' matrix.
 HOOK_VERSIONS = {
     "hooks": [Version("current", "system")],
     "mongodb": [Version("current", "conda-forge", ("mongodb=8.0",))],
+    # Debian 11 is the last release with Consul.
+    "consul": [Version("current", "bullseye", ("consul",))],
+    "dqlite": [Version("current", "bookworm", ("libdqlite0", "libraft2", "libuv1"))],
 }
 
 # A real S3-compatible server, for `--backup`.

@@ -12,6 +12,16 @@ def test_guide_shows_the_example():
     assert documented("docs/how-to/integrate.md", language="python") == (REPO / "examples/python/server.py").read_text()
 
 
+def test_example_sends_the_token_of_the_package(new_cluster):
+    cluster = new_cluster("api")
+    cluster.agent_flags = "--http-token-file /etc/chronik-agent/token"
+    for _ in range(3):
+        host = cluster.add_host()
+        host.write("/etc/chronik-agent/token", cluster.key, 0o640)
+    cluster.bootstrap()
+    assert "401" in host.run("curl -sSf -X PUT --json {} localhost:7947/v1/server").text
+
+
 def test_invalid_reports_name_their_fault(new_cluster):
     host = new_cluster("api").add_host().start("agent")
 
@@ -23,7 +33,7 @@ def test_invalid_reports_name_their_fault(new_cluster):
     eventually(lambda: put() == {"step": None} and "reports no members" in host.troubles())
     assert '"a" twice' in put(members=[{"member": "a", "address": "a:1"}] * 2)["detail"]
     assert "too long" in put(member="a" * 999)["detail"]
-    assert "send `applied`" in put(leader="a", supports=["promote"])["detail"]
+    assert put(leader="a", supports=["promote"]) == {"step": None}
     host.stop()
     host.edit("agent", "--server api", "")
     host.start("agent")

@@ -11,13 +11,15 @@ from hosts import REPO
 class Server(Kind):
     data_dir = "/var/lib/store"
     errors = (AssertionError, OSError, HTTPException)
+    port = 8000
+    heading = "## Run the example"
 
     def commands(self):
-        commands = documented("docs/how-to/integrate.md")
+        commands = documented("docs/how-to/integrate.md", self.heading)
         return commands.replace("python3 /opt/store", f"{sys.executable} -B {REPO}/examples/python")
 
     def request(self, host, method, path):
-        connection = HTTPConnection(host.ip, 8000, timeout=5)
+        connection = HTTPConnection(host.ip, self.port, timeout=5)
         try:
             connection.request(method, path)
             response = connection.getresponse()
