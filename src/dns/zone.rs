@@ -7,7 +7,7 @@ use hickory_proto::{
     op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{
         DNSClass, Name, RData, Record, RecordType,
-        rdata::{SOA, SRV},
+        rdata::{NS, SOA, SRV},
     },
     serialize::binary::BinDecodable as _,
 };
@@ -34,16 +34,19 @@ pub(super) enum Transport {
 pub(super) struct Zone {
     pub(super) origin: Name,
     leader: Name,
+    /// This agent, which is the only name server that it lists.
+    name_server: Name,
+    own_ip: IpAddr,
     state: PublishedState,
 }
 
 impl Zone {
-    pub(super) fn new(cluster: &ClusterName, state: PublishedState) -> Self {
-        let [origin, leader] = ["", "leader"].map(|prefix| {
+    pub(super) fn new(cluster: &ClusterName, own_ip: IpAddr, state: PublishedState) -> Self {
+        let [origin, leader, name_server] = ["", "leader", "ns"].map(|prefix| {
             below(&format!("{prefix}.{cluster}.internal"), &Name::root())
                 .expect("a cluster name fits into a label")
         });
-        Self { origin, leader, state }
+        Self { origin, leader, name_server, own_ip, state }
     }
 
     /// Returns the encoded response, or `None` if the message is not a query.
@@ -56,8 +59,13 @@ impl Zone {
             response.metadata.response_code = ResponseCode::FormErr;
             return response.to_vec().ok();
         };
-        if request.edns.is_some() {
-            response.edns.insert(Edns::new()).set_max_payload(MAX_PAYLOAD);
+        if let Some(edns) = &request.edns {
+            // The DO bit is copied even by an unsigned zone (RFC 3225, 3).
+            response
+                .edns
+                .insert(Edns::new())
+                .set_max_payload(MAX_PAYLOAD)
+                .set_dnssec_ok(edns.flags().dnssec_ok);
         }
         response.queries.extend(request.queries.first().cloned());
         response.metadata.response_code = match &request.queries[..] {
@@ -89,14 +97,18 @@ impl Zone {
             return ResponseCode::ServFail;
         };
         let mut records: Vec<_> = list.servers.iter().flat_map(|server| self.records(server)).collect();
-        records.push(self.soa(index));
+        records.extend([
+            self.soa(index),
+            Record::from_rdata(self.origin.clone(), TTL, RData::NS(NS(self.name_server.clone()))),
+            Record::from_rdata(self.name_server.clone(), TTL, RData::from(self.own_ip)),
+        ]);
         response.metadata.authoritative = true;
         for record in &records {
             let is_asked = record.name == *name && (kind == record.record_type() || kind == RecordType::ANY);
             if is_asked && !response.answers.contains(record) {
                 response.answers.push(Record::from_rdata(name.clone(), TTL, record.data.clone()));
-                if let RData::SRV(service) = &record.data {
-                    let address = records.iter().find(|it| it.name == service.target);
+                if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &record.data {
+                    let address = records.iter().find(|it| it.name == *target);
                     let address = address.filter(|it| !response.additionals.contains(it));
                     response.additionals.extend(address.cloned());
                 }
@@ -117,7 +129,7 @@ impl Zone {
 
     /// Returns the SOA record. Its serial number wraps, and its timers are unused, because the zone has no secondaries.
     fn soa(&self, index: u64) -> Record {
-        let soa = SOA::new(self.origin.clone(), Name::root(), index as u32, 3_600, 600, 86_400, TTL);
+        let soa = SOA::new(self.name_server.clone(), Name::root(), index as u32, 3_600, 600, 86_400, TTL);
         Record::from_rdata(self.origin.clone(), TTL, RData::SOA(soa))
     }
 

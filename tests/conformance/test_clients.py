@@ -254,6 +254,8 @@ def test_dns_and_checks_without_a_driver(new_cluster):
         f"_six._tcp.{ZONE} SRV": (*found, ["AAAA fd00::1", f"SRV 0 1 2 fd{1:030}.ip.{ZONE}."]),
         f"_named._tcp.{ZONE} SRV": (*found, ["SRV 0 1 3 db.example.com."]),
         f"fd{1:030}.ip.{ZONE} AAAA": (*found, ["AAAA fd00::1"]),
+        f"{ZONE} NS": (*found, ["A 10.0.0.1", f"NS ns.{ZONE}."]),
+        f"ns.{ZONE}": (*found, ["A 10.0.0.1"]),
         f"{ZONE} AAAA": (*found, ["SOA"]),
         f"_tcp.{ZONE}": (*found, ["SOA"]),
         f"other.{ZONE}": ("NXDOMAIN", "qr aa rd", ["SOA"]),
@@ -264,6 +266,8 @@ def test_dns_and_checks_without_a_driver(new_cluster):
     }.items():
         report(True)
         assert dig(host, query) == dig(host, f"+tcp {query}") == expected, query
+    for option in ("+dnssec", "+nodnssec"):
+        assert ("flags: do" in host.check(f"dig @127.0.0.1 -p 8600 {ZONE} {option}")) == (option == "+dnssec")
 
     assert host.api("/v1/servers/prometheus?port=9")[0]["targets"] == ["10.0.0.1:9"]
     for path in ("health", "health?for=x", *(f"servers/prometheus?{it}" for it in ("", "port=0", "endpoint=x"))):
