@@ -71,7 +71,13 @@ impl Sources<'_> {
     pub(crate) fn assess(self) -> Status {
         let (Self { snapshot, state, .. }, about) = (self, &self.snapshot.about);
         let store = self.backup.map(|link| link.state.borrow().clone());
-        let mut seeds = snapshot.discovery.providers.iter().flat_map(|report| &report.addrs).copied();
+        let seeds = snapshot
+            .discovery
+            .providers
+            .iter()
+            .filter(|_| !snapshot.joined)
+            .flat_map(|report| &report.addrs)
+            .copied();
         status::assess(&Facts {
             me: about.id,
             now: snapshot.taken,
@@ -89,8 +95,7 @@ impl Sources<'_> {
                 has_snapshots: self.backup.is_some_and(|it| it.snapshots.is_some()),
                 unix_ms: unix_ms(),
             }),
-            silent_seed: seeds
-                .find(|addr| !snapshot.joined && ![about.advertised, about.bound].contains(addr)),
+            silent_seeds: seeds.filter(|addr| ![about.advertised, about.bound].contains(addr)).collect(),
             settings: Settings {
                 platform: kubernetes::platform(),
                 has_providers: !snapshot.discovery.providers.is_empty(),

@@ -8,7 +8,7 @@ use crate::{
     api::bootstrap::{agent_slots, establish_cluster, start_alone, wait_until},
     support::{
         cluster::{addrs, start},
-        process::{AgentProcess, CliOutput, run},
+        process::{AgentProcess, CliOutput, TestDir, run},
     },
 };
 
@@ -53,6 +53,19 @@ fn status_shows_what_a_bootstrap_waits_for() {
     let forming = run(["status", &agent.http_flag()]);
     assert!(forming.code == 2 && forming.stdout.starts_with("FORMING: "), "{forming:?}");
     assert!(forming.stdout.contains("set --retry-join"), "{forming:?}");
+}
+
+#[test]
+fn status_names_the_seeds_and_the_key_of_a_host_that_cannot_join() {
+    let ((addrs, _), dir) = (addrs(2), TestDir::new());
+    let [theirs, ours] = ["a", "b"].map(|name| dir.private_file(name, &run(["keygen"]).stdout));
+    let _seed = start("a", &addrs[0], &["--encrypt-key-file", &theirs]);
+    let new =
+        start("b", &addrs[1], &["--encrypt-key-file", &ours, "--join", &addrs[0], "--bootstrap-expect", "3"]);
+    for text in [&format!("no seed is responding: {}", addrs[0]), "secrets of another cluster"] {
+        wait_until(&new, "/v1/status", |status| status["problems"].to_string().contains(text));
+    }
+    assert!(run(["join", &addrs[0], &new.http_flag()]).stdout.contains("wrong key"));
 }
 
 #[test]

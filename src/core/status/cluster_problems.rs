@@ -10,6 +10,7 @@ use super::{
     voters::{ServerStatus, VoterState},
 };
 use crate::{
+    bootstrap::Reason,
     membership::{MemberStatus, datacenter},
     problem_code::Code,
     shared_state::verdict::Health,
@@ -18,12 +19,19 @@ use crate::{
 
 /// How long a host that has just started expects the others to do so too.
 const BOOT_TIME: Duration = Duration::from_secs(20);
+const START_AGAIN: &str =
+    "if you deleted the data on purpose, see \"Start again with an empty cluster\" in runbook.md";
 
 /// `of_voters` are the voters' own problems.
 pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem]) -> Vec<Problem> {
     let outage = match situation.phase {
         Phase::DiscoveryOnly => gossip_problem(situation),
-        Phase::Forming | Phase::Unreached => stalled_bootstrap(situation),
+        Phase::Forming | Phase::Unreached => stalled_bootstrap(situation).or_else(|| {
+            // `alone` names the seeds itself, unless a wait for the backup store hides it.
+            let is_hidden = situation.facts.store().is_some_and(|store| store.hold.is_some())
+                && !situation.facts.bootstrap.decision.reasons().contains(&Reason::Alone);
+            silent_seeds(situation, Code::NoContact).filter(|_| is_hidden)
+        }),
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
         Phase::Quorate | Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
@@ -35,11 +43,9 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
     let problem = if quorum.stale {
-        Problem::new(
-            Code::NoContact,
-            Some(&situation.own_name),
-            "this agent has no contact with any other agent",
-        )
+        let message = "this agent has no contact with any other agent";
+        silent_seeds(situation, Code::NoContact)
+            .unwrap_or_else(|| Problem::new(Code::NoContact, Some(&situation.own_name), message))
     } else if situation.voters.is_empty() || situation.needed() == 0 {
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.may_be_cut_off() {
@@ -80,6 +86,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         && !has_just_started
         && !awaits_disk
         && !situation.has_local_leader();
+    let is_wiped = is_hopeless && situation.voters.iter().all(|it| it.server == ServerStatus::DataLost);
     problem
         .with(other_key)
         .with((quorum.stale || situation.may_be_cut_off()).then_some(Advice::CheckOwnNetwork))
@@ -91,6 +98,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
             unseen,
             suspects,
         }))
+        .with(is_wiped.then(|| Advice::Text(START_AGAIN.to_owned())))
 }
 
 /// Returns the way to rebuild the cluster from one copy that would be accepted now.
@@ -234,9 +242,25 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
                 .with_fix(forget),
         );
     }
-    let seed = situation.facts.silent_seed?;
-    let fix = format!("start the other agents; `chronik-agent join {seed}` shows why that seed fails");
-    Some(Problem::new(Code::NoContact, Some(&situation.own_name), "no seed is responding").with_fix(fix))
+    silent_seeds(situation, Code::NoContact)
+}
+
+/// Names the seeds of an agent that has reached none. An agent does not answer a host with another key, so that looks
+/// like a fault of the network.
+pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Problem> {
+    let seeds = Vec::from_iter(situation.facts.silent_seeds.iter().map(ToString::to_string));
+    let seed = seeds.first()?;
+    let key = if situation.facts.has_key() {
+        "that this host has their gossip key, and not the key or secrets of another cluster"
+    } else {
+        "whether they have a gossip key, which this host lacks"
+    };
+    let fix = format!(
+        "start the agents there; if they run, check that these are their gossip ports (7946 by default) and open for TCP \
+         and UDP, and {key}; `chronik-agent join {seed}` shows why that seed fails"
+    );
+    let message = format!("no seed is responding: {}", list(&seeds));
+    Some(Problem::new(code, Some(&situation.own_name), message).with_fix(fix))
 }
 
 /// Returns true unless the voter's data is lost, outdated or possibly damaged.

@@ -40,8 +40,8 @@ pub struct Facts<'a> {
     pub server: Option<LocalServer>,
     pub obstacle: Option<Obstacle>,
     pub backups: Option<Backups<'a>>,
-    /// One of the seeds, as long as this agent has reached no other.
-    pub silent_seed: Option<SocketAddr>,
+    /// The seeds, as long as this agent has reached no other agent.
+    pub silent_seeds: Vec<SocketAddr>,
     pub settings: Settings,
     /// The problems that depend on no other fact, such as a failing provider.
     pub standalone: Vec<Problem>,

@@ -2,6 +2,7 @@
 
 use super::{
     advice::{Advice, Platform},
+    cluster_problems::silent_seeds,
     condition::condition_of,
     facts::{LocalServer, Probe},
     problem::Problem,
@@ -85,6 +86,9 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         // It is listed with the voter, in the words that the other agents use.
         Reason::ServerStateLost { .. } if facts.data_lost.contains(&facts.me) => return None,
         Reason::ServerStateLost { .. } if facts.server.is_some() => None,
+        Reason::Alone if !facts.silent_seeds.is_empty() => {
+            return silent_seeds(situation, Code::named(reason.code()));
+        }
         Reason::VoterDown { .. } | Reason::VoterToReplace { .. } => None,
         Reason::TwoClusters { ours, rival, .. } => {
             let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");

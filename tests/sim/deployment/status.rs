@@ -45,7 +45,7 @@ impl Deployment {
                 has_snapshots: true,
                 unix_ms: self.unix_ms(),
             }),
-            silent_seed: None,
+            silent_seeds: Vec::new(),
             settings: Settings { repairs: self.setup.repairs, ..Settings::default() },
             standalone: self
                 .hosts

@@ -180,7 +180,7 @@ reasons! {
     /// No other server is known, though there are seeds.
     Alone = "alone",
         "no other server is known",
-        "check the --retry-join addresses and the network";
+        "check the --retry-join addresses and the network, and that every host has the same gossip key";
 
     /// No other server is known, and no discovery provider lists a seed address.
     NoSeeds = "no_seeds",
@@ -359,7 +359,7 @@ reasons! {
     /// adds new members.
     NobodyAdmits = "not_admitted",
         "the server is not among the members yet, and the leader's agent has not said why",
-        "start a majority of the voters, each with --server set on its agent";
+        "if this persists, check that a majority of the voters is running, each with --server set on its agent";
 
     /// A different server is already running with this agent.
     AnotherServer {
