@@ -35,6 +35,21 @@ fn usage_errors_exit_64_but_help_does_not() {
 }
 
 #[test]
+fn help_leads_with_a_short_summary() {
+    let (short, long) = (run(["-h"]).stdout, run(["--help"]).stdout);
+    assert!(short.lines().count() <= 40, "{short}");
+    assert!(long.starts_with(short.split_once("Examples:").unwrap().0), "{long}");
+    assert!(run(["discover", "--help"]).stdout.contains("provider=aws"));
+}
+
+#[test]
+fn consuls_agent_and_version_commands_work() {
+    let flags = ["-check", "-bind=127.0.0.1:0", "-http=127.0.0.1:0", "-state-dir", UNUSED_STATE_DIR];
+    assert_eq!(run(["agent"].iter().chain(&flags)), CliOutput::succeeded(run(flags).stdout));
+    assert_eq!(run(["version"]), run(["--version"]));
+}
+
+#[test]
 fn invalid_value_error_names_its_source() {
     let dir = TestDir::new();
     let file = dir.file("agent.toml", "profile = 'moon'\n");

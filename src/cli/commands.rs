@@ -70,7 +70,7 @@ pub struct Cli {
 /// A subcommand, which runs instead of the agent.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List the members of the gossip cluster
+    /// List the agents, which are the members of the gossip cluster
     ///
     /// Exits with code 2 if no member matches.
     Members(members::MembersArgs),
@@ -104,7 +104,8 @@ pub enum Command {
     Info(show_endpoint::ShowArgs),
     /// Wait until a condition is met
     ///
-    /// Prints a summary on a terminal, and otherwise the response that met the condition. Exits with code 3 on timeout.
+    /// Prints a summary on a terminal, and otherwise the JSON response that met the condition.
+    /// Exits with code 3 on timeout.
     Wait(wait::WaitArgs),
     /// Wait for the bootstrap decision, then start the server
     ///
@@ -199,8 +200,9 @@ pub(super) fn program() -> clap::Command {
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program));
-    program.try_get_matches_from(words).map_err(flag_compat::with_equivalent)
+    let is_summary = words.iter().any(|word| word == "-h");
+    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program, is_summary));
+    program.try_get_matches_from(words).map_err(flag_compat::with_advice)
 }
 
 impl Cli {
@@ -209,7 +211,7 @@ impl Cli {
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&parse(Self::command(), flag_compat::with_double_dashes(std::env::args_os()))?)
+        Self::from_arg_matches(&parse(Self::command(), flag_compat::normalized(std::env::args_os()))?)
     }
 }
 
@@ -219,7 +221,7 @@ impl Invocation {
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
-        let words = flag_compat::with_double_dashes(std::env::args_os());
+        let words = flag_compat::normalized(std::env::args_os());
         // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
         let is_agent = words.get(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
         if is_agent

@@ -4,41 +4,37 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The subcommands, grouped by purpose for `--help`.
+/// The subcommands that most users need.
+const COMMON_COMMANDS: &[&str] =
+    &["demo", "secrets", "setup", "exec", "status", "servers", "backup", "maintenance"];
+
+const COMMON_FLAGS: &str = "
+Common flags of the agent:
+  --retry-join <SPEC>        Where to find the other agents: addresses, or a provider spec
+  --bootstrap-expect <N>     Number of servers that form the cluster
+  --server <KIND>            Kind of the local server, such as etcd
+  --encrypt-key-file <FILE>  Gossip key from `keygen`, which automatic repair requires
+  --backup <URL>             Shared directory or bucket for backups
+  --config <FILE>            Read flags from a TOML file
+  --check                    Check the configuration, and exit
+";
+
+/// The other subcommands, grouped by purpose for `--help`.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Set up a cluster", &["secrets", "setup"]),
-    (
-        "Inspect",
-        &[
-            "status",
-            "members",
-            "servers",
-            "quorum",
-            "bootstrap",
-            "voters",
-            "discovery",
-            "self",
-            "info",
-            "rtt",
-            "reachability",
-            "monitor",
-        ],
-    ),
-    ("Start a server", &["wait", "exec", "health"]),
-    (
-        "Change the cluster",
-        &["join", "leave", "forget", "maintenance", "backup", "clone", "keys", "tags", "config"],
-    ),
-    ("Without an agent", &["discover", "keygen", "tls", "demo", "copy-binary", "completions", "man"]),
-    ("When something is wrong", &["debug"]),
+    ("The servers' cluster, in more detail than `status`", &["voters", "quorum", "bootstrap", "clone"]),
+    ("All agents", &["members", "join", "forget", "keys", "reachability", "rtt"]),
+    ("This agent", &["config", "tags", "discovery", "self", "info", "monitor", "debug", "leave"]),
+    ("For scripts and probes", &["wait", "health"]),
+    ("Without an agent", &["discover", "keygen", "tls", "copy-binary", "completions", "man"]),
 ];
 
 /// Usage examples as (subcommand, arguments, explanation). An empty subcommand means the agent itself.
+/// `tests/conformance/test_help.py` runs them.
 pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "",
-        "--retry-join node-1,node-2,node-3 --bootstrap-expect 3",
-        "three servers that find each other by name",
+        "--retry-join host-1,host-2,host-3 --bootstrap-expect 3 --server etcd",
+        "runs the agent on each of three hosts; `exec` then starts etcd",
     ),
     (
         "",
@@ -49,20 +45,20 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ("secrets", "secrets create cluster.secrets", "run once, and copy the file to every host"),
     (
         "setup",
-        "setup --secrets cluster.secrets --retry-join host-1,host-2,host-3 --backup s3://backups/etcd",
-        "run on every host, including later ones",
+        "setup --secrets cluster.secrets --retry-join host-1,host-2,host-3",
+        "run on every host, including later ones; add --backup URL for backups",
     ),
     ("status", "status --watch", "shows the cluster's health and what to do, and again after each change"),
     ("members", "members --status failed", "lists failed members; exit code 2 if there are none"),
     (
         "members",
-        "members --format template --template '{{ name }} {{ endpoints.raft }}'",
+        "members --format template --template '{{ name }} {{ addr }}'",
         "prints one line per member, for scripts",
     ),
     ("servers", "servers --watch", "lists the usable servers, and again after each change"),
     ("quorum", "quorum --watch", "shows the quorum status, and again after each change"),
     ("bootstrap", "bootstrap", "shows the bootstrap decision, and why the server is waiting"),
-    ("voters", "voters replace node-2", "replaces a dead voter with a server that is waiting to join"),
+    ("voters", "voters replace host-2", "replaces a dead voter with a server that is waiting to join"),
     (
         "wait",
         "wait --for quorum --timeout 5m",
@@ -70,26 +66,27 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     (
         "exec",
-        "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380",
+        "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380 --listen-client-urls http://0.0.0.0:2379",
         "waits for the decision of an agent with --server etcd, then runs etcd",
     ),
     ("health", "health --for vote", "healthy once the server is a voter"),
     ("monitor", "monitor --since 1h", "shows the last hour's events, then streams new ones"),
-    ("forget", "forget node-2", "removes a dead member from every agent's member list"),
+    ("forget", "forget host-2", "removes a dead member from every agent's member list"),
     (
         "maintenance",
         "maintenance run -- systemctl reboot",
         "reboots when the cluster can do without this host",
     ),
     ("maintenance", "maintenance on --for 30m", "pauses automatic voter replacement for 30 minutes"),
-    ("backup", "backup restore", "shows the copy that a recovery would use, and what it would lose"),
+    ("backup", "backup now", "takes a backup"),
+    ("backup", "backup restore", "after the loss of a majority, shows what a recovery would lose"),
     ("clone", "clone detach", "turns copies of a cluster's disks into an independent cluster"),
     ("tags", "tags set draining=true", "sets a tag until the agent restarts"),
     ("config", "config show", "each setting and where it comes from"),
     ("config", "config reload", "reloads the configuration file atomically"),
     (
         "discover",
-        "discover 'provider=static addrs=node-1,node-2'",
+        "discover 'provider=static addrs=host-1,host-2'",
         "shows the addresses that a provider spec finds, and any errors",
     ),
     ("tls", "tls issue app", "writes a client certificate to the current directory"),
@@ -108,32 +105,55 @@ pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
 ];
 
+/// The room for an example's arguments in a terminal of 80 columns.
+const MAX_EXAMPLE_LEN: usize = 64;
+
 const WRITE_INFALLIBLE: &str = "writing to a String cannot fail";
 
-/// Returns `program` with its subcommands grouped in the help text and examples appended to each subcommand's help.
-pub(super) fn with_grouped_help(mut program: Command) -> Command {
-    let mut text = String::new();
-    for (group, names) in GROUPS {
-        writeln!(text, "\n{group}:").expect(WRITE_INFALLIBLE);
-        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            // List only the first clause. The subcommand's own help shows the rest.
-            let about = about.split([';', ':']).next().unwrap_or_default();
-            writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITE_INFALLIBLE);
-        }
+/// Returns `program` with its subcommands grouped in the help text and examples appended to each command's help. The
+/// summary, for `-h`, has only the common commands and flags.
+pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
+    let mut text = "{about-with-newline}\n{usage-heading} chronik-agent [OPTIONS]   Run the agent\n       \
+                    chronik-agent <COMMAND>   Run a command; each has its own --help\n"
+        .to_owned();
+    text += &(group(&program, "Common commands", COMMON_COMMANDS) + COMMON_FLAGS);
+    if is_summary {
+        text += &format!("\n{}\n\nUse --help for all commands and flags.", examples(""));
+    } else {
+        text.extend(GROUPS.iter().map(|(title, names)| group(&program, title, names)));
+        text += &format!("\n{{all-args}}{{after-help}}\n\n{}", examples(""));
     }
-    for (name, ..) in EXAMPLES.iter() {
-        if program.find_subcommand(name).is_some() {
-            program = program.mut_subcommand(name, |command| command.after_help(examples(name)));
+    let with_examples = |command: Command| {
+        if EXAMPLES.iter().all(|(name, ..)| *name != command.get_name()) {
+            return command;
         }
+        let own = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        let text = own + &examples(command.get_name());
+        command.after_help(text)
+    };
+    program.mut_subcommands(|command| with_examples(command).hide(true)).help_template(text)
+}
+
+fn group(program: &Command, title: &str, names: &[&str]) -> String {
+    let mut text = format!("\n{title}:\n");
+    for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        // List only the first clause. The subcommand's own help shows the rest.
+        let about = about.split([';', ':']).next().unwrap_or_default();
+        writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITE_INFALLIBLE);
     }
-    let template = "{about-with-newline}\n{usage-heading} {usage}\nCOMMANDS\n{all-args}{after-help}";
-    program.mut_subcommands(|command| command.hide(true)).help_template(template.replace("COMMANDS", &text))
+    text
 }
 
 fn examples(name: &str) -> String {
     let mut text = "Examples:".to_owned();
     for (_, command, meaning) in EXAMPLES.iter().filter(|(of, ..)| *of == name) {
+        // Clap would wrap a long line without a backslash, so that it could not be pasted.
+        let command = if command.len() > MAX_EXAMPLE_LEN {
+            command.replace(" --", " \\\n    --").replace(" \\\n    -- ", " -- ")
+        } else {
+            (*command).to_owned()
+        };
         write!(text, "\n  chronik-agent {command}\n      {meaning}").expect(WRITE_INFALLIBLE);
     }
     text
@@ -148,10 +168,14 @@ mod tests {
     fn every_command_is_in_one_group_and_every_example_parses() {
         let program = commands::program();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        grouped.extend(COMMON_COMMANDS);
         grouped.sort_unstable();
         let mut defined: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         defined.sort_unstable();
         assert_eq!(grouped, defined);
+        for flag in COMMON_FLAGS.split_whitespace().filter_map(|word| word.strip_prefix("--")) {
+            assert!(program.get_arguments().any(|arg| arg.get_long() == Some(flag)), "{flag}");
+        }
         for (name, example, _) in EXAMPLES {
             // A quoted argument is always the last one.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));

@@ -57,7 +57,9 @@ fn command_line(program: &ReleaseBinary) -> InterfaceFacts {
     let mut facts = InterfaceFacts::new();
     let mut commands = vec!["chronik-agent".to_owned()];
     while let Some(command) = commands.pop() {
-        let help = program.run(&command.split(' ').skip(1).chain(["-h"]).collect::<Vec<_>>());
+        // The program's own `-h` is only a summary.
+        let flag = if command.contains(' ') { "-h" } else { "--help" };
+        let help = program.run(&command.split(' ').skip(1).chain([flag]).collect::<Vec<_>>());
         assert_eq!(help.code, 0, "{command}: {help:?}");
         commands.extend(read_help(&command, &help.stdout, &mut facts));
     }
@@ -85,6 +87,7 @@ fn read_help(command: &str, help: &str, facts: &mut InterfaceFacts) -> Vec<Strin
     facts.extend(required.map(|flag| format_requirement(command, &format!("requires {flag}"))));
 
     let (mut subcommands, mut position) = (Vec::new(), 0);
+    let help = help.split("\nSpecs:").next().unwrap();
     for entry in help_entries(help.split("\nExamples:").next().unwrap()) {
         let head = entry.split("  ").next().unwrap();
         let subject = if let Some(at) = head.find("--") {

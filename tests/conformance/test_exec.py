@@ -6,6 +6,7 @@ import signal
 import pytest
 from cluster import documented
 from hosts import eventually
+from test_help import examples
 from test_volumes import bootstrap_with_volume
 
 PAGE = "docs/servers/configuration.md"
@@ -111,7 +112,7 @@ def test_help_example_is_refused_until_the_agents_get_their_server_flag(new_clus
     cluster = new_cluster("etcd")
     cluster.agent_flags = ""
     hosts = [cluster.add_host() for _ in range(3)]
-    example = hosts[0].check("chronik-agent exec --help").split("Examples:\n")[1].splitlines()[0].strip()
+    (example,) = examples(hosts[0], "exec")
     for host in hosts:
         host.commands["server"] = example
         host.edit("agent", "--server etcd", "")

@@ -11,6 +11,7 @@ from cluster import documented
 from hosts import AGENT, REPO, TIMEOUT, eventually, shell
 from installation import CONFIG, follow, on_each
 from stores import Seaweed, etcd_with_store, require_backup
+from test_help import WITH_SYSTEMD, Examples
 
 pytestmark = pytest.mark.nightly
 
@@ -289,3 +290,22 @@ def test_tarball_with_a_volume_an_own_ca_and_piped_secrets(package, new_cluster)
     wait_until_healthy(cluster)
     host.check(guide("## Use the cluster"))
     assert host.check("cat /etc/chronik-agent/ca.crt") == Path(ca).read_text()
+
+
+def test_help_examples_set_up_and_reboot_hosts(package, new_cluster):
+    require_backup()
+    cluster = new_cluster("etcd")
+    hosts = on_each([blank_host(cluster, package) for _ in range(3)], install)
+    first, shown = hosts[0], Examples(hosts[0])
+    secrets, setup, check, issue, reboot = (f"cd /srv; {shown.take(start)}" for start in WITH_SYSTEMD)
+    first.check(secrets)
+    for host in hosts:
+        host.write(SECRETS, first.path(SECRETS).read_text(), 0o600)
+        host.check(setup)
+    wait_until_healthy(cluster)
+    first.check(check)
+    first.check(f"{issue} && test -s app.crt")
+    boot = first.boot_id()
+    first.run(reboot)
+    eventually(lambda: first.boot_id() != boot)
+    wait_until_healthy(cluster)

@@ -36,6 +36,10 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("endpoints", list(config.endpoints.iter().map(ToString::to_string).collect())),
         ("tags", list(tags.collect())),
     ];
+    rows.extend(config.draft.metrics.map(|addr| ("metrics", format!("http://{addr}"))));
+    rows.extend(
+        config.draft.dns.map(|addr| ("dns", format!("{addr}, for the zone {}.internal", config.cluster))),
+    );
     if let Some(server) = &config.server {
         let queried = format!("{}, queried at {}", server.kind().word(), server.place());
         rows.push((

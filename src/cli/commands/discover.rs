@@ -23,12 +23,14 @@ use crate::{
 const SPEC_HELP: &str = "\
 Specs:
   HOST[:PORT],…                       a list of addresses, short for provider=static addrs=…
-  provider=dns name=NAME              SRV records of _SERVICE._PROTOCOL.DOMAIN, A and AAAA records of any other name;
-                                      port=, resolver=HOST[:PORT], search=yes (tries the search list of /etc/resolv.conf)
-  provider=aws tag_key=K tag_value=V  EC2 instances by tag; tag.KEY=, states=, addr_type=, port=, region=, profile=, endpoint=
-                                      and the standard AWS credential sources (an empty variable counts as not set)
-  provider=gce tag_value=TAG          Compute Engine instances by network tag; label_key=, label_value=, zone_pattern=
-  provider=azure subscription_id=ID   Azure machines by tag_name= and tag_value=, or resource_group= and vm_scale_set=
+  provider=dns name=NAME              SRV records of _SERVICE._PROTOCOL.DOMAIN, or else A and AAAA
+                                      records; port=, resolver=HOST[:PORT], search=yes
+  provider=aws tag_key=K tag_value=V  EC2 instances by tag; tag.KEY=, states=, addr_type=, port=,
+                                      region=, profile=, endpoint=
+  provider=gce tag_value=TAG          Compute Engine instances by network tag; label_key=,
+                                      label_value=, zone_pattern=
+  provider=azure subscription_id=ID   Azure machines by tag_name= and tag_value=, or by
+                                      resource_group= and vm_scale_set=
   provider=digitalocean tag_name=TAG  Droplets by tag; api_token=, region=
   provider=linode                     Linodes; tag_name=, api_token=, region=
   provider=hcloud                     Hetzner Cloud servers; label_selector=, api_token=, location=
@@ -37,7 +39,7 @@ Specs:
   provider=mdns service=NAME          a service announced on the local network
   provider=http url=URL               a list of addresses to download; bearer_token=, port=
   provider=file path=PATH             a file that lists addresses, one per line or as JSON; port=
-  provider=exec command=\"COMMAND\"    a command that prints such a list; port=
+  provider=exec command=\"COMMAND\"     a command that prints such a list; port=
 Each error starts with its source: a name server, a file, a variable, STS, a proxy, the clock.";
 
 /// The flags of `discover`.

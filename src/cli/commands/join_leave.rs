@@ -26,7 +26,7 @@ pub struct JoinArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Gossip addresses of other agents, as ADDR or ADDR:PORT
-    #[arg(required = true, value_name = "ADDR")]
+    #[arg(required = true, value_name = "ADDR", value_delimiter = ',')]
     addrs: Vec<String>,
 }
 
