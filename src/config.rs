@@ -13,6 +13,7 @@ pub(crate) mod file_settings;
 mod flag_definition;
 pub mod flags;
 mod host_defaults;
+mod likely_mistakes;
 pub(crate) mod parse_value;
 mod parsed_settings;
 mod raw_values;

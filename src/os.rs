@@ -14,5 +14,6 @@ pub(crate) mod process_stats;
 pub mod quota;
 pub(crate) mod shutdown;
 pub mod signals;
+pub(crate) mod spelling;
 pub mod systemd;
 pub(crate) mod watchdog;

@@ -10,10 +10,7 @@ pub(crate) mod secrets;
 use std::{io::Write, path::Path};
 
 use self::{apply::Scratch, plan::Request, secrets::Secrets};
-use crate::config::{
-    Config, FLAGS, Host, Options,
-    file_settings::{self, FileSettings},
-};
+use crate::config::{Config, FLAGS, Host, Options, file_settings};
 
 /// Prints each step before it runs. Every refusal comes before the first change.
 pub(crate) fn run(
@@ -24,8 +21,7 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let secrets = &Secrets::read(secrets_file).map_err(Error::Usage)?;
-    let given: FileSettings =
-        FLAGS.iter().filter_map(|flag| Some((flag.name, options.get(flag.name)?.values.clone()))).collect();
+    let given = file_settings::from_options(options);
     let settings = plan::settings(&given).map_err(Error::Usage)?;
     let config = Config::resolve(&file_settings::to_options(&settings), &Host::here())
         .map_err(|error| Error::Usage(error.to_string()))?;

@@ -4,6 +4,7 @@ use std::{fmt, io, str::FromStr, sync::Arc};
 
 use bytes::Bytes;
 use chronik_core::{disaster_recovery::ClusterRecord, node::ClusterName};
+use chronik_providers::expand_path;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -17,6 +18,7 @@ use super::{
     layout::{self, Format},
     read_only::ReadOnly,
     transfer,
+    url::Location,
 };
 
 /// The limit for a compressed file, which has no manifest to give its size.
@@ -180,17 +182,17 @@ impl FromStr for RestoreSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once("://") {
-            Some(("s3" | "gs" | "az", _)) if cfg!(not(feature = "backup")) => {
-                Err("is a bucket, which needs a build with the `backup` feature".to_owned())
-            }
-            Some(_) => text.parse().map(Self),
-            None => {
-                let path =
-                    std::path::absolute(text).map_err(|error| format!("is not a usable path: {error}"))?;
-                path.to_string_lossy().parse().map(Self)
-            }
+        let url: StoreUrl = if text.contains("://") {
+            text.parse()?
+        } else {
+            // An agent whose cluster exists never opens the source, and must start whatever the path is.
+            let path = std::path::absolute(expand_path(text).unwrap_or_else(|_| text.into()));
+            path.map_err(|error| format!("is not a usable path: {error}"))?.to_string_lossy().parse()?
+        };
+        if cfg!(not(feature = "backup")) && matches!(url.location(), Location::Bucket(_)) {
+            return Err("is a bucket, which needs a build with the `backup` feature".to_owned());
         }
+        Ok(Self(url))
     }
 }
 

@@ -3,8 +3,11 @@
 use std::{fmt, path::PathBuf, str::FromStr};
 
 use chronik_core::escape::is_plain;
+use chronik_providers::text::unquoted;
 
-const EXPECTED: &str = "is not a store: write an absolute directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+use crate::os::spelling::{absolute_path, is_path};
+
+const EXPECTED: &str = "is not a store: write /DIRECTORY, ./DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 const NO_CREDENTIALS: &str =
     "must not contain credentials: give them to the agent through a role or the environment";
 
@@ -98,7 +101,12 @@ impl FromStr for StoreUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Ok(Self::parse(text)?)
+        let normal = match unquoted(text.trim()).split_once("://") {
+            Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+            None if is_path(text) => absolute_path(text)?.to_string_lossy().into_owned(),
+            None => return Err(EXPECTED.to_owned()),
+        };
+        Ok(Self::parse(&normal)?)
     }
 }
 

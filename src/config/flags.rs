@@ -517,12 +517,15 @@ pub fn words(name: &str) -> Vec<&'static str> {
 }
 
 /// Headings of the help text, each with the first flag below it.
-const HEADINGS: [(&str, &str); 8] = [
+const HEADINGS: [(&str, &str); 11] = [
     ("retry-join", "Discovery"),
     ("bootstrap-expect", "Bootstrapping a cluster"),
     ("role", "This node"),
     ("server", "The local server"),
-    ("tag", "Addresses and tags"),
+    ("tls-ca-file", "The server's TLS and credentials"),
+    ("server-timeout", "Voters and repair"),
+    ("backup", "Backups"),
+    ("datacenter", "Addresses and tags"),
     ("http", "The local API"),
     ("state-dir", "Files, keys, timing and logging"),
     ("on", "Events"),

@@ -1,7 +1,7 @@
 //! Parses flag values. Each error is one line that says what is wrong and what to write instead.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     num::NonZeroU16,
     path::PathBuf,
     str::FromStr,
@@ -13,46 +13,30 @@ use chronik_core::{
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
     string_enum::StringEnum,
 };
-use chronik_providers::{Address, Host, expand_path, nearest, parse_port};
+use chronik_providers::{Host, expand_path, nearest, parse_port, text::unquoted};
 use ipnet::IpNet;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 
-use super::address::{Advertise, DEFAULT_GOSSIP_PORT, EndpointFlag, HttpAddr};
-
-/// Parses `ADDR[:PORT]`. An IPv6 address with a port must be in brackets. The port may be 0.
-fn addr_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
-    match text.parse() {
-        Ok(Address { host: Host::Ip(ip), port }) => Some((ip, port.map(NonZeroU16::get))),
-        Ok(Address { host: Host::Name(_), .. }) => None,
-        // `Address` rejects port 0, which cannot be dialled, but `--bind` accepts it to mean any free port.
-        Err(_) => {
-            let addr = text.parse().ok().filter(|addr: &SocketAddr| addr.port() == 0)?;
-            Some((addr.ip(), Some(0)))
-        }
-    }
-}
+use super::address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr};
+use crate::os::spelling::{authority, ip_and_port, listener};
 
 /// Parses a peer's IP address and port. The port defaults to the gossip port.
 pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
-    let address: Address = text.parse().ok()?;
-    match address.host {
-        Host::Ip(ip) => Some(SocketAddr::new(ip, address.port_or(DEFAULT_GOSSIP_PORT))),
-        Host::Name(_) => None,
-    }
+    let (ip, port) = ip_and_port(text)?;
+    Some(SocketAddr::new(ip, nonzero(port).ok()?.unwrap_or(DEFAULT_GOSSIP_PORT)))
 }
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
-    let (ip, port) = addr_and_port(text).ok_or_else(|| {
+    listener(text, (Ipv4Addr::UNSPECIFIED, DEFAULT_GOSSIP_PORT).into()).ok_or_else(|| {
         "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 (--advertise takes \
          interface names)"
             .to_owned()
-    })?;
-    Ok(SocketAddr::new(ip, port.unwrap_or(DEFAULT_GOSSIP_PORT)))
+    })
 }
 
 pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
-    if let Some((ip, port)) = addr_and_port(text) {
+    if let Some((ip, port)) = ip_and_port(text) {
         if ip.is_unspecified() {
             return Err(
                 "is not an address that other agents can reach; leave the flag out to detect one automatically, or \
@@ -102,7 +86,9 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 }
 
 pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
-    if let Some(path) = text.strip_prefix("unix:") {
+    let text = unquoted(text.trim());
+    let is_path = text.starts_with(['/', '~', '$']) || text.starts_with("./");
+    if let Some(path) = text.strip_prefix("unix:").or(is_path.then_some(text)) {
         let path = expand_path(path)?;
         // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
         // suffix.
@@ -112,20 +98,20 @@ pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
             _ => Err("is longer than the 100-byte limit for a socket path".to_owned()),
         };
     }
-    let text = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    let named = text.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
-    named.as_deref().unwrap_or(text).parse().map(HttpAddr::Tcp).map_err(|_| {
+    listener(text, (Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT).into()).map(HttpAddr::Tcp).ok_or_else(|| {
         "is neither ADDR:PORT nor unix:PATH; write 127.0.0.1:7947, [::1]:7947 or unix:/run/chronik-agent.sock"
             .to_owned()
     })
 }
 
 pub(super) fn metrics(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "is not ADDR:PORT, such as 0.0.0.0:7948 or [::]:7948".to_owned())
+    listener(text, (Ipv4Addr::LOCALHOST, 7948).into())
+        .ok_or_else(|| "is not ADDR:PORT, such as 0.0.0.0:7948 or [::]:7948".to_owned())
 }
 
 pub(super) fn dns(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "is not ADDR:PORT, such as 127.0.0.1:8600 or [::1]:53".to_owned())
+    listener(text, (Ipv4Addr::LOCALHOST, 8600).into())
+        .ok_or_else(|| "is not ADDR:PORT, such as 127.0.0.1:8600 or [::1]:53".to_owned())
 }
 
 pub(super) fn statefulset(text: &str) -> Result<String, String> {
@@ -193,6 +179,7 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
         || "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001".to_owned();
     let (name, addr) = text.split_once('=').ok_or_else(shape)?;
     let name = name.parse().map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
+    let addr = authority(addr);
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
     let port = parse_port(port)
         .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?
@@ -324,7 +311,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 /// Parses the IP address of another agent. Host names are not accepted, because they may later resolve to a different
 /// address.
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
-    gossip_addr(text.trim()).ok_or_else(|| {
+    gossip_addr(text).ok_or_else(|| {
         "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join".to_owned()
     })
 }
@@ -352,7 +339,17 @@ mod tests {
         ] {
             assert_eq!(bind(text), Ok(expected.parse().unwrap()), "{text}");
         }
-        for text in ["eth0", "10.0.0.1:99999", "[10.0.0.1]:9", "[10.0.0.1]", "", ":7946"] {
+        for text in [
+            "eth0",
+            "10.0.0.1:99999",
+            "[10.0.0.1]:9",
+            "[10.0.0.1]",
+            "",
+            ":",
+            "0",
+            "localhost1",
+            "https://10.0.0.1",
+        ] {
             assert!(bind(text).is_err(), "{text}");
         }
     }
@@ -416,7 +413,7 @@ mod tests {
         assert_eq!(http("[::1]:1"), Ok(tcp("[::1]:1")));
         assert_eq!(http("unix:/run/a.sock"), Ok(HttpAddr::Unix("/run/a.sock".into())));
         assert!(
-            http("unix:").is_err() && http("7947").is_err() && http("unix:/".to_owned().as_str()).is_ok()
+            http("unix:").is_err() && http("79470").is_err() && http("unix:/".to_owned().as_str()).is_ok()
         );
     }
 

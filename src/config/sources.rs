@@ -8,7 +8,7 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, parse_value,
+    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, likely_mistakes, parse_value,
     parsed_settings::ConfigBuilder, raw_values::Options, unknown_variables,
 };
 
@@ -70,8 +70,8 @@ impl Sources {
         Ok(Self { cli_and_env: given, read, warnings, host, overrides: RuntimeOverrides::default() })
     }
 
-    /// Returns probable mistakes that do not stop the agent: ignored variables, and keys that seem misplaced in the
-    /// file.
+    /// Returns probable mistakes that do not stop the agent: ignored variables, keys that seem misplaced in the
+    /// file, and doubtful values.
     pub fn warnings(&self) -> Vec<String> {
         let variables = unknown_variables::unknown_variables(&self.host.variables).map(|name| {
             let hint = unknown_variables::find_similar_variable(name)
@@ -81,7 +81,9 @@ impl Sources {
                 hint.unwrap_or_default()
             )
         });
-        variables.chain(self.warnings.iter().cloned()).collect()
+        let mut draft = ParsedFlags::default();
+        let doubts = self.read.apply_to(&mut draft).map(|()| likely_mistakes::find(&self.read, &draft));
+        variables.chain(self.warnings.iter().cloned()).chain(doubts.unwrap_or_default()).collect()
     }
 
     /// Reloads the config file.

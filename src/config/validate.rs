@@ -4,11 +4,15 @@ use std::{net::SocketAddr, num::NonZeroU16};
 
 use chronik_core::node::{MAX_ENDPOINTS, MAX_TAGS, Role};
 
-use super::{address::HttpAddr, error::ConfigError, parsed_settings::ConfigBuilder};
+use super::{
+    address::HttpAddr,
+    error::ConfigError,
+    parsed_settings::{ConfigBuilder, ParsedFlags},
+};
 use crate::servers::{ServerFlag, TlsFiles};
 
 /// Runs all consistency checks on the settings.
-pub(super) fn check(draft: &ConfigBuilder) -> Result<(), ConfigError> {
+pub(super) fn check(draft: &ParsedFlags) -> Result<(), ConfigError> {
     check_founders(draft)?;
     check_role(draft)?;
     check_single_server(draft)?;
@@ -16,6 +20,7 @@ pub(super) fn check(draft: &ConfigBuilder) -> Result<(), ConfigError> {
     check_server(draft)?;
     check_encryption(draft)?;
     check_ports(draft)?;
+    check_optional_ports(draft)?;
     check_exposure(draft)
 }
 
@@ -149,6 +154,29 @@ fn check_ports(draft: &ConfigBuilder) -> Result<(), ConfigError> {
                 "--http {addr} and --bind {bind} use the same port: change the port of one of them"
             ));
         }
+    }
+    Ok(())
+}
+
+/// Rejects `--metrics` or `--dns` on the port of another listener. Across address families, that depends on the host.
+fn check_optional_ports(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    let api = draft
+        .http
+        .iter()
+        .filter_map(|it| if let HttpAddr::Tcp(addr) = it { Some(("http", *addr)) } else { None });
+    let mut taken = Vec::from_iter(api.chain([("bind", draft.bind)]));
+    for (flag, addr) in [("metrics", draft.metrics), ("dns", draft.dns)] {
+        let Some(addr) = addr.filter(|addr| addr.port() != 0) else { continue };
+        let collides = |other: SocketAddr| {
+            (other.port(), other.is_ipv4()) == (addr.port(), addr.is_ipv4())
+                && (other == addr || other.ip().is_unspecified() || addr.ip().is_unspecified())
+        };
+        if let Some((name, other)) = taken.iter().find(|(_, other)| collides(*other)) {
+            return conflict_error(format!(
+                "--{flag} {addr} and --{name} {other} use the same port: change the port of one of them"
+            ));
+        }
+        taken.push((flag, addr));
     }
     Ok(())
 }

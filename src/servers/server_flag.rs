@@ -178,8 +178,22 @@ impl FromStr for ServerFlag {
                 ),
             }
         })?;
-        Self::new(kind, place.or(kind.facts().default_url).unwrap_or_default())
+        let default = kind.facts().default_url;
+        let completed = || Self::new(kind, &complete_url(place?, default?)?).ok();
+        Self::new(kind, place.or(default).unwrap_or_default()).or_else(|error| completed().ok_or(error))
     }
+}
+
+/// Rewrites another spelling of a server's address in the form of its `default`, which supplies the missing parts.
+fn complete_url(text: &str, default: &str) -> Option<String> {
+    if let Some((scheme, rest)) = text.split_once("://") {
+        return Some(format!("{}://{rest}", scheme.to_ascii_lowercase()));
+    }
+    let (scheme, default) = default.split_at(default.find("://").map_or(0, |at| at + "://".len()));
+    // The agent connects to this address, so `:PORT` is on loopback.
+    let text = text.strip_prefix(':').filter(|port| !port.contains(':')).unwrap_or(text);
+    let addr = crate::os::spelling::listener(text, default.parse().ok()?);
+    Some(format!("{scheme}{}", addr.map_or_else(|| text.to_owned(), |addr| addr.to_string())))
 }
 
 impl fmt::Display for ServerFlag {
@@ -227,9 +241,7 @@ mod tests {
         assert!(flag("api=x").unwrap_err().ends_with("write api") && flag("hooks=").is_err());
         assert!(flag("sql").unwrap_err().ends_with(kinds));
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
-        assert!(
-            flag("hooks").unwrap_err().starts_with("needs an absolute directory") && flag("hooks=x").is_err()
-        );
+        assert!(flag("hooks").unwrap_err().starts_with("needs a directory") && flag("hooks=x").is_err());
         assert_eq!(flag("zookeeper").unwrap(), "zookeeper=127.0.0.1:2181");
         assert_eq!(flag("zookeeper=tls://zk1:2281").unwrap(), "zookeeper=tls://zk1:2281");
         assert!(

@@ -160,6 +160,12 @@ fn consul_flag_is_rejected_with_equivalent() {
         ("health -http-addr=127.0.0.1:1", "'--http ADDR:PORT'"),
         ("keys list -token-file /t", "'--http-token-file FILE'"),
         ("-data-dir /d", "'--state-dir DIR'"),
+        ("agent -dev", "'chronik-agent demo'"),
+        ("agent -server -bootstrap-expect 3", "'--server etcd'"),
+        ("agent -ui", "always serves a status page"),
+        ("force-leave a", "'forget NODE'"),
+        ("operator raft list-peers", "'voters'"),
+        ("members -detailed", "'members --format wide'"),
     ] {
         assert_rejected(agent_command().args(words.split(' ')), equivalent);
     }
@@ -203,4 +209,86 @@ fn check_only_warns_about_possibly_intended_settings() {
             "{error}"
         );
     }
+}
+
+/// Returns commands that give one setting as a flag, as a variable and in a file.
+fn from_each_source(dir: &TestDir, flag: &str, value: &str) -> [Command; 3] {
+    let variable = format!("CHRONIK_AGENT_{}", flag.replace('-', "_").to_uppercase());
+    dir.file("agent.toml", &format!("{flag} = '{value}'\n"));
+    let mut commands =
+        [&format!("--{flag}={value}"), "", "--config agent.toml"].map(|words| check(dir, words));
+    for command in &mut commands {
+        command.arg("--skip-store").env_remove(&variable);
+    }
+    commands[1].env(variable, value);
+    commands
+}
+
+#[test]
+#[cfg(all(feature = "dns", feature = "backup"))]
+fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
+    let dir = TestDir::new();
+    let home = dir.0.display();
+    let local =
+        "localhost:8601 LOCALHOST:8601 http://127.0.0.1:8601/ TCP://localhost:8601 \"127.0.0.1:8601\"";
+    for (flags, values, expected) in [
+        ("bind advertise join http metrics dns", local, "127.0.0.1:8601"),
+        ("bind metrics dns", ":8601 *:8601", "0.0.0.0:8601"),
+        ("http metrics dns", "8601", "127.0.0.1:8601"),
+        ("dns", "localhost 127.0.0.1", "127.0.0.1:8600"),
+        ("http", "~/api unix:~/api", &format!("unix:{home}/api")),
+        ("server", "etcd=localhost:1 etcd=:1 etcd=HTTP://127.0.0.1:1", "at http://127.0.0.1:1"),
+        ("endpoint", "client=http://db:1/", "client=db:1"),
+        ("backup", "~/a/b $HOME/a/b ./a/b a/b", &format!("{home}/a/b,")),
+        ("backup", "S3://b/P \"s3://b/P\"", "s3://b/P,"),
+    ] {
+        for (flag, value) in flags.split(' ').flat_map(|flag| values.split(' ').map(move |it| (flag, it))) {
+            for mut command in from_each_source(&dir, flag, value) {
+                // The plan is printed even if a port is in use.
+                let ended = run_to_completion(&mut command);
+                assert!(ended.stdout.contains(expected), "{command:?}: {ended:?}");
+            }
+        }
+    }
+    for (words, cause) in [
+        ("--backup s3:/b", "is not a store"),
+        ("--backup none", "is not a store"),
+        ("--backup $DIR/b", "is not expanded"),
+        ("--http :7947", "--http-token-file"),
+        ("--http https://localhost", "is neither"),
+        ("--bind :8601 --dns 8601", "use the same port"),
+        ("--http 8601 --metrics :8601", "use the same port"),
+    ] {
+        assert_rejected(&mut check(&dir, words), cause);
+    }
+}
+
+#[test]
+fn doubtful_settings_are_accepted_with_a_warning() {
+    let dir = TestDir::new();
+    for (flag, value, warning) in [
+        ("backup-interval", "1m", "add --backup URL"),
+        ("backup-interval", "5M", "is read as 5m:"),
+        ("backup-retention", "3M", "is read as 3months:"),
+        ("backup-retention", "3m", "`m` means minutes"),
+        ("server", "api", "add --endpoint"),
+    ] {
+        for mut command in from_each_source(&dir, flag, value) {
+            let ended = run_to_completion(&mut command);
+            assert!(ended.code == 0 && ended.stderr.contains(warning), "{command:?}: {ended:?}");
+        }
+    }
+}
+
+#[test]
+fn provider_spec_needs_no_quotes() {
+    let dir = TestDir::new();
+    for flag in ["--retry-join ", "-retry-join="] {
+        let words = format!("{flag}provider=static addrs=127.0.0.2 --tag a=b");
+        assert!(plan(&mut check(&dir, &words)).ends_with("provider=static addrs=127.0.0.2\n"));
+    }
+    let found = run(["discover", "provider=static", "addrs=127.0.0.2, \"127.0.0.3\""]);
+    assert_eq!((found.code, found.stdout), (0, run(["discover", "127.0.0.2,127.0.0.3"]).stdout));
+    let stray = run(["--check", "--retry-join", "host-1", "api_token=hush"]);
+    assert!(stray.code == 64 && stray.stderr.contains("quote a value") && !stray.stderr.contains("hush"));
 }

@@ -329,7 +329,8 @@ def test_check_names_what_is_wrong(new_store):
     for url in (store.url, "file:///run/empty"):
         assert url in eventually(lambda url=url: host.check(check_command(url)))
     for url, text in {
-        "relative/path": "absolute directory",
+        "bucket": "is not a store",
+        "relative/path": "the directory does not exist",
         "s3://": "bucket name",
         f"s3://id:s3cret@{BUCKET}": "credentials",
         f"s3://{BUCKET}?secret_access_key=s3cret": "region=NAME",

@@ -17,6 +17,7 @@ use chronik_core::{
 
 use crate::{
     api::{self, bootstrap as schema, directives::OperatorDirectives},
+    config::parse_value::gossip_addr,
     handle::{ClusterResolution, HandleError},
     http::{
         request::{body::read_json, operator_name::OperatorFromHeader},
@@ -106,7 +107,7 @@ pub(crate) async fn vouch(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::VouchRequest = read_json(&headers, body, VOUCH_BODY_HINT).await?;
-    let addr = request.gone.parse().map(GoneTarget::Addr).ok();
+    let addr = request.gone.parse().ok().or_else(|| gossip_addr(&request.gone)).map(GoneTarget::Addr);
     let gone = addr.map_or_else(|| parse_field("gone", &request.gone).map(GoneTarget::Id), Ok)?;
     api.handle.vouch(gone, by).await?;
     Ok(current_decision_response(&api))

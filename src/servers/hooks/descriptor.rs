@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use chronik_providers::expand_path;
-
 use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check, snapshots};
-use crate::servers::{
-    descriptor::{AddressSyntax, Descriptor, Properties},
-    kind::ServerKindProperties,
+use crate::{
+    os::spelling::{absolute_path, is_path},
+    servers::{
+        descriptor::{AddressSyntax, Descriptor, Properties},
+        kind::ServerKindProperties,
+    },
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
@@ -40,11 +41,9 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 };
 
 fn parse_directory(text: &str) -> Result<PathBuf, String> {
-    if text.starts_with('/') {
-        Ok(PathBuf::from(text))
-    } else if text.starts_with(['~', '$']) {
-        expand_path(text)
+    if is_path(text) {
+        absolute_path(text)
     } else {
-        Err("needs an absolute directory path: write hooks=/etc/chronik-agent/hooks".to_owned())
+        Err("needs a directory: write hooks=/etc/chronik-agent/hooks or hooks=./hooks".to_owned())
     }
 }

@@ -109,7 +109,7 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             "is not a known kind of server: write KIND",
             Flags("--server mysql", &["--server etcd", "--server nats=nats://127.0.0.1:4222"]),
         ),
-        ("needs an absolute directory path", Flags("--server hooks=x", &["--server hooks=DIR"])),
+        ("needs a directory: write", Flags("--server hooks=x", &["--server hooks=DIR"])),
         (
             "has an invalid URL `{text}`: write {plain}",
             Flags("--server nats=x", &["--server nats=nats://127.0.0.1:4222"]),
