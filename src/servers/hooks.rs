@@ -247,8 +247,12 @@ impl Driver for Hooks {
         }
     }
 
+    /// Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the learner's progress.
+    /// It is used only if the report also lists it in `supports`.
     fn ability(&self) -> Option<ReconfigCapabilities> {
-        let learner_room = usize::from(self.supports(StepAction::Promote));
+        let is_checked =
+            self.has_comparable_index() || self.status.borrow().supports.contains(&StepAction::Promote);
+        let learner_room = usize::from(self.supports(StepAction::Promote) && is_checked);
         ((self.supports(StepAction::Add) || self.joins_itself()) && self.supports(StepAction::Remove))
             .then_some(ReconfigCapabilities { learner_room, can_swap: false, admits_beside_the_dead: true })
     }
