@@ -100,8 +100,8 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
         let head = store.head().await.map_err(|error| format!("--backup: {error}"))?;
         if let Some(other) = head.other_owner(&own, &deployment) {
             return Err(format!(
-                "--backup: {url} belongs to another cluster, {other}: give this one its own URL, and to start it from \
-                 that cluster's data, use --restore-from"
+                "--backup: {url} belongs to another cluster, {other}: to join it, use its secrets and seeds; \
+                 otherwise give this one its own URL, and to start it from that cluster's data, use --restore-from"
             ));
         }
         let owner = head.description().and_then(|record| record.deployment);

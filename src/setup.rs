@@ -40,7 +40,7 @@ pub(crate) fn run(
         let checked = scratch.check(settings.clone(), &request, &host, options.skips_store);
         if !checked.map_err(|error| format!("cannot check the settings: {error}"))? {
             return Err(Error::Failed(format!(
-                "nothing was changed: fix the error above; any credentials belong in {}",
+                "nothing was changed: fix the error above; the check ran as the agent's user, with any credentials in {}",
                 host::ENVIRONMENT
             )));
         }

@@ -82,7 +82,9 @@ impl Directory {
                  owner of the directory and its contents"
             )
         } else if kind == ErrorKind::ReadOnlyFilesystem && std::env::var_os("STATE_DIRECTORY").is_some() {
-            format!("{error}: add the directory to ReadWritePaths= of the agent's systemd unit")
+            format!(
+                "{error}: add the directory to ReadWritePaths= with `systemctl edit chronik-agent`, and restart the agent"
+            )
         } else if matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
             format!("the store is full: free some space or enlarge it ({error})")
         } else {

@@ -63,9 +63,10 @@ impl KeyFile {
         let needed = id.map_or("a backup key".to_owned(), |id| format!("the backup key {id}…"));
         match &self.0 {
             _ if !found.is_empty() => Ok(found),
-            Some((path, _)) => {
-                Err(format!("it needs {needed}: add it to --backup-key-file {}", path.display()))
-            }
+            Some((path, _)) => Err(format!(
+                "it needs {needed}: name that cluster's key or secrets file with --backup-key-file, or add the key to {}",
+                path.display()
+            )),
             None => Err(format!("it needs {needed}: name its file with --backup-key-file")),
         }
     }

@@ -76,6 +76,8 @@ codes! {
         "Free space, or grow the volume";
     DiskNearlyFull = "disk_nearly_full", "A volume with a server's data or an agent's state has less than 10% and less than 1 GiB free",
         "Free space, or grow the volume";
+    DuplicateAddress = "duplicate_address", "Another live agent advertises this agent's address",
+        "Give each host its own `--advertise`, and restart its agent";
     Fault = "fault", "An agent cannot read or write its state",
         "Repair its state directory";
     FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters",

@@ -231,7 +231,7 @@ fn store_directory(dir: &Path) -> Result<StoreDirectory, String> {
     let found = fs::metadata(dir);
     let uid = found
         .map_err(|error| {
-            format!("--backup {path}: {error}: mount the share, and create the directory in it")
+            format!("--backup {path}: {error}: mount the share, and create the directory in it; for a bucket, write s3://BUCKET/PREFIX")
         })?
         .uid();
     Ok(StoreDirectory { path, uid, user: name("passwd", uid) })

@@ -232,7 +232,7 @@ fn config(given: &FileSettings, host: &HostState) -> Result<String, String> {
     match wanted.keys().filter(|flag| is_required(flag)).find(|flag| found.get(*flag) != wanted.get(*flag)) {
         Some(flag) => Err(format!(
             "{CONFIG} differs in `{flag}`, and setup overwrites no settings: edit the file and restart the agent, or on \
-             a new host, move the file aside"
+             a host that has never joined, run `systemctl stop etcd chronik-agent`, move the file aside and run setup again"
         )),
         None => Ok(text.to_owned()),
     }

@@ -69,6 +69,17 @@ fn status_names_the_seeds_and_the_key_of_a_host_that_cannot_join() {
 }
 
 #[test]
+fn status_names_a_copied_advertise_address() {
+    let (addrs, _) = addrs(3);
+    let _seed = start("a", &addrs[0], &[]);
+    let owner = start("b", &addrs[1], &["--join", &addrs[0]]);
+    status(&owner, "healthy", &[]);
+    let copy = start("c", &addrs[2], &["--join", &addrs[0], "--advertise", &addrs[1]]);
+    let expected = format!("c and b both advertise {}", addrs[1]);
+    wait_until(&copy, "/v1/status", |status| status["problems"].to_string().contains(&expected));
+}
+
+#[test]
 fn status_without_servers_reports_failed_members() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];

@@ -97,7 +97,7 @@ impl Request {
         }
         let backup = match &self.wanted {
             Wanted::MostAdvanced if evidence.is_served() => {
-                return Err("the cluster has a leader; to go back to a backup, name its id".to_owned());
+                return Err("the cluster has a leader, and needs no recovery; only if you want to go back to a backup, name its id".to_owned());
             }
             Wanted::MostAdvanced => None,
             Wanted::Backup(id) => Some(id.clone()),

@@ -32,6 +32,7 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     (reasons.filter_map(|reason| reason_problem(situation, reason)))
         .chain(facts.server.iter().flat_map(|server| server_problems(situation, server)))
         .filter(|local| !listed.iter().any(|it| it.code == local.code && it.node == local.node))
+        .chain(duplicate_address(situation))
         .chain(settings_notes(situation))
         .chain(facts.store().into_iter().flat_map(store_notes))
         .chain(
@@ -42,6 +43,19 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
                 .cloned(),
         )
         .collect()
+}
+
+/// Finds a copied `--advertise`. A reinstalled host shares its address too, but only until its predecessor has failed.
+fn duplicate_address(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let me = facts.membership.members.get(&facts.me)?;
+    let other = facts.membership.active().find(|it| it.addr == me.addr && it.name != me.name)?;
+    let message = format!(
+        "{} and {} both advertise {}, so one of them cannot be reached",
+        me.name, other.name, me.addr
+    );
+    let fix = "if both hosts exist, correct --advertise on the one that does not have this address, and restart its agent";
+    Some(Problem::note(Code::DuplicateAddress, Some(&situation.own_name), message).with_fix(fix))
 }
 
 /// Returns the conditions that are not `listed`. They degrade the cluster only if they are faults of a voter.
@@ -202,7 +216,8 @@ fn store_notes(store: &ControllerState) -> Vec<Problem> {
             format!("the backup store belongs to another cluster, {other}, so this one is not backed up");
         notes.push(
             Problem::note(Code::BackupConflict, None, message)
-                .with_fix("give this cluster its own --backup URL"),
+                .with_fix(
+"if this host should join that cluster, correct its seeds and gossip key; otherwise give it its own --backup URL"),
         );
     }
     notes.extend(store.unprepared.iter().map(|(name, why)| {

@@ -37,7 +37,10 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     vec![
         // Status reports.
         ("is not a duration from 1s to 5m", Flags("--server-timeout 0s", &["--server-timeout 30s"])),
-        ("takes no address, because the server calls", Flags("--server api=x", &["--server api"])),
+        (
+            "takes no address, because the server calls",
+            Flags("--server api=x --endpoint raft=:5000", &["--server api --endpoint raft=:5000"]),
+        ),
         // Maintenance mode.
         (
             "is not a duration between 1s and 24h",
