@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -28,13 +28,13 @@ def decide(data: Path) -> Json:
     return decision | {"peers": decision["founders" if decision["decision"] == "bootstrap" else "voters"]}
 
 
-def serve(status: Callable[[], Json], change: Callable[[Json], None], **fields: object) -> NoReturn:
-    """Reports `status()` with `fields`, and passes each step to `change`, which raises OSError if it fails."""
+def serve(status: Callable[[], Json], change: Callable[[Json], None], **fields: object) -> None:
+    """Reports `status()` with `fields` until the server must stop. `change` carries out a step, or raises OSError."""
     error = None
     while True:
         step, error = put("/v1/server/status", status() | fields | {"error": error}).get("step"), None
         if step and step["action"] == "stop":
-            sys.exit("removed from the cluster")
+            return
         try:
             if step:
                 change(step)

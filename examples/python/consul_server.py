@@ -4,13 +4,17 @@ import json
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 from urllib.request import Request
 
 import agent
+
+# A status in Consul's gossip.
+ALIVE = 1
 
 
 def start(data: Path, decision: agent.Json) -> subprocess.Popen[bytes]:
@@ -28,7 +32,7 @@ def start(data: Path, decision: agent.Json) -> subprocess.Popen[bytes]:
         "disable_update_check": True,
     }
     (data / "config.json").write_text(json.dumps(settings))
-    # A removed server that kept running would join again.
+    # Consul must not outlive the process that reports for it.
     return subprocess.Popen(["setpriv", "--pdeathsig=KILL", "consul", "agent", "-config-file", data / "config.json"])
 
 
@@ -46,10 +50,16 @@ def members() -> list[agent.Json]:
     return [{"member": it["ID"], "name": it["Node"], "address": it["Address"], "votes": it["Voter"]} for it in servers]
 
 
+def leader() -> str | None:
+    """Finds the leader's id in Consul's gossip, because Raft's list may have its old address."""
+    host = urlsplit("//" + call("status/leader")).hostname
+    return next((it["Tags"]["id"] for it in call("agent/members") if (it["Addr"], it["Status"]) == (host, ALIVE)), None)
+
+
 def status() -> agent.Json:
     while consul.poll() is None:
         try:
-            me, leader = call("agent/self"), call("status/leader")
+            me, leader_id = call("agent/self"), leader()
             applied, listed = int(me["Stats"]["raft"]["applied_index"]), members()
         except OSError:
             time.sleep(1)
@@ -57,7 +67,7 @@ def status() -> agent.Json:
         return {
             "member": me["Config"]["NodeID"],
             "version": me["Config"]["Version"],
-            "leader": next((it["member"] for it in listed if it["address"] == leader), None),
+            "leader": leader_id,
             "index": applied,
             "applied": applied,
             "members": listed,
@@ -65,13 +75,25 @@ def status() -> agent.Json:
     sys.exit("consul has exited")
 
 
-def remove(step: agent.Json) -> None:
-    call(f"operator/raft/peer?id={step['member']}", "DELETE")
-    # This frees the name in Consul's own gossip for a successor on the same host.
-    call(f"agent/force-leave/{quote(step['name'])}?prune", "PUT")
+def change(step: agent.Json) -> None:
+    if step["action"] != "remove":
+        raise OSError(f"Consul has no `{step['action']}` step: report joins_itself")
+    if step["member"] == call("agent/self")["Config"]["NodeID"]:
+        leave()
+    else:
+        call(f"operator/raft/peer?id={step['member']}", "DELETE")
+
+
+def leave() -> None:
+    """Leaves Raft and Consul's gossip, where the leader would otherwise find this server and add it again."""
+    with suppress(OSError):
+        call("agent/leave", "PUT")
+    consul.wait(30)
 
 
 data = Path(sys.argv[1], "raft")
 decision = agent.decide(data)
 consul = start(data, decision)
-agent.serve(status, remove, group=decision["cluster_id"], joins_itself=True)
+agent.serve(status, change, group=decision["cluster_id"], joins_itself=True)
+leave()
+sys.exit("removed from the cluster")

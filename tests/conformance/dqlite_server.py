@@ -57,3 +57,4 @@ start()
 if decision["decision"] == "bootstrap":
     add_founders(decision["founders"])
 agent.serve(status, change, group=decision["cluster_id"], supports=["promote", "handover"])
+sys.exit("removed from the cluster")

@@ -52,6 +52,36 @@ def test_restart_lost_disk_and_every_host_replaced(cluster, record_property):
     record_property("writes lost", f"0 of {writer.verify()}")
 
 
+def test_servers_that_leave_stop_and_stay_out(cluster):
+    for position in (0, 1):
+        leaver = cluster.leader_first()[position]
+        cluster.add_spare()
+        leaver.check("chronik-agent leave --for-good")
+        eventually(lambda leaver=leaver: not leaver.check("ss -Hltn 'sport = 5000 or sport = 8300'"))
+        assert leaver not in wait_for_three_voters(cluster)
+        leaver.destroy()
+    cluster.writers[0].verify()
+
+
+@pytest.mark.parametrize("cluster", ["consul"], indirect=True)
+def test_status_is_true_after_all_hosts_move_and_while_a_newcomer_fails(cluster):
+    for host in cluster.hosts:
+        host.kill()
+    for number, host in enumerate(cluster.hosts):
+        host.change_address(f"10.0.0.{100 + number}")
+    cluster.wait_for_voters()
+    cluster.writers[0].wait_for_progress()
+    leader, _, lost = cluster.leader_first()
+    lost.destroy()
+    late = cluster.add_host()
+    with late.occupy(8300):
+        late.start()
+        eventually(lambda: leader.problems().get("admitted_not_up", {}).get("node") == late.name)
+    cluster.wait_for_voters()
+    assert "own tools" not in leader.log("agent").partition(f"admit {late}")[2]
+    cluster.writers[0].verify()
+
+
 def test_new_address(cluster):
     for position, address in enumerate(["10.0.0.100", "10.0.0.101"]):
         cluster.leader_first()[position].change_address(address)

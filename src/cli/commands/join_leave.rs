@@ -18,7 +18,11 @@ use crate::{
         error::CliError,
         output::{Outcome, Output},
     },
+    servers::ServerFlag,
 };
+
+/// Time in which a removed server receives `stop` through the API.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The flags of `join`.
 #[derive(Debug, Args)]
@@ -93,9 +97,23 @@ pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
         writeln!(output.out, "the server has been removed from its cluster")?;
         return Ok(Outcome::Done);
     }
+    if removes_server && myself.driver.is_some_and(|it| it.server == ServerFlag::API) {
+        match tokio::time::timeout(STOP_TIMEOUT, wait_for_stop(&client)).await {
+            Ok(stopped) => stopped?,
+            Err(_) => writeln!(output.err, "the removed server is still running: stop it")?,
+        }
+    }
     client.post_bytes("/v1/leave", Bytes::new()).await?;
     writeln!(output.out, "the agent has left and is stopping")?;
     Ok(Outcome::Done)
+}
+
+/// Waits for a server that only its agent can tell to stop, and that might otherwise join again.
+async fn wait_for_stop(client: &Client) -> Result<(), ClientError> {
+    while client.get_json::<api::LocalAgentInfo>("/v1/self").await?.driver.is_some_and(|it| it.answers) {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
 }
 
 /// The flags of `health`.

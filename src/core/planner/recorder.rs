@@ -129,9 +129,12 @@ impl Recorder<'_> {
         for (action, id, member) in removed.map(|(id, it)| (ChangeAction::Remove, id, it)).chain(added) {
             let record = ChangeRecord { is_done: true, ..self.describe(action, id, member) };
             let as_promotion = ChangeRecord { action: ChangeAction::Promote, ..record.clone() };
+            let as_admission = ChangeRecord { action: ChangeAction::AddVoter, ..record.clone() };
+            let is_joining = self.inputs.server.abilities.promotes_itself() && action != ChangeAction::Remove;
             let explains = |it: &ChangeRecord| {
                 is_same_change(it, &record)
                     || action == ChangeAction::AddVoter && is_same_change(it, &as_promotion)
+                    || is_joining && is_same_change(it, &as_admission)
             };
             if !self.history.done().any(|it| intent::is_recent(it, self.inputs) && explains(it)) {
                 self.append(record);

@@ -13,7 +13,7 @@ use crate::{
     bootstrap::Reason,
     membership::{MemberStatus, datacenter},
     problem_code::Code,
-    shared_state::verdict::Health,
+    shared_state::verdict::{Health, MemberState},
     survivors::{self, Refusal, Support},
 };
 
@@ -217,6 +217,16 @@ pub(super) fn unconfirmed(situation: &Situation<'_>, listed: &[Problem]) -> Opti
         situation.has_local_leader()
             && listed.iter().any(|it| matches!(it.code, Code::NoLeader | Code::QuorumLost))
     };
+    // A server that joins by itself is in the verdict from its admission, but among the voters only once it has started.
+    let mut down = facts.verdict.iter().flat_map(|it| it.voters()).filter(|it| it.state == MemberState::Down);
+    if is_in_doubt
+        && let Some(late) = down.find(|it| situation.voters.iter().all(|voter| voter.id != it.node))
+    {
+        let message =
+            format!("the server of {} is expected to vote, but is not running as a member", late.name);
+        let fix = format!("if this persists, see the server's log on {}", late.name);
+        return Some(Problem::new(Code::AdmittedNotUp, Some(&late.name), message).with_fix(&fix));
+    }
     let message = "nothing confirms yet that writes commit and that every voter keeps up";
     let fix = "wait a few seconds; if this persists, check that the voters' agents have --server and can reach this agent";
     is_in_doubt.then(|| Problem::new(Code::HealthUnconfirmed, None, message).with_fix(fix))

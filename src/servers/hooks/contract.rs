@@ -198,6 +198,11 @@ impl ServerStep {
         Self { action, member, name, address, votes, number, index: planned_for.index }
     }
 
+    pub(super) fn stop(status: &ServerStatus) -> Self {
+        let me = status.find(&status.member).cloned();
+        Self::new(StepAction::Stop, me.unwrap_or_else(|| ReportedMember::new(&status.member, "")), status)
+    }
+
     /// Returns true if `status` shows the result of this step.
     pub(super) fn is_done(&self, status: &ServerStatus) -> bool {
         let listed = self.member.as_ref().and_then(|member| status.find(member));

@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
-use super::contract::{ReportedMember, ServerStatus, ServerStep, StepAction};
+use super::contract::{ServerStatus, ServerStep};
 use crate::servers::{driver::SERVER_POLL_TIMEOUT, error::Fault};
 
 /// The longest time for which a call is held. It exceeds the interval between polls.
@@ -94,9 +94,7 @@ impl StatusLink {
         is_removed: bool,
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
-        let me = status.find(&status.member).cloned();
-        let me = me.unwrap_or_else(|| ReportedMember::new(&status.member, ""));
-        let stop = ServerStep::new(StepAction::Stop, me, &status);
+        let stop = ServerStep::stop(&status);
         let (at, (reply, answer)) = (now(), oneshot::channel());
         let mut guard = CallGuard { link: self, number: 0, afterwards: Connection::Closed };
         self.0.send_modify(|state| {
@@ -119,6 +117,12 @@ impl StatusLink {
         }
         guard.afterwards = Connection::Open;
         Ok(step)
+    }
+
+    /// Answers a report with `stop` at once.
+    pub(crate) fn stop(&self, status: &ServerStatus) -> ServerStep {
+        self.0.send_modify(|state| (state.connection, state.removed_since) = (Connection::Closed, None));
+        ServerStep::stop(status)
     }
 
     /// Returns true if the server has exited.
@@ -197,6 +201,7 @@ pub(super) fn now() -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::servers::hooks::contract::{ReportedMember, StepAction};
 
     const WITHIN: Duration = Duration::from_secs(3);
 
