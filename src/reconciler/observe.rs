@@ -76,6 +76,12 @@ impl Poll<'_> {
         let me = response.members.iter().find(|member| member.member == response.identity.member);
         let in_use =
             own_endpoints.iter().find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
+        // A leader that has moved may still be listed at its old address, and without a driver no name is the usual one.
+        let port = me
+            .and_then(|me| me.addresses.first()?.rsplit(':').next())
+            .filter(|_| kind.facts().endpoints.is_empty());
+        let in_use =
+            in_use.or_else(|| own_endpoints.iter().find(|(_, address)| address.rsplit(':').next() == port));
         let usual = kind
             .facts()
             .endpoints
