@@ -81,15 +81,24 @@ impl Verifier<'_> {
         })
     }
 
-    /// Returns true if `member`, whose address this agent does not announce, is nevertheless its recorded voter. Without a
-    /// built-in driver, the id in the data does not name the member.
+    /// Returns true if `member`, whose address this agent does not announce, is nevertheless its voter. Without a built-in
+    /// driver, the id in the data does not name the member.
     fn has_moved(&self, member: &ServerMember) -> bool {
-        let snapshot = self.snapshot;
+        let Self { response, snapshot, .. } = *self;
+        let (kind, me) = (self.driver.kind(), snapshot.about.id);
+        let is_voter =
+            snapshot.founding.cluster.as_ref().is_some_and(|it| it.established && it.has_voter(me));
         let recorded = voter_agents::agent_by_ordinal(member, snapshot)
             .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot));
-        self.driver.kind() == Kind::Hooks
-            && snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established)
-            && recorded == Some(snapshot.about.id)
+        // The record may already have the new address. A voter of this cluster that no agent claims is then the local one.
+        let is_unclaimed = || {
+            member.votes
+                && member.number.is_none()
+                && !response.identity.group.is_empty()
+                && matches!(self.cluster_match(), ClusterMatch::Same(_))
+                && voter_agents::agent(kind, response, member, snapshot).is_none()
+        };
+        kind == Kind::Hooks && is_voter && recorded.map_or_else(is_unclaimed, |id| id == me)
     }
 
     /// Checks that the server which answered the poll belongs to this agent. It does if this agent advertises its peer

@@ -94,7 +94,11 @@ impl StatusLink {
         is_removed: bool,
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
-        let stop = ServerStep::stop(&status);
+        // Such a server may demote itself, as Consul does after a move. Only the leader's agent could confirm that.
+        let is_rejoining = status.joins_itself
+            && status.leader.is_some()
+            && status.find(&status.member).is_some_and(|me| !me.votes);
+        let (is_removed, stop) = (is_removed && !is_rejoining, ServerStep::stop(&status));
         let (at, (reply, answer)) = (now(), oneshot::channel());
         let mut guard = CallGuard { link: self, number: 0, afterwards: Connection::Closed };
         self.0.send_modify(|state| {
