@@ -90,8 +90,10 @@ fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value
     let listen = |peer: &Value| {
         let addr = peer.as_str().unwrap();
         // A process that another test is spawning holds the previous fixture's sockets until it has called exec.
-        let tcp = poll_until(TIMEOUT, || TcpListener::bind(addr).map_err(|error| format!("{addr}: {error}")));
-        let udp = poll_until(TIMEOUT, || UdpSocket::bind(addr).map_err(|error| format!("{addr}: {error}")));
+        let (tcp, _) =
+            poll_until(TIMEOUT, || TcpListener::bind(addr).map_err(|error| format!("{addr}: {error}")));
+        let (udp, _) =
+            poll_until(TIMEOUT, || UdpSocket::bind(addr).map_err(|error| format!("{addr}: {error}")));
         tcp.set_nonblocking(true).and_then(|()| udp.set_nonblocking(true)).unwrap();
         (tcp, udp)
     };

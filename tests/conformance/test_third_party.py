@@ -78,7 +78,7 @@ def test_status_is_true_after_all_hosts_move_and_while_a_newcomer_fails(cluster)
         late.start()
         eventually(lambda: leader.problems().get("admitted_not_up", {}).get("node") == late.name)
     cluster.wait_for_voters()
-    assert "own tools" not in leader.log("agent").partition(f"admit {late}")[2]
+    assert f'who="{late}" cause="external"' not in leader.log("agent")
     cluster.writers[0].verify()
 
 
