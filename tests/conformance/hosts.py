@@ -17,6 +17,8 @@ from pathlib import Path
 REPO = Path(__file__).resolve().parents[2]
 AGENT = Path(os.environ.get("CHRONIK_AGENT", REPO / "target/debug/chronik-agent")).resolve()
 TIMEOUT = float(os.environ.get("CONFORMANCE_TIMEOUT", "300"))
+# Prints the etcd server. `exec` also runs etcd to read its version or replay a log; an exiting one has no arguments.
+FIND_ETCD = "pgrep -ax etcd | grep -e ' --' | grep -v -e --version -e --data-dir=replay"
 # Seconds after which a server with a known shutdown bug is examined. Such a server normally stops within 15 s.
 SHUTDOWN_TIMEOUT = 40
 CLONE_NEWNET = 0x40000000

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 from cluster import documented
-from hosts import consistently, eventually, shell
+from hosts import FIND_ETCD, consistently, eventually, shell
 from stores import FOLDER, etcd_with_store
 from test_backup import back_up, backups, grow, name, put, start, wait_for_problem
 from test_restore_from import RESTORE, assert_fails
@@ -54,7 +54,7 @@ def test_backup_is_read_only_with_its_key(keyed):
     assert backup["sha256"] in host.check(documented(GUIDE, "### Read a backup").replace("CLUSTER_ID.ID.", stem))
     host.check("etcdutl snapshot restore backup.db --data-dir by-hand && chronik-agent backup verify")
 
-    server, before = host.check("pgrep -x etcd"), store.names()
+    server, before = host.check(FIND_ETCD), store.names()
     wait_for_problem(give(host, Key()), "backup_failed", key.id)
     verify, single = "chronik-agent backup verify", f"--from {stem}snapshot.zst.age"
     for command in ("chronik-agent backup now", verify, f"{RESTORE} {backup['id']}", f"{RESTORE} --from {store.url}"):
@@ -68,7 +68,7 @@ def test_backup_is_read_only_with_its_key(keyed):
     host.check(f"rm {KEY_FILE}")
     wait_for_problem(host, "backup_failed", f"cannot use {FLAG}")
     host.check(f"{verify} {single} --backup-key-file backup.key")
-    assert host.check("pgrep -x etcd") == server and store.names() == before
+    assert host.check(FIND_ETCD) == server and store.names() == before
 
     new = Key()
     give(host, new, key)

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 from aws_double import etcd_group
-from hosts import consistently, eventually
+from hosts import FIND_ETCD, consistently, eventually
 
 RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
 EXEC = "'^[^ ]*chronik-agent exec'"
@@ -221,7 +221,7 @@ def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(clust
     for host in voters:
         host.start()
     eventually(lambda: all(cause(host) == "cluster_replaced" for host in voters))
-    consistently(lambda: not any(host.run("pgrep -x etcd").ok or host.old_data() for host in voters), 5)
+    consistently(lambda: not any(host.run(FIND_ETCD).ok or host.old_data() for host in voters), 5)
     spare.network(up=True)
     assert_recovered(cluster, f"on a request made at {blank}")
     assert all(cluster.kind.read(host) == {1} and host.old_data() for host in cluster.hosts)
@@ -276,7 +276,7 @@ def test_replaced_majority_stops_when_it_reaches_the_new_cluster(cluster):
     eventually(lambda: cluster.kind.write(majority[0], 2))
     majority[1].check(f"pkill -STOP -f {EXEC}")
     isolated.network(up=True)
-    eventually(lambda: not majority[0].run("pgrep -x etcd").ok)
+    eventually(lambda: not majority[0].run(FIND_ETCD).ok)
     eventually(lambda: isolated.problems().get("old_cluster_running", {}).get("node") == str(majority[1]))
     majority[1].check(f"pkill -CONT -f {EXEC}")
     for host in majority:
@@ -344,7 +344,7 @@ def test_store_that_fails_during_a_recovery_can_be_given_up(cluster):
     holders = {member["node"]: member["name"] for member in closed["members"]}
     closed |= {"token": 1, "order": {"requested_at": str(first), "backup": backup, "holders": holders}}
     latest.with_stem(f"{int(latest.stem) + 1:020}").write_text(json.dumps(closed))
-    eventually(lambda: all(record(host)["order"] for host in hosts) and not first.run("pgrep -x etcd").ok)
+    eventually(lambda: all(record(host)["order"] for host in hosts) and not first.run(FIND_ETCD).ok)
     eventually(lambda: first.api("/v1/status")["writable"] is True and first.health() == "degraded")
     store.rename(cluster.dir / "lost")
     for host in hosts:
@@ -405,10 +405,10 @@ def test_restore_checks_the_space_first_and_can_be_undone(cluster):
     hosts = cluster.bootstrap()
     wrong = back_up(cluster)
     cluster.kind.write(hosts[0], 1)
-    servers = [host.check("pgrep -x etcd") for host in hosts]
+    servers = [host.check(FIND_ETCD) for host in hosts]
     hosts[1].check("mount -o remount,size=140m /var/lib/etcd")
     eventually(lambda: "needs more free space" in hosts[0].run(f"{RESTORE} {wrong}").text)
-    assert [host.check("pgrep -x etcd") for host in hosts] == servers
+    assert [host.check(FIND_ETCD) for host in hosts] == servers
     hosts[1].check("mount -o remount,size=1g /var/lib/etcd")
     printed = eventually(lambda: hosts[0].check(f"{RESTORE} {wrong} 2>&1"))
     assert_recovered(cluster, wrong)

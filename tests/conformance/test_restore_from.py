@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 from aws_double import s3_error
 from cluster import Cluster
-from hosts import consistently, eventually
+from hosts import FIND_ETCD, consistently, eventually
 from stores import BUCKET, FOLDER, PREFIX, etcd_with_store
 from test_backup import add_host, back_up, backups, grow, name, put, start
 
@@ -124,9 +124,9 @@ def test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone(directory):
     put(cluster, "key-1 1")
     host.check("etcdctl snapshot save plain.db && head -c 100000 /dev/urandom > garbage.db")
     put(cluster, "key-2 2")
-    server = host.check("pgrep -x etcd")
+    server = host.check(FIND_ETCD)
     assert_fails(host, f"{RESTORE} --from garbage.db", "uploaded it")
-    assert host.check("pgrep -x etcd") == server and not host.api("/v1/status")["backup"]["recovering"]
+    assert host.check(FIND_ETCD) == server and not host.api("/v1/status")["backup"]["recovering"]
 
     printed = host.check(f"{RESTORE} --from plain.db 2>&1")
     eventually(lambda: cluster.kind.read(host) == {1})

@@ -2,7 +2,7 @@
 
 import pytest
 from aws_double import etcd_group
-from hosts import AGENT, consistently, eventually, shell
+from hosts import AGENT, FIND_ETCD, consistently, eventually, shell
 from test_recovery import RESTORE, back_up, cause, record, store_flag, wait_until_recorded
 
 
@@ -48,7 +48,7 @@ def test_stopped_cluster_is_replaced_only_by_name_and_can_be_reinstated(cluster)
     command = f"chronik-agent backup reinstate --replace {record(stranger)['cluster_id']}"
     eventually(lambda: hosts[0].run(command).text.count("(index") == 4)
     hosts[0].check(f"{command} --i-will-lose-data --yes")
-    assert not stranger.run("pgrep -x etcd").ok
+    assert not stranger.run(FIND_ETCD).ok
     cluster.wait_for_voters(hosts)
     assert all(cluster.kind.read(host) == {1, 2} for host in hosts)
 
@@ -72,7 +72,7 @@ def test_wrong_store_on_one_blank_host_starts_no_empty_cluster(cluster, mistake)
     for host in blank:
         host.start()
     eventually(lambda: cause(blank[1]) == "cluster_exists")
-    consistently(lambda: not blank[0].run("pgrep -x etcd").ok, 20)
+    consistently(lambda: not blank[0].run(FIND_ETCD).ok, 20)
     blank[0].kill()
     blank[0].commands["agent"] = right
     blank[0].start()
@@ -92,11 +92,11 @@ def test_rehearsal_on_a_copy_is_synced_back(cluster):
     eventually(lambda: stranger.check(RESTORE))
     assert cluster.kind.read(stranger) and len(record(stranger)["generations"]) == 1
     stranger.destroy()
-    servers = [host.check("pgrep -x etcd") for host in hosts]
+    servers = [host.check(FIND_ETCD) for host in hosts]
     shell(f"cp -a {cluster.dir}/copy/. {cluster.dir}/store")
     eventually(lambda: before["cluster_id"] in max(cluster.dir.glob("store/*/records/*.json")).read_text())
     back_up(cluster)
-    consistently(lambda: [host.check("pgrep -x etcd") for host in hosts] == servers, 3)
+    consistently(lambda: [host.check(FIND_ETCD) for host in hosts] == servers, 3)
     assert all(record(host)["generations"] == before["generations"] for host in hosts)
     writer.verify()
 
