@@ -76,7 +76,8 @@ pub(crate) struct RecoveryPlan {
     pub(crate) copies: Vec<String>,
     /// The hosts that may still run, have newer data or hold up the recovery.
     pub(crate) warnings: Vec<String>,
-    /// The id of the backup of the present data, which undoes the restore; null if none was taken.
+    /// The id of the backup of the present data; null if none was taken. It lacks the writes until the servers stop,
+    /// which the status's `last_recovery.undo_backup` has.
     pub(crate) undo_backup: Option<String>,
 }
 
@@ -125,13 +126,15 @@ fn describe_source(backup: Option<&(String, u64)>, host: &str, index: Option<u64
 }
 
 pub(crate) fn describe_recovery(
-    Recovered { unix_ms, requested_at, host, backup, index }: &Recovered,
+    Recovered { unix_ms, requested_at, host, backup, index, undo_backup }: &Recovered,
 ) -> String {
     let how = requested_at
         .as_ref()
         .map_or("automatically".to_owned(), |node| format!("on a request made at {node}"));
     let source = describe_source(backup.as_ref(), host, *index);
-    format!("{how} at {}, from {source}", format_time(*unix_ms))
+    let undo =
+        undo_backup.as_ref().map(|id| format!("; the backup {id} has the replaced data")).unwrap_or_default();
+    format!("{how} at {}, from {source}{undo}", format_time(*unix_ms))
 }
 
 fn format_time(unix_ms: u64) -> String {

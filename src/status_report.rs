@@ -223,6 +223,7 @@ impl Sources<'_> {
             conflict: state.conflict.is_some(),
             recorded_cluster_id,
             recovering: state.record.as_ref().is_some_and(|record| record.order.is_some()),
+            cancelled: state.record.as_ref().and_then(|record| Some(record.given_up.clone()?.1)),
             last_recovery,
         }
     }
@@ -234,6 +235,7 @@ impl Sources<'_> {
             at: Time(timestamp(it.unix_ms)),
             automatic: it.requested_at.is_none(),
             backup: it.backup.clone().map(|(id, _)| id),
+            undo_backup: it.undo_backup.clone(),
             message: format!("the cluster was recovered {}", describe_recovery(it)),
         })
     }

@@ -73,6 +73,9 @@ pub(crate) struct BackupStatus {
     pub(crate) conflict: bool,
     /// True while the recorded cluster is closed for a recovery.
     pub(crate) recovering: bool,
+    /// The reason why the agents cancelled the latest recovery; null unless they did.
+    #[serde(default)]
+    pub(crate) cancelled: Option<String>,
     /// The latest recovery.
     pub(crate) last_recovery: Option<LastRecovery>,
 }
@@ -86,6 +89,9 @@ pub(crate) struct LastRecovery {
     pub(crate) automatic: bool,
     /// The id of the backup that was restored; null for a host's data.
     pub(crate) backup: Option<String>,
+    /// The id of the backup of the stopped cluster, which undoes the recovery; null if none was taken.
+    #[serde(default)]
+    pub(crate) undo_backup: Option<String>,
     /// A description of the recovery and of its possible loss.
     pub(crate) message: String,
 }
@@ -99,7 +105,7 @@ pub(crate) struct RestoreRequest {
     /// True to begin the recovery; false only returns the plan.
     #[serde(default)]
     pub(crate) i_will_lose_data: bool,
-    /// The id of the cluster to replace. Required if it belongs to another deployment.
+    /// The id of the cluster to replace. Required on hosts that were never in contact with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replace: Option<ClusterId>,
     /// True to replace that cluster although the cloud lists a majority of its voters as running.

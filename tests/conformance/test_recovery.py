@@ -1,6 +1,7 @@
 """Recovery from a lost majority through the backup store: on request, and with --auto-recover."""
 
 import json
+import re
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +13,11 @@ from hosts import FIND_ETCD, consistently, eventually
 
 RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
 EXEC = "'^[^ ]*chronik-agent exec'"
+
+
+def advised_restore(host):
+    """Returns RESTORE with any --replace that the host's status advises."""
+    return RESTORE + "".join(re.findall(r"backup restore( --replace [\w-]+)`", json.dumps(host.problems()))[:1])
 
 
 def store_flag(cluster):
@@ -395,7 +401,8 @@ def test_orderly_shutdown_under_writes_loses_nothing(cluster, how):
         host.destroy()
     for host in successors:
         host.start()
-    eventually(lambda: successors[0].check(RESTORE))
+    eventually(lambda: "none of its members is within reach" in successors[0].run(RESTORE).text)
+    eventually(lambda: successors[0].check(advised_restore(successors[0])))
     writer.verify()
 
 
@@ -414,8 +421,38 @@ def test_restore_checks_the_space_first_and_can_be_undone(cluster):
     assert_recovered(cluster, wrong)
     assert not cluster.kind.read(hosts[0])
     (undo,) = (it["id"] for it in hosts[0].api("/v1/backups")["backups"] if f"restore {it['id']}" in printed)
+    assert re.search(f"{undo} .* final ", hosts[0].check("chronik-agent backup list")) and "it lacks" not in printed
     eventually(lambda: hosts[2].check(f"{RESTORE} {undo}"))
     eventually(lambda: cluster.kind.read(hosts[0]) == {1})
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("returns_blank", [True, False])
+def test_restore_ends_when_a_host_is_lost(cluster, returns_blank):
+    for _ in range(3):
+        cluster.add_host().write("/etc/machine-id", uuid4().hex)
+    first, _, lost = hosts = cluster.bootstrap()
+    wait_until_recorded(hosts, "host")
+    backup = back_up(cluster)
+    cluster.kind.write(first, 1)
+    # The command would notice a host that is already lost, so write its record.
+    lost.kill()
+    latest = max(cluster.dir.glob("store/*/records/*.json"))
+    closed = json.loads(latest.read_text())
+    holders = {member["node"]: member["name"] for member in closed["members"]}
+    closed |= {"token": 1, "order": {"requested_at": str(first), "backup": backup, "holders": holders}}
+    latest.with_stem(f"{int(latest.stem) + 1:020}").write_text(json.dumps(closed))
+    eventually(lambda: not first.run(FIND_ETCD).ok)
+    if returns_blank:
+        for directory in ("etcd", "chronik-agent"):
+            shutil.rmtree(lost.path(f"/var/lib/{directory}"))
+        lost.start()
+        assert_recovered(cluster, backup)
+    else:
+        consistently(lambda: cause(first) == "recovering", 90)
+        eventually(lambda: f"{lost} does not respond" in (first.api("/v1/status")["backup"]["cancelled"] or ""))
+        eventually(lambda: cluster.kind.write(first, 2))
+        assert cluster.kind.read(first) == {1, 2}
 
 
 def test_blank_hosts_do_not_replace_a_cluster_without_backups(new_cluster):

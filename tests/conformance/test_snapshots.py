@@ -7,11 +7,11 @@ import shutil
 
 import pytest
 from hosts import REPO, consistently, eventually
+from test_recovery import RESTORE, advised_restore
 
 nightly = pytest.mark.nightly
 HOOKS = "/etc/chronik-agent/hooks"
 SECRET = "/etc/chronik-agent/secret"
-RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
 
 
 def backed_up(new_cluster, version="current", *, secure=False, size=3, interval="1h"):
@@ -43,16 +43,10 @@ def backups(host):
     return json.loads(listed.stdout)["backups"]
 
 
-def naming_the_stored_cluster(cluster):
-    """Returns the flag for hosts that the store's record does not show to be the cluster's own."""
-    record = json.loads(max(cluster.dir.glob("backups/*/records/*.json")).read_text())
-    return f"--replace {record['cluster_id']}"
-
-
-def restore(cluster, layout, flags=""):
+def restore(cluster, layout):
     """Replaces the destroyed hosts, and restores the cluster from its most advanced copy."""
     hosts = add_hosts(cluster, layout)
-    eventually(lambda: hosts[0].check(f"{RESTORE} {flags}"))
+    eventually(lambda: hosts[0].check(advised_restore(hosts[0])))
     cluster.wait_for_voters()
     eventually(cluster.kind.check_replicas)
     return hosts
@@ -110,9 +104,8 @@ def unchanged(host):
 
 
 def wait_for_failed_restore(host, text, backup=""):
-    commands = f"{RESTORE} {backup} --timeout 10s; chronik-agent status"
-
     def check():
+        commands = f"{advised_restore(host)} {backup} --timeout 10s; chronik-agent status"
         assert text in " ".join(host.run(commands).text.split())
 
     eventually(check)
@@ -283,7 +276,7 @@ def test_restore_sets_the_agents_current_password(new_cluster, version, root, us
     etcd = cluster.kind
     etcd.client_flags = f"--user '{user}:new: one'"
     cluster.size, cluster.agent_flags = 3, cluster.agent_flags.replace("--voters 1", "--voters 3")
-    hosts = restore(cluster, password(f"{user}:new: one"), naming_the_stored_cluster(cluster))
+    hosts = restore(cluster, password(f"{user}:new: one"))
     eventually(lambda: all(etcd.read(host) == {1} for host in hosts))
     eventually(lambda: [host.check("etcdctl --user admin:old user list") for host in hosts])
     eventually(lambda: "authentication failed" in hosts[0].run(f"etcdctl --user {user}:old user list").text)
@@ -366,7 +359,7 @@ def test_documented_hooks_restore_etcd(new_cluster, size, survivors):
     for host in cluster.hosts[survivors:]:
         host.destroy()
     hosts = add_hosts(cluster, documented_hooks)
-    eventually(lambda: hosts[0].check(RESTORE))
+    eventually(lambda: hosts[0].check(advised_restore(hosts[0])))
     leader, *others = cluster.leader_first()
     cluster.wait_for_voters([leader])
     eventually(lambda: all(set(writer.acknowledged) <= cluster.kind.read(leader) for writer in cluster.writers))

@@ -3,7 +3,7 @@
 import pytest
 from aws_double import etcd_group
 from hosts import AGENT, FIND_ETCD, consistently, eventually, shell
-from test_recovery import RESTORE, back_up, cause, record, store_flag, wait_until_recorded
+from test_recovery import RESTORE, advised_restore, back_up, cause, record, store_flag, wait_until_recorded
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_wrong_store_on_one_blank_host_starts_no_empty_cluster(cluster, mistake)
     blank[0].kill()
     blank[0].commands["agent"] = right
     blank[0].start()
-    eventually(lambda: blank[1].check(RESTORE))
+    eventually(lambda: blank[1].check(advised_restore(blank[1])))
     cluster.wait_for_voters(blank)
     assert cluster.kind.read(blank[0]) == {1}
 

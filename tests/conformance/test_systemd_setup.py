@@ -12,6 +12,7 @@ from hosts import AGENT, REPO, TIMEOUT, eventually, shell
 from installation import CONFIG, follow, on_each
 from stores import Seaweed, etcd_with_store, require_backup
 from test_help import WITH_SYSTEMD, Examples
+from test_recovery import advised_restore
 
 pytestmark = pytest.mark.nightly
 
@@ -167,7 +168,7 @@ def test_secured_cluster_outlives_its_certificates_hosts_and_disks(package, new_
             host.destroy()
         first, *_ = hosts = site.add_hosts(3)
         eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in hosts))
-        eventually(lambda: first.check("chronik-agent backup restore --i-will-lose-data --yes"))
+        eventually(lambda: first.check(advised_restore(first)))
         wait_until_healthy(cluster)
         writer.verify()
         assert_closed(first)

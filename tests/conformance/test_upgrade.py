@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from hosts import AGENT, REPO, consistently, eventually
 from test_old_data import remove_while_off
-from test_snapshots import add_hosts, back_up, backed_up, naming_the_stored_cluster, restore, unchanged
+from test_snapshots import add_hosts, back_up, backed_up, restore, unchanged
 from test_volumes import MOUNT, reboot_without
 
 RELEASES = ("b04e171", "4ed6fec8", "7a37e786", "e3f0c6e6")
@@ -165,7 +165,7 @@ def test_mixed_cluster_repairs(new_cluster, record_property, release, leading):
 def test_released_store_is_restored(new_cluster, store):
     cluster = backed_up(new_cluster, size=1)
     shutil.copytree(store, cluster.dir / "backups", dirs_exist_ok=True)
-    (host,) = restore(cluster, unchanged, naming_the_stored_cluster(cluster))
+    (host,) = restore(cluster, unchanged)
     eventually(lambda: cluster.kind.read(host) == {1, 2})
     back_up(host)
     suffixes = [{path.suffix for path in it.glob("*/backups/*.snapshot*")} for it in (store, cluster.dir / "backups")]

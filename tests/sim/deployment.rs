@@ -63,6 +63,8 @@ pub(crate) enum ServerKind {
 pub(crate) enum Recovery {
     Off,
     Automatic,
+    /// Without `--auto-recover`.
+    OnRequest,
     /// Injected bug: the cloud is asked only about the recorded members.
     WithoutInventory,
 }

@@ -103,7 +103,7 @@ struct RestoreArgs {
 struct RecoveryFlags {
     #[command(flatten)]
     at: ApiFlags,
-    /// Replace this cluster although it belongs to another deployment; its servers stop
+    /// Replace this cluster although these hosts were never in contact with it; its servers stop
     #[arg(long, value_name = "CLUSTER_ID")]
     replace: Option<ClusterId>,
     /// Accept the loss of the writes that the copy lacks
@@ -260,13 +260,9 @@ async fn recover(
     let request = RestoreRequest { i_will_lose_data: true, import: false, ..request };
     let begun: RecoveryPlan = client.post_slow(RECOVERY, &request).await?;
     if let Some(id) = begun.undo_backup.as_deref().map(shown) {
-        writeln!(
-            output.err,
-            "to undo this restore, run `chronik-agent backup restore {id} --i-will-lose-data`"
-        )?;
+        writeln!(output.err, "took the backup {id} of the running cluster")?;
     }
-    let mut waiting = WaitProgress::new(Some(flags.timeout), output);
-    wait(&client, begun.cluster_id, request.backup.as_ref(), &mut waiting).await
+    wait(&client, &begun, request.backup.as_ref(), &mut WaitProgress::new(Some(flags.timeout), output)).await
 }
 
 /// Returns the plan, and false if the agent is so old that it stops the servers first.
@@ -323,10 +319,10 @@ fn confirm(plan: &RecoveryPlan, flags: &RecoveryFlags, output: &mut Output<'_>) 
     ask_confirmation(flags.yes, output)
 }
 
-/// Waits until the successor of the cluster `old` accepts writes. Fails if it was not made from the backup `named`.
+/// Waits until the new cluster accepts writes. Fails if it was not made from the backup `named`.
 async fn wait(
     client: &Client,
-    old: ClusterId,
+    begun: &RecoveryPlan,
     named: Option<&String>,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Outcome, Failure> {
@@ -335,11 +331,12 @@ async fn wait(
         let progress = status.problems.iter().find(|problem| problem.cause.as_deref() == Some("recovering"));
         waiting.set_reason(progress.map_or("the servers are restarting", |problem| &problem.message));
         match status.backup.filter(|backup| !backup.recovering) {
-            Some(backup) if backup.recorded_cluster_id == Some(old) => {
-                writeln!(
-                    waiting.output.err,
-                    "the recovery was cancelled, by an operator or because the cluster has a leader"
-                )?;
+            Some(backup) if backup.recorded_cluster_id == Some(begun.cluster_id) => {
+                let why = backup.cancelled.map_or_else(
+                    || "by an operator or because the cluster has a leader".to_owned(),
+                    |why| format!("because {}", shown(&why)),
+                );
+                writeln!(waiting.output.err, "the recovery was cancelled, {why}")?;
                 return Ok(Outcome::Failed);
             }
             Some(backup)
@@ -347,8 +344,16 @@ async fn wait(
             {
                 let is_other = named.is_some()
                     && backup.last_recovery.as_ref().is_some_and(|it| it.backup.as_ref() != named);
-                let message = backup.last_recovery.map(|recovery| recovery.message).unwrap_or_default();
+                let (message, undo) =
+                    backup.last_recovery.map(|it| (it.message, it.undo_backup)).unwrap_or_default();
                 writeln!(waiting.output.out, "{}", shown(&message))?;
+                let caveat = if undo.is_some() { "" } else { "; it lacks any writes made after that backup" };
+                if let Some(id) = undo.as_ref().or(begun.undo_backup.as_ref()).map(|id| shown(id)) {
+                    writeln!(
+                        waiting.output.err,
+                        "to undo this restore, run `chronik-agent backup restore {id} --i-will-lose-data`{caveat}"
+                    )?;
+                }
                 if is_other {
                     writeln!(
                         waiting.output.err,

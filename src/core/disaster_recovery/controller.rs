@@ -88,7 +88,7 @@ impl Controller {
 
     /// Returns the reason with which bootstrap must wait until the first [`Action::Apply`].
     pub fn initial_hold(&self) -> Reason {
-        findings::explain(Hold::StoreUnread, &self.state, None, false)
+        findings::explain(Hold::StoreUnread, &self.state, None, false, "")
     }
 
     /// Returns the state as of the last poll.
@@ -236,8 +236,10 @@ impl Controller {
         report.question = self.commands.first().and_then(|(_, command)| command.question().cloned());
         report.answer = self.preparation.answer();
         let hold = self.state.hold.or((!self.host.is_ready()).then_some(Hold::StoreUnread));
-        let explain =
-            |hold| findings::explain(hold, &self.state, report.error.as_ref(), view.settings.has_snapshots);
+        let explain = |hold| {
+            let restore = findings::restore_command(&self.records, view);
+            findings::explain(hold, &self.state, report.error.as_ref(), view.settings.has_snapshots, &restore)
+        };
         // A blank host with a wrong --backup must not tell a working cluster that it has been replaced.
         let own =
             self.records.known().filter(|it| report.generation(it).is_some() && !self.records.is_copy());

@@ -33,6 +33,10 @@ pub struct HostReport {
     /// True if the host answers a [`Question`], which release 0.3.0 does not.
     #[serde(default)]
     pub can_prepare: bool,
+    /// True if `exec` can back up the stopped server, and has not tried that yet. Agents up to release 0.5.0 send
+    /// nothing, and neither renew an order nor wait for such a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can_export: Option<bool>,
     /// True while the host would carry out `--restore-from`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_import: bool,
@@ -158,6 +162,8 @@ pub(super) struct Evidence {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// Those from which a message has arrived since this agent read the record.
     pub(super) heard: BTreeSet<NodeId>,
+    /// All agents that gossip lists, including failed ones.
+    pub(super) contacts: BTreeSet<NodeId>,
     /// The current generation's voters according to gossip; empty if no agent remembers them.
     pub(super) voters: Vec<RecordedMember>,
     pub(super) backups: Vec<StoredBackup>,
@@ -209,24 +215,24 @@ impl Evidence {
     /// Returns the members that neither report nor are proven to be gone, each with the reason.
     pub(super) fn unaccounted(&self) -> Vec<String> {
         let unrecorded = self.voters.iter().filter(|voter| self.recorded(voter).is_none());
-        let describe = |member: &RecordedMember| {
-            let name = &member.name;
-            if let Some(peer) = self.host_of(member) {
-                if peer.report.server == ServerState::Unknown {
-                    return Some(not_reporting(name));
-                }
-                let is_same_place = (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
-                return (!is_same_place && !peer.report.has_current_data(&self.record)).then(|| {
-                    format!(
-                        "{name} lacks the data, but may have it in another directory or on another volume"
-                    )
-                });
+        self.record.members.iter().chain(unrecorded).filter_map(|member| self.doubt(member)).collect()
+    }
+
+    /// Returns the reason why a member may have data that no live host reports.
+    pub(super) fn doubt(&self, member: &RecordedMember) -> Option<String> {
+        let name = &member.name;
+        if let Some(peer) = self.host_of(member) {
+            if peer.report.server == ServerState::Unknown {
+                return Some(not_reporting(name));
             }
-            let remains = member.instance.as_ref().and_then(|instance| self.census.remains.get(instance));
-            let why = remains.map_or(Some("no cloud confirms that its data is gone"), Option::as_deref)?;
-            Some(format!("{name} does not respond, and {why}"))
-        };
-        self.record.members.iter().chain(unrecorded).filter_map(describe).collect()
+            let is_same_place = (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
+            return (!is_same_place && !peer.report.has_current_data(&self.record)).then(|| {
+                format!("{name} lacks the data, but may have it in another directory or on another volume")
+            });
+        }
+        let remains = member.instance.as_ref().and_then(|instance| self.census.remains.get(instance));
+        let why = remains.map_or(Some("no cloud confirms that its data is gone"), Option::as_deref)?;
+        Some(format!("{name} does not respond, and {why}"))
     }
 
     /// Returns the recorded members whose hosts have no live agent.

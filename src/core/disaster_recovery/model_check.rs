@@ -2,7 +2,7 @@
 //!
 //! Each mutant withholds one kind of evidence from the shipped rules, or breaks one promise of the code around them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     choice::best_source,
@@ -18,6 +18,8 @@ const HOSTS: usize = 4;
 const BACKUP_INDEX: u64 = 2;
 /// Enough for two recoveries.
 const MAX_RECORDS: usize = 5;
+const ACTIONS: [&str; 8] =
+    ["writes", "returns", "reads", "notices", "is asked", "decides", "gives up", "launches"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
@@ -33,6 +35,9 @@ enum Mutant {
     IgnoresLogEnds,
     IgnoresGossip,
     RanksFinalBackupsByNumber,
+    SettingsAreContact,
+    CommitsWithoutUndo,
+    NeverGivesUp,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -55,6 +60,8 @@ struct Host {
     is_misdirected: bool,
     /// True while it still lists the first host, which is destroyed, with its last report.
     has_stale_report: bool,
+    /// True if it cannot reach the store.
+    lacks_store: bool,
     /// The position of the record that it has read.
     seen: usize,
     staged: Option<(Staged, u64)>,
@@ -67,8 +74,14 @@ struct World {
     hosts: [Host; HOSTS],
     records: Vec<ClusterRecord>,
     faults_left: u8,
+    lapses_left: u8,
     /// The requests that an operator may still make at the last host; `None` with `--auto-recover`.
     requests_left: Option<u8>,
+    /// True if those requests have `--replace`, and if they name the backup.
+    names_cluster: bool,
+    names_backup: bool,
+    /// The indexes of the backups of stopped servers.
+    exports: BTreeSet<u64>,
 }
 
 struct Model {
@@ -144,7 +157,7 @@ impl Model {
             node: node(at),
             cluster_id: host.data.unzip().0,
             is_cluster_confirmed: true,
-            report: HostReport { server, data, paths, ..HostReport::default() },
+            report: HostReport { server, data, paths, can_export: Some(true), ..HostReport::default() },
             staged: host.staged.clone().unzip().0,
             access: StoreAccess::Read,
             is_record_served: world.hosts.iter().any(|it| it.is_running && it.data.unzip().0 == current),
@@ -179,16 +192,23 @@ impl Model {
         let last = HostReport { token: Some(0), server: ServerState::Serving, data, ..HostReport::default() };
         let stale = host.has_stale_report.then(|| peer(0, last));
         let trusted = (self.mutant == Some(Mutant::TrustsStaleReports)).then_some(0);
+        let mut record = world.records[host.seen].clone();
+        if let Some(Order { request: Some(request), .. }) = &mut record.order {
+            request.needs_undo &= self.mutant != Some(Mutant::CommitsWithoutUndo);
+        }
+        let export = |it: &u64| StoredBackup { id: it.to_string(), is_final: true, ..backup(2, *it) };
+        let knows_voters = self.mutant == Some(Mutant::SettingsAreContact);
         Evidence {
-            record: world.records[host.seen].clone(),
+            voters: if knows_voters { record.members.clone() } else { Vec::new() },
+            record,
             is_copy: false,
             deployment: deployment(),
             record_age: Duration::ZERO,
             me: node(at),
             peers: present.clone().map(|it| peer(it, report(it))).chain(stale).collect(),
+            contacts: present.clone().map(node).collect(),
             heard: present.chain(trusted).map(node).collect(),
-            voters: Vec::new(),
-            backups: vec![backup(1, BACKUP_INDEX)],
+            backups: world.exports.iter().map(export).chain([backup(1, BACKUP_INDEX)]).collect(),
             census: self.census(world, host.place),
             unix_ms: 0,
         }
@@ -197,9 +217,10 @@ impl Model {
     /// Only a requested recovery relies on time: within the period, every live host reads the record and acts on it.
     fn may_objection_period_end(&self, world: &World) -> bool {
         let has_acted = |at: usize| {
-            world.hosts[at].seen == world.records.len() - 1
-                && !self.evidence(world, at).is_refuted()
-                && self.local(world, at).duty(world.records.last()).task != Some(Task::Stop)
+            world.hosts[at].lacks_store
+                || world.hosts[at].seen == world.records.len() - 1
+                    && !self.evidence(world, at).is_refuted()
+                    && self.local(world, at).duty(world.records.last()).task != Some(Task::Stop)
         };
         world.requests_left.is_none()
             || self.mutant == Some(Mutant::SkipsObjectionPeriod)
@@ -217,7 +238,8 @@ impl Model {
         let evidence = Evidence { record_age, ..self.evidence(world, at) };
         let (record, is_refuted) = (&evidence.record, evidence.is_refuted());
         match evidence.next_step(host.staged.as_ref().map(|(staged, _)| staged)) {
-            Step::Idle | Step::Wait(_) => {}
+            Step::Idle | Step::Wait(_) | Step::Proxy(_) => {}
+            Step::Export => drop(world.exports.insert(host.data.unwrap().1)),
             Step::Close(_) if world.requests_left.is_some() => {}
             Step::End(_) if is_refuted && !self.is_majority_left(world) && record.generations.len() == 1 => {
                 return Err("a needed recovery is cancelled");
@@ -229,18 +251,60 @@ impl Model {
                     Some((Staged { restoration, cluster_id, is_installed: false }, index));
             }
             Step::Close(next) | Step::End(next) => {
-                // An operator gives up the copies that are out of reach.
-                let hosts =
-                    world.hosts.iter().filter(|it| world.requests_left.is_none() || it.place == host.place);
-                let left = hosts.filter_map(|it| it.data).filter(|(id, _)| *id == record.cluster_id);
+                // An operator gives up only the copies that were out of reach.
+                let counts = |it: &usize| {
+                    world.requests_left.is_none()
+                        || world.hosts[*it].place == host.place
+                        || record.order.as_ref().is_some_and(|order| order.holders.contains_key(&node(*it)))
+                };
+                let left = (0..HOSTS).filter(counts).filter_map(|it| world.hosts[it].data);
+                let left = left.filter(|(id, _)| *id == record.cluster_id);
                 let best = left.map(|(_, index)| index).fold(BACKUP_INDEX, u64::max);
-                if next.cluster_id != record.cluster_id && host.staged.unwrap().1 < best {
-                    return Err("a better copy is passed over");
+                let undo = next.last_recovery.as_ref().and_then(|it| it.undo_backup.as_ref()?.parse().ok());
+                let was_promised = world.records[host.seen].order.as_ref().is_some_and(Order::needs_undo);
+                match host.staged.filter(|_| next.cluster_id != record.cluster_id) {
+                    Some(_) if was_promised && undo.unwrap_or(BACKUP_INDEX) < best => {
+                        return Err("the undo lacks writes");
+                    }
+                    Some((_, index)) if !world.names_backup && index < best => {
+                        return Err("a better copy is passed over");
+                    }
+                    Some(_) | None => {}
                 }
                 world.hosts[at].writing = Some((host.seen + 1, next));
             }
         }
         Ok(())
+    }
+
+    /// Lets the order lapse, which may happen at any time.
+    fn give_up(&self, world: &mut World, at: usize) {
+        let record =
+            self.evidence(world, at).give_up("").filter(|_| self.mutant != Some(Mutant::NeverGivesUp));
+        world.hosts[at].writing =
+            record.map(|it| (world.hosts[at].seen + 1, ClusterRecord { given_up: None, ..it }));
+    }
+
+    fn request(&self, world: &mut World, at: usize) {
+        let request = Request {
+            wanted: if world.names_backup { Wanted::Backup(String::new()) } else { Wanted::MostAdvanced },
+            replace: world.names_cluster.then(|| world.records[world.hosts[at].seen].cluster_id),
+            ..Request::default()
+        };
+        if let Ok(closed) = request.decide(&self.evidence(world, at)).map(|it| it.closed) {
+            world.hosts[at].writing = Some((world.hosts[at].seen + 1, closed));
+            world.requests_left = world.requests_left.map(|left| left - 1);
+        }
+    }
+
+    /// Returns true if each host that has data could end a recovery by itself.
+    fn can_end(&self, world: &World) -> bool {
+        let may_act = |it: &Host| it.is_up() && it.data.is_some() && world.records[it.seen].order.is_some();
+        (0..HOSTS).filter(|at| may_act(&world.hosts[*at])).all(|at| {
+            let mut next = world.clone();
+            self.give_up(&mut next, at);
+            next.hosts[at].writing.is_some()
+        })
     }
 
     fn write(&self, world: &mut World, at: usize) {
@@ -290,27 +354,30 @@ impl Model {
                 }
                 reached = reached.max(record.generations.len());
             }
+            if world.lapses_left > 0 && !self.can_end(&world) {
+                return Err(format!("a recovery never ends: {:?}", search.trace()));
+            }
             for (at, host) in world.hosts.iter().enumerate() {
-                for action in ["writes", "returns", "reads", "notices", "is asked", "decides", "launches"] {
+                for action in ACTIONS {
                     let (mut next, mut result) = (world.clone(), Ok(()));
                     match action {
                         "writes" => self.write(&mut next, at),
                         "returns" if host.place != Place::Destroyed => {
                             next.hosts[at].place = Place::Connected
                         }
-                        "reads" if host.is_up() => next.hosts[at].seen = world.records.len() - 1,
+                        "reads" if host.is_up() && !host.lacks_store => {
+                            next.hosts[at].seen = world.records.len() - 1
+                        }
                         "notices" if host.has_stale_report => next.hosts[at].has_stale_report = false,
                         "is asked" if at == HOSTS - 1 && host.is_up() && world.requests_left > Some(0) => {
-                            let Ok(closed) =
-                                Request::default().decide(&self.evidence(&world, at)).map(|it| it.closed)
-                            else {
-                                continue;
-                            };
-                            next.hosts[at].writing = Some((host.seen + 1, closed));
-                            next.requests_left = world.requests_left.map(|left| left - 1);
+                            self.request(&mut next, at)
                         }
                         "decides" if host.is_up() && host.writing.is_none() => {
                             result = self.decide(&mut next, at)
+                        }
+                        "gives up" if host.is_up() && host.writing.is_none() && world.lapses_left > 0 => {
+                            self.give_up(&mut next, at);
+                            next.lapses_left -= 1;
                         }
                         "launches" if host.is_misdirected => next.hosts[at].is_misdirected = false,
                         "launches" if host.is_up() => result = self.launch(&mut next, at),
@@ -353,7 +420,11 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
         hosts,
         records: vec![ClusterRecord { deployment: Some(deployment()), ..record.unwrap() }],
         faults_left: 2,
+        lapses_left: 0,
         requests_left: None,
+        names_cluster: true,
+        names_backup: false,
+        exports: BTreeSet::new(),
     }
 }
 
@@ -443,6 +514,35 @@ fn majority_that_reaches_the_store_objects_to_a_request() {
     let away = (Place::Partitioned, Some(2));
     let world = World { requests_left: Some(1), faults_left: 1, ..initial_world([away, away, GONE, BLANK]) };
     check_from(&[0, 1, 2], world, Mutant::SkipsObjectionPeriod, "a second cluster");
+}
+
+#[test]
+fn twin_does_not_replace_a_cluster_that_lacks_its_store() {
+    let away = (Place::Partitioned, Some(2));
+    let mut world = initial_world([away, away, GONE, BLANK]);
+    (world.requests_left, world.names_cluster, world.faults_left) = (Some(1), false, 0);
+    world.hosts[..2].iter_mut().for_each(|it| (it.lacks_store, it.is_running) = (true, true));
+    let check = |mutant| Model { voters: &[0, 1, 2], mutant }.check(world.clone());
+    assert_eq!(check(None), Ok(1));
+    assert!(check(Some(Mutant::SettingsAreContact)).unwrap_err().starts_with("a second cluster"));
+}
+
+/// The recovery may lapse at any moment, and the best copy may be cut off or destroyed.
+#[test]
+fn requested_recovery_ends_without_passing_over_a_holder() {
+    let hosts = [GONE, GONE, (Place::Connected, Some(3)), (Place::Connected, Some(1))];
+    let world = World { requests_left: Some(1), lapses_left: 1, faults_left: 1, ..initial_world(hosts) };
+    check_from(&[0, 1, 2], world.clone(), Mutant::TimeoutIsProof, "a better copy");
+    let found = Model { voters: &[0, 1, 2], mutant: Some(Mutant::NeverGivesUp) }.check(world).unwrap_err();
+    assert!(found.starts_with("a recovery never ends"), "{found}");
+}
+
+#[test]
+fn undo_has_the_most_advanced_copy() {
+    let mut world = initial_world([GONE, (Place::Connected, Some(4)), (Place::Connected, Some(3)), BLANK]);
+    (world.requests_left, world.names_backup, world.faults_left) = (Some(1), true, 1);
+    world.hosts[1..3].iter_mut().for_each(|it| it.is_running = true);
+    check_from(&[0, 1, 2], world, Mutant::CommitsWithoutUndo, "the undo lacks");
 }
 
 #[test]

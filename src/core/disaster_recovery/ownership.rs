@@ -163,10 +163,12 @@ pub(super) fn has_member(evidence: &Evidence) -> bool {
         || record.members.iter().any(|member| evidence.host_of(member).is_some())
 }
 
-/// Checks that the recorded cluster is that of the live hosts. Its key may have been lost with all of its members.
+/// Checks that the recorded cluster is that of the live hosts. Equal settings do not show that, because a twin on another
+/// network has them too. They suffice if no member is left to be stopped, and the key may have been lost with those.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
     let Evidence { record, deployment, backups, .. } = evidence;
     let is_destroyed = !record.members.is_empty() && evidence.unaccounted().is_empty();
+    let is_predecessor = evidence.peers.values().any(|peer| peer.report.generation(record).is_some());
     // Release 0.3.0 lets a second cluster back up into the store, and these hosts may be that one's.
     let taken = backups.iter().filter(|backup| backup.cluster_id != imported_cluster());
     let is_shared =
@@ -176,7 +178,8 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
         Some(owner) if !owner.shares_seeds(deployment) => "it had another --retry-join or namespace",
         Some(owner) if !owner.shares_key(deployment) && !is_destroyed => "it had another gossip key",
         None if is_shared => "the newest backup belongs to another cluster",
-        None if !is_destroyed => "none of its members is within reach",
+        Some(_) if is_predecessor => return Ok(()),
+        _ if !is_destroyed => "none of its members is within reach",
         Some(_) | None => return Ok(()),
     };
     Err(format!("the store's cluster {} may belong to other hosts ({difference})", record.cluster_id))
@@ -185,7 +188,7 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
 /// Checks that the live hosts may finish or cancel a recovery that has begun.
 pub(super) fn check_own_order(evidence: &Evidence, order: &Order) -> Result<(), String> {
     let was_requested_here = match order.request {
-        Some(request) => evidence.peers.contains_key(&request.node),
+        Some(request) => evidence.contacts.contains(&request.node),
         None => evidence.peers.values().any(|peer| Some(&peer.name) == order.requested_at.as_ref()),
     };
     if was_requested_here { Ok(()) } else { check_own(evidence) }

@@ -34,6 +34,9 @@ pub struct ClusterRecord {
     /// How new backups are stored.
     #[serde(default, skip_serializing_if = "Encoding::is_plain")]
     pub encoding: Encoding,
+    /// When and why the agents gave up the latest recovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub given_up: Option<(u64, String)>,
 }
 
 /// How a snapshot is stored.
@@ -97,6 +100,9 @@ pub struct OrderDetails {
     pub stops_majority: bool,
     /// The replaced cluster whose data is restored.
     pub reinstate: Option<ClusterId>,
+    /// True if the stopped cluster must be backed up before it is replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_undo: bool,
 }
 
 /// A new cluster to stage beside the existing data.
@@ -122,6 +128,9 @@ pub struct Recovered {
     /// The id and the time of the backup; `None` if that host's own data was used.
     pub backup: Option<(String, u64)>,
     pub index: Option<u64>,
+    /// The id of the backup that was taken of the stopped cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_backup: Option<String>,
 }
 
 /// Returns the id under which snapshots from elsewhere are stored. No cluster has it.
@@ -146,7 +155,13 @@ impl ClusterRecord {
             store: BTreeSet::new(),
             deployment: None,
             encoding: Encoding::Plain,
+            given_up: None,
         }
+    }
+
+    /// Returns the record that begins a recovery, or with `None` cancels one.
+    pub(super) fn with_order(&self, order: Option<Order>) -> Self {
+        Self { order, given_up: None, ..self.clone() }
     }
 
     /// Returns true if the record stands for an empty store, into which a snapshot may be imported.
@@ -218,6 +233,10 @@ impl Order {
     /// Returns true if the operator knew that this node's server has a leader. Otherwise a leader refutes the order.
     pub(super) fn overrules(&self, node: NodeId) -> bool {
         self.reinstated().is_some() || self.backup.is_some() && self.holders.contains_key(&node)
+    }
+
+    pub(super) fn needs_undo(&self) -> bool {
+        self.request.is_some_and(|it| it.needs_undo)
     }
 
     pub(super) fn reinstated(&self) -> Option<ClusterId> {

@@ -105,24 +105,7 @@ impl Request {
             Wanted::Replaced => Some(NO_BACKUP.to_owned()),
         };
         evidence.check_acknowledged()?;
-        let mut holders = evidence.clone();
-        holders.peers.retain(|_, Peer { report, .. }| {
-            report.server != ServerState::Unknown && report.generation(record).is_some()
-        });
-        let was_unrelated = record.order.as_ref().and_then(|it| it.request).is_some_and(|it| it.is_unrelated);
-        let order = Order {
-            requested_at: Some(
-                peers.get(&evidence.me).map_or_else(|| evidence.me.to_string(), |me| me.name.clone()),
-            ),
-            backup,
-            holders: holders.peers.iter().map(|(node, peer)| (*node, peer.name.clone())).collect(),
-            request: Some(OrderDetails {
-                node: evidence.me,
-                is_unrelated: is_unrelated || was_unrelated,
-                stops_majority: holders.is_served() && proof::is_majority_intact(&holders),
-                reinstate,
-            }),
-        };
+        let order = self.order(evidence, backup, reinstate, is_unrelated);
         let source = best_source(evidence, &order)?;
         if let Peer { name, report, .. } = &peers[&source.node]
             && reinstate.is_some()
@@ -132,12 +115,53 @@ impl Request {
                 "{name} has the best copy, but cannot reinstate it: upgrade its agent and `exec`"
             ));
         }
-        let plan = plan(evidence, &source, warnings(evidence, &order, &source)?);
-        let mut closed = ClusterRecord { order: Some(order), ..record.clone() };
+        let mut plan = plan(evidence, &source, warnings(evidence, &order, &source)?);
+        if evidence.is_served() && !self.skip_backup && !order.needs_undo() {
+            plan.warnings.push(
+                "not every host can back up a stopped server, so an undo lacks the last writes unless the clients are stopped"
+                    .to_owned(),
+            );
+        }
+        let mut closed = record.with_order(Some(order));
         if is_unrelated {
             (closed.members, closed.deployment) = (Vec::new(), Some(evidence.deployment.clone()));
         }
         Ok(Accepted { closed, source, plan })
+    }
+
+    fn order(
+        &self,
+        evidence: &Evidence,
+        backup: Option<String>,
+        reinstate: Option<ClusterId>,
+        is_unrelated: bool,
+    ) -> Order {
+        let Evidence { record, peers, me, .. } = evidence;
+        let mut holders = evidence.clone();
+        holders.peers.retain(|_, Peer { report, .. }| {
+            report.server != ServerState::Unknown
+                && report.generation(record).is_some()
+                && report.data.is_some_and(|data| !data.is_unreadable)
+        });
+        let can_export = |Peer { report, .. }: &Peer| match report.can_export {
+            Some(can) if report.has_current_data(record) => can && report.can_read(&record.encoding),
+            can => can.is_some(),
+        };
+        let previous = record.order.as_ref().and_then(|it| it.request);
+        let has_undo = evidence.is_served() && peers.values().all(can_export)
+            || previous.is_some_and(|it| it.needs_undo);
+        Order {
+            requested_at: Some(peers.get(me).map_or_else(|| me.to_string(), |me| me.name.clone())),
+            holders: holders.peers.iter().map(|(node, peer)| (*node, peer.name.clone())).collect(),
+            request: Some(OrderDetails {
+                node: *me,
+                is_unrelated: is_unrelated || previous.is_some_and(|it| it.is_unrelated),
+                stops_majority: holders.is_served() && proof::is_majority_intact(&holders),
+                reinstate,
+                needs_undo: has_undo && backup.is_some() && !self.skip_backup,
+            }),
+            backup,
+        }
     }
 
     /// Checks that the recorded cluster may be stopped and replaced.

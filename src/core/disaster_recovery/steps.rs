@@ -1,19 +1,28 @@
 //! Decides the next step of a recovery.
+//!
+//! An order is a lease. The host that is working on it renews it, and the others give it up once it has lapsed. So every
+//! wait ends, whatever its reason, and no work is cut short, even by a host that reaches only the store.
 
 use std::time::Duration;
 
 use super::{
-    choice::{Source, best_source},
+    choice::{Source, best_source, needs_older_restorer},
     evidence::{Evidence, Peer, ServerState},
     local::Staged,
     ownership, proof,
     record::{ClusterRecord, Order, RecordedMember, Recovered, Restoration},
 };
+use crate::node::NodeId;
 
 /// The longest time between two reads of the record.
 pub(super) const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a recovery waits if its proof is missing or indirect, so that a majority behind a partition can cancel it.
 pub(super) const OBJECTION_PERIOD: Duration = RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+/// How long an order lasts without a renewal. It outlasts a reboot. An automatic recovery then pauses for as long.
+pub(super) const ORDER_LIFETIME: Duration = Duration::from_secs(120);
+/// How long an order is renewed for an earlier agent, whose progress is unknown.
+const PROXY_LIMIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -24,6 +33,10 @@ pub(super) enum Step {
     Close(ClusterRecord),
     /// Have the local launcher stage the new cluster.
     Stage(Restoration),
+    /// Have the local launcher back up its stopped server.
+    Export,
+    /// Wait for an earlier agent to stage the new cluster, and renew the order in its place.
+    Proxy(String),
     /// Write this record, which commits or cancels the recovery.
     End(ClusterRecord),
 }
@@ -50,10 +63,9 @@ impl Evidence {
 
     /// Returns this agent's next step. `staged` is what its launcher has staged.
     pub(super) fn next_step(&self, staged: Option<&Staged>) -> Step {
-        let with_order = |order| ClusterRecord { order, ..self.record.clone() };
         let step = match &self.record.order {
             _ if !self.may_need_recovery() => Ok(Step::Idle),
-            _ if self.is_refuted() => Ok(Step::End(with_order(None))),
+            _ if self.is_refuted() => Ok(Step::End(self.record.with_order(None))),
             Some(order) => self.continue_recovery(order, staged),
             None if self.is_copy => {
                 Err("the store has backups, but no record that was written for it".to_owned())
@@ -61,9 +73,25 @@ impl Evidence {
             None => proof::check_all_copies_known(self)
                 .and_then(|()| ownership::check_own(self))
                 .and_then(|()| best_source(self, &Order::default()))
-                .map(|_| Step::Close(with_order(Some(Order::default())))),
+                .and_then(|_| self.check_pause_is_over())
+                .map(|()| Step::Close(self.record.with_order(Some(Order::default())))),
         };
         step.unwrap_or_else(Step::Wait)
+    }
+
+    /// Returns the record that cancels a recovery which cannot go on, unless that is not up to these hosts.
+    pub(super) fn give_up(&self, why: &str) -> Option<ClusterRecord> {
+        ownership::check_own_order(self, self.record.order.as_ref()?).ok()?;
+        Some(ClusterRecord { given_up: Some((self.unix_ms, why.to_owned())), ..self.record.with_order(None) })
+    }
+
+    fn check_pause_is_over(&self) -> Result<(), String> {
+        match &self.record.given_up {
+            Some((at, why)) if Duration::from_millis(at.abs_diff(self.unix_ms)) < ORDER_LIFETIME => {
+                Err(format!("the last attempt was cancelled ({why}), and the next begins within two minutes"))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn continue_recovery(&self, order: &Order, staged: Option<&Staged>) -> Result<Step, String> {
@@ -74,20 +102,39 @@ impl Evidence {
         }
         ownership::check_own_order(self, order)?;
         let source = best_source(self, order)?;
+        let can_export = self.peers.get(&self.me).is_some_and(|me| me.report.can_export == Some(true));
+        let undo_backup = match if order.needs_undo() { self.final_backup() } else { Ok(None) } {
+            Ok(id) => id,
+            Err(node) if node == self.me && can_export => return Ok(Step::Export),
+            Err(node) if node == self.me => {
+                let name = &self.peers[&node].name;
+                let why = format!(
+                    "{name} cannot back up the present data, as its server's log explains; to restore without that, add --skip-backup"
+                );
+                return self.give_up(&why).map(Step::End).ok_or(why);
+            }
+            Err(node) => return Err(self.peers[&node].describe_export()),
+        };
         let restorer = &self.peers[&source.node];
         if source.node != self.me {
-            return Err(restorer.describe_progress());
+            let is_earlier = restorer.report.can_export.is_none() && restorer.report.error.is_none();
+            let step = if is_earlier && self.record_age < PROXY_LIMIT { Step::Proxy } else { Step::Wait };
+            return Ok(step(restorer.describe_progress()));
+        }
+        if source.backup.is_none() && can_export && needs_older_restorer(self, self.me) {
+            return Ok(Step::Export);
         }
         let restoration = source.restoration(&self.record, self.record.token);
+        let has_all_holders = order.holders.keys().all(|node| self.peers.contains_key(node));
         let is_certain = proof.is_ok() && !proof::rests_on_host_identity(self)
-            || order.request.is_some_and(|it| it.is_unrelated || it.stops_majority);
+            || order.request.is_some_and(|it| it.is_unrelated || it.stops_majority && has_all_holders);
         match staged.filter(|staged| staged.restoration == restoration) {
             None => Ok(Step::Stage(restoration)),
             Some(_) if !is_certain && self.record_age < OBJECTION_PERIOD => {
                 Err("the members that do not respond have a few seconds to object through the store"
                     .to_owned())
             }
-            Some(staged) => Ok(Step::End(self.commit(order, &source, staged))),
+            Some(staged) => Ok(Step::End(self.commit(order, &source, staged, undo_backup))),
         }
     }
 
@@ -98,13 +145,47 @@ impl Evidence {
             let advice = self.advice("; if it was started before --backup was set, restart it");
             return Err(format!("the server of {name} has not stopped yet{advice}"));
         }
-        let has_stopped =
-            |node| self.peers.get(node).is_some_and(|it| it.report.server == ServerState::Stopped);
-        let missing = order.holders.iter().find(|(node, _)| !has_stopped(*node));
-        missing.map_or(Ok(()), |(_, name)| Err(format!("{name} has not reported its data yet")))
+        order.holders.iter().try_for_each(|(node, name)| self.check_holder(order, *node, name))
     }
 
-    fn commit(&self, order: &Order, source: &Source<'_>, staged: &Staged) -> ClusterRecord {
+    /// Checks that a copy that the operator was shown is either reported, or proven to be gone.
+    fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
+        let report =
+            self.peers.get(&node).map(|it| &it.report).filter(|it| it.server == ServerState::Stopped);
+        let is_compared = order.backup.is_none() || order.reinstated().is_some();
+        let member = self.record.members.iter().find(|it| it.node == Some(node));
+        match (report.map(|it| it.data), member) {
+            (Some(Some(data)), _) if data.is_unreadable && is_compared => {
+                Err(format!("the data on {name} has become unreadable"))
+            }
+            (Some(Some(_)), _) | (Some(None), None) => Ok(()),
+            (_, Some(member)) => self.doubt(member).map_or(Ok(()), Err),
+            (None, None) => Err(format!("{name} has not reported its data yet")),
+        }
+    }
+
+    /// Returns the backup of the most advanced stopped server, if any has data; or else the host that must take it.
+    fn final_backup(&self) -> Result<Option<String>, NodeId> {
+        let on_hosts = Self { backups: Vec::new(), ..self.clone() };
+        let best = best_source(&on_hosts, &Order::default()).ok();
+        let Some(Source { node, .. }) = best.filter(|it| it.generation == self.record.generations.len())
+        else {
+            return Ok(None);
+        };
+        let data = self.peers[&node].report.data.unwrap_or_default();
+        let mut backups =
+            self.backups.iter().filter(|it| it.is_final && self.record.is_current(it.cluster_id));
+        let backup = backups.find(|it| (it.index, it.log_end) == (data.index, data.log_end));
+        backup.map(|it| Some(it.id.clone())).ok_or(node)
+    }
+
+    fn commit(
+        &self,
+        order: &Order,
+        source: &Source<'_>,
+        staged: &Staged,
+        undo_backup: Option<String>,
+    ) -> ClusterRecord {
         let Peer { name, instance, report } = self.peers[&self.me].clone();
         let mut generations = self.record.generations.clone();
         if order.request.is_some_and(|it| it.is_unrelated) {
@@ -120,6 +201,7 @@ impl Evidence {
             host: name.clone(),
             backup: source.backup.map(|backup| (backup.id.clone(), backup.unix_ms)),
             index: source.index,
+            undo_backup,
         });
         let me = RecordedMember {
             node: Some(self.me),
@@ -144,6 +226,10 @@ impl Evidence {
 }
 
 impl Peer {
+    pub(super) fn describe_export(&self) -> String {
+        format!("{} is backing up its data", self.name)
+    }
+
     /// Describes how the restore on this host is going.
     pub(super) fn describe_progress(&self) -> String {
         match &self.report.error {

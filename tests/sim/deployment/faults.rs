@@ -45,6 +45,12 @@ pub(crate) enum FaultKind {
     /// The server is restarted with this minor version. It exits if that is older than the cluster's.
     Version(u32),
     BrokenRestoreTool,
+    /// The launcher cannot back up its stopped server.
+    BrokenExport,
+    /// The agent reports as release 0.5.0 does, and does not renew an order.
+    EarlierAgent,
+    /// The agent is in maintenance mode, as far as recoveries go.
+    Maintenance,
     /// The server exits whenever it is started.
     BrokenServer,
     HungDisk,
@@ -134,6 +140,11 @@ impl Deployment {
             _ => return,
         }
         self.raft.servers[host].process = None;
+    }
+
+    /// Lets the remaining faults end now.
+    pub(crate) fn end_lasting_faults(&mut self) {
+        self.active_faults.iter_mut().for_each(|fault| fault.lasts = Duration::ZERO);
     }
 
     pub(super) fn end_faults(&mut self) {

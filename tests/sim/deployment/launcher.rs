@@ -151,7 +151,7 @@ impl Deployment {
             } else if !has_data {
                 self.raft.join(host);
             }
-            self.hosts[host].recovery.staged = None;
+            self.renew_launcher(host);
             self.raft.start(host);
         }
         self.hosts[host].launcher.due = self.now + RETRY_DELAY;

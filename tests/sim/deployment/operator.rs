@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use chronik_agent::membership_rpc::ChangeOperation;
 use chronik_core::{
+    bootstrap::ClusterId,
     disaster_recovery::Request,
     status::{Advice, Code, Health, LastResort, Task},
     survivors::{self, Support},
@@ -23,6 +24,8 @@ pub(crate) struct Operator {
     pub(super) commands: Vec<OperatorCommand>,
     /// The response to the last command that was refused.
     pub(super) refusal: Option<String>,
+    /// The cluster that the advised command names with `--replace`.
+    named: Option<ClusterId>,
     pub(crate) mutant: Option<Mutant>,
     /// True if an outage of the store is beyond the operator.
     pub(crate) is_store_lost: bool,
@@ -108,7 +111,9 @@ impl Deployment {
                 self.clear_data_dir(host);
                 Some("move aside")
             }
-            Advice::Text(text) if text.contains("if they are lost, run `chronik-agent backup restore`") => {
+            Advice::Text(text) if text.contains("if they are lost, run `chronik-agent backup restore") => {
+                let named = text.split_once("--replace ").and_then(|(_, rest)| rest.split_once('`'));
+                self.operator.named = named.map(|(id, _)| id.parse().unwrap());
                 self.take_last_resort(host, &LastResort::Restore, &self.voters())
             }
             Advice::Text(_) | Advice::AwaitSuccessor(_) => None,
@@ -179,7 +184,8 @@ impl Deployment {
                 let changed_at = self.oracle.changed_at;
                 unseen.iter().for_each(|it| self.inject(FaultKind::PowerCut, *it, 4 * DETECTION_DELAY));
                 self.oracle.changed_at = changed_at;
-                let result = self.restore(host, Request::default()).map(drop);
+                let request = Request { replace: self.operator.named.take(), ..Request::default() };
+                let result = self.restore(host, request).map(drop);
                 self.check_accepted(result, "restore")
             }
             LastResort::Recover(name) => {

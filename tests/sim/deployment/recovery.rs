@@ -5,15 +5,15 @@ use std::time::Duration;
 use chronik_core::{
     bootstrap::{Author, AuthorName, ClusterId},
     disaster_recovery::{
-        self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, HostUpdate, LastBackup,
-        Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request, Restoration, ServerFacts, Settings,
-        Shutdown, Staged, Task, View,
+        self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold, HostUpdate,
+        LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request, Restoration, ServerFacts,
+        Settings, Shutdown, Staged, Task, View,
     },
     membership::ReservedTag,
 };
 
 use super::{
-    Deployment,
+    Deployment, Recovery,
     faults::FaultKind,
     raft::{self, ClusterNumber, MemberId, TICK},
     server_id,
@@ -37,6 +37,8 @@ pub(super) struct HostRecovery {
     pending: Vec<(Duration, Action)>,
     failed_order: Option<u64>,
     has_exported: bool,
+    /// The time at which the launcher began to stage or export.
+    copying_since: Option<Duration>,
     response: Option<Result<Plan, String>>,
 }
 
@@ -64,11 +66,31 @@ impl Deployment {
 
     /// Runs `backup restore` on `host`, until the cluster is closed or the request is refused.
     pub(crate) fn restore(&mut self, host: HostIndex, request: Request) -> Result<Plan, String> {
+        self.request_restore(host, request);
+        self.run_until(REQUEST_LIMIT + self.site.copy_time, |run| {
+            run.hosts[host].recovery.response.is_some()
+        });
+        self.hosts[host].recovery.response.take().unwrap()
+    }
+
+    /// Runs `backup restore` on `host` in the background.
+    pub(crate) fn request_restore(&mut self, host: HostIndex, request: Request) {
+        self.note(format_args!("n{host} is asked to restore {:?}", request.wanted));
+        self.hosts[host].recovery.response = None;
         self.control(host, vec![Event::RestoreRequested(0, Request { is_confirmed: true, ..request })]);
-        self.run_until(REQUEST_LIMIT, |run| run.hosts[host].recovery.response.is_some());
-        let response = self.hosts[host].recovery.response.take().unwrap();
-        self.note(format_args!("n{host} responds: {response:?}"));
-        response
+    }
+
+    pub(crate) fn request_cancellation(&mut self, host: HostIndex) {
+        self.note(format_args!("n{host} is asked to cancel"));
+        self.control(host, vec![Event::CancelRequested(1)]);
+    }
+
+    /// Returns the hosts whose servers a recovery keeps from running, although it has not replaced their cluster.
+    pub(crate) fn held_hosts(&self) -> Vec<HostIndex> {
+        let is_held = |host: &HostIndex| {
+            self.backup_state(*host).hold == Some(Hold::Recovering) && self.has_data(*host)
+        };
+        self.hosts_with_agent().into_iter().filter(is_held).collect()
     }
 
     pub(super) fn run_recovery(&mut self, host: HostIndex) {
@@ -103,7 +125,7 @@ impl Deployment {
                 interval: BACKUP_INTERVAL,
                 compresses: None,
                 backup_keys: Ok(self.site.keys.get(&host).cloned().unwrap_or_default()),
-                auto_recover: true,
+                auto_recover: self.setup.recovery != Recovery::OnRequest,
                 import_quorum: self.site.source.as_ref().map(|_| self.setup.voters),
             },
             membership: &membership,
@@ -112,7 +134,7 @@ impl Deployment {
             peers: disaster_recovery::peers(&membership, |text| serde_json::from_str(text).ok()),
             server: Some(self.server_facts(host)),
             is_writable,
-            is_in_maintenance: false,
+            is_in_maintenance: self.suffers(host, &[FaultKind::Maintenance]),
         };
         events.into_iter().for_each(|event| controller.handle(event, &view));
         let actions = controller.poll(&view);
@@ -200,9 +222,12 @@ impl Deployment {
             Action::BackUp(cluster_id, kind) => Event::BackedUp(
                 reached.map(|()| (self.back_up(host, cluster_id, kind == BackupKind::Final), None)),
             ),
-            Action::Verify(id, _) => Event::Verified(id, reached.map(|()| true)),
+            Action::Verify(id, backup) => {
+                Event::Verified(id, reached.map(|()| self.site.store.contents(&backup).is_some()))
+            }
             Action::Import => Event::Imported(reached.map(|()| self.import())),
             Action::Planned(_, response) => {
+                self.note(format_args!("n{host} responds: {response:?}"));
                 self.hosts[host].recovery.response = Some(response);
                 return None;
             }
@@ -213,6 +238,7 @@ impl Deployment {
     fn apply_update(&mut self, host: HostIndex, update: HostUpdate) -> Option<ClusterId> {
         let HostUpdate { hold, replaced, adopt, mut report, .. } = update;
         report.is_watching |= self.site.mutant == Some(StoreMutant::AlwaysWatching);
+        report.can_export.take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
         self.check_undisturbed(host);
         self.set_tag(host, ReservedTag::Recovery, serde_json::to_string(&report).ok());
         let by = Author { by: RECOVERY_AUTHOR.parse().ok().map(AuthorName), ..Author::default() };
@@ -253,13 +279,27 @@ impl Deployment {
         }
         self.control(host, vec![Event::Launcher(Box::new(self.launcher_report(host)))]);
         let ControllerState { instruction, export, .. } = self.backup_state(host).clone();
-        if instruction.last_backup == Some(LastBackup::Export)
-            && !std::mem::replace(&mut self.hosts[host].recovery.has_exported, true)
-            && self.reach_store(host).is_ok()
-        {
+        let staged = self.hosts[host].recovery.staged.clone();
+        let exports =
+            instruction.last_backup == Some(LastBackup::Export) && !self.hosts[host].recovery.has_exported;
+        let stages = matches!(&instruction.task, Some(Task::Stage(wanted))
+            if staged.as_ref().is_none_or(|(it, _)| it.restoration != *wanted));
+        let is_broken = self.suffers(host, &[FaultKind::BrokenRestoreTool, FaultKind::FullDisk]);
+        let state = &mut self.hosts[host].recovery;
+        state.copying_since =
+            (exports || stages && !is_broken).then(|| state.copying_since.unwrap_or(self.now));
+        if let Some(since) = state.copying_since {
+            state.failed_order = None;
+            if self.now < since + self.site.copy_time {
+                return;
+            }
+        }
+        state.has_exported |= exports;
+        if exports && self.reach_store(host).is_ok() && !self.suffers(host, &[FaultKind::BrokenExport]) {
+            self.note(format_args!("n{host} exports its data"));
             self.back_up(host, export.unwrap().cluster_id, true);
         }
-        match (instruction.task, self.hosts[host].recovery.staged.clone()) {
+        match (instruction.task, staged) {
             (Some(Task::Stop), _) => self.raft.servers[host].process = None,
             (Some(Task::Install(_)), Some((staged, cluster))) => {
                 self.note(format_args!("n{host} installs the restored data"));
@@ -270,30 +310,34 @@ impl Deployment {
                 self.note(format_args!("n{host} moves the replaced data aside"));
                 self.clear_data_dir(host);
             }
-            (Some(Task::Stage(wanted)), _) if self.suffers(host, &[FaultKind::BrokenRestoreTool]) => {
-                self.hosts[host].recovery.failed_order = Some(wanted.order);
-            }
-            (Some(Task::Stage(wanted)), staged)
-                if staged.as_ref().is_none_or(|(it, _)| it.restoration != wanted) =>
-            {
-                self.stage(host, wanted);
+            (Some(Task::Stage(wanted)), _) if stages => {
+                let order = wanted.order;
+                self.hosts[host].recovery.failed_order =
+                    (is_broken || !self.stage(host, wanted)).then_some(order);
             }
             _ => {}
         }
     }
 
-    fn stage(&mut self, host: HostIndex, restoration: Restoration) {
+    fn stage(&mut self, host: HostIndex, restoration: Restoration) -> bool {
         let contents = match &restoration.backup {
-            Some(id) => self.site.store.contents(id),
-            None if self.has_data(host) => self.contents_on(host),
-            None => return,
+            Some(id) => self.reach_store(host).ok().and_then(|()| self.site.store.contents(id)),
+            None => self.has_data(host).then(|| self.contents_on(host)),
         };
+        let Some(contents) = contents else { return false };
         self.note(format_args!("n{host} stages {contents:?}: {restoration:?}"));
         let cluster = self.inherited.keys().next_back().unwrap_or(&self.raft.cluster) + 1;
         self.inherited.insert(cluster, contents);
         let cluster_id = derived_id(raft::first_member(cluster)).unwrap();
         self.hosts[host].recovery.staged =
             Some((Staged { restoration, cluster_id, is_installed: false }, cluster));
+        true
+    }
+
+    /// Each start of a server is followed by a new launcher.
+    pub(super) fn renew_launcher(&mut self, host: HostIndex) {
+        let state = &mut self.hosts[host].recovery;
+        (state.staged, state.failed_order, state.has_exported) = (None, None, false);
     }
 
     pub(super) fn unix_ms(&self) -> u64 {

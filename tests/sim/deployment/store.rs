@@ -4,6 +4,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
+    time::Duration,
 };
 
 use chronik_core::{
@@ -33,6 +34,8 @@ pub(crate) struct Site {
     pub(crate) cloud: Rc<RefCell<BTreeMap<String, Option<bool>>>>,
     /// False for an `exec` that neither stages beside a running server nor exports a stopped one.
     pub(crate) can_prepare: bool,
+    /// How long a launcher takes to stage a copy, or to export one.
+    pub(crate) copy_time: Duration,
     /// Each host's `--backup-key-file`.
     pub(crate) keys: BTreeMap<HostIndex, Vec<String>>,
     /// How often each host has read the record or listed the backups.
@@ -48,6 +51,8 @@ pub(crate) enum StoreMutant {
     IgnoresRecordedKey,
     /// A host claims to poll the store although it cannot reach it.
     AlwaysWatching,
+    /// No order is renewed.
+    NoRenewals,
 }
 
 #[derive(Clone)]
@@ -64,6 +69,8 @@ pub(crate) struct Store {
 pub(crate) struct Contents {
     /// The deployment that made the copy.
     site: SiteNumber,
+    /// The last cluster that was restored from a named backup, or 0. Only within an epoch do more writes make a better copy.
+    epoch: raft::ClusterNumber,
     pub(crate) writes: usize,
 }
 
@@ -79,6 +86,7 @@ impl Site {
             mistyped: Vec::new(),
             cloud: Rc::default(),
             can_prepare: true,
+            copy_time: Duration::ZERO,
             keys: BTreeMap::new(),
             polls: BTreeMap::new(),
             mutant: None,
@@ -138,8 +146,13 @@ impl Store {
         self.backups.borrow().iter().map(|(backup, _)| backup.clone()).collect()
     }
 
-    pub(crate) fn contents(&self, id: &str) -> Contents {
-        self.backups.borrow().iter().find(|(backup, _)| backup.id == id).unwrap().1
+    pub(crate) fn contents(&self, id: &str) -> Option<Contents> {
+        self.backups.borrow().iter().find(|(backup, _)| backup.id == id).map(|(_, contents)| *contents)
+    }
+
+    /// Deletes a backup, or finds it to be corrupt.
+    pub(crate) fn lose(&self, id: &str) {
+        self.backups.borrow_mut().retain(|(backup, _)| backup.id != id);
     }
 }
 
@@ -167,32 +180,69 @@ impl Deployment {
         if number != head.number + 1 {
             return;
         }
+        if head.latest.as_ref() == Some(&record) {
+            if self.site.mutant != Some(StoreMutant::NoRenewals)
+                && !self.suffers(host, &[FaultKind::EarlierAgent])
+            {
+                self.site.store.records.borrow_mut().push((record, self.site.number));
+            }
+            return;
+        }
         let closed =
             head.description().filter(|it| it.cluster_id != record.cluster_id).and_then(|it| it.order);
         let staged =
             self.hosts[host].recovery.staged.as_ref().filter(|(it, _)| it.cluster_id == record.cluster_id);
         if let (Some(order), Some((_, cluster))) = (closed, staged) {
-            self.commit_recovery(host, *cluster, &order);
+            self.commit_recovery(host, *cluster, &order, &record);
         } else if let Some(order) = &record.order {
             self.note(format_args!("n{host} closes the cluster"));
             self.check_recovery_needed(order);
+        } else if head.latest.is_some_and(|it| it.order.is_some()) {
+            self.note(format_args!("n{host} cancels the recovery: {:?}", record.given_up));
         }
         self.site.store.records.borrow_mut().push((record, self.site.number));
     }
 
-    fn commit_recovery(&mut self, host: HostIndex, cluster: raft::ClusterNumber, order: &Order) {
+    fn commit_recovery(
+        &mut self,
+        host: HostIndex,
+        cluster: raft::ClusterNumber,
+        order: &Order,
+        next: &ClusterRecord,
+    ) {
         self.note(format_args!("n{host} commits the recovery"));
         self.check_recovery_needed(order);
         let stored: Vec<_> = self.site.store.backups.borrow().iter().map(|(_, contents)| *contents).collect();
-        let copies = (0..self.hosts.len()).map(|host| self.contents_on(host)).chain(stored);
-        let best = copies.filter(|it| it.site == self.site.number).map(|it| it.writes).max().unwrap();
-        let Contents { site, writes } = self.inherited[&cluster];
+        // An operator gives up the copies that the plan does not show, and a restore those that it has replaced.
+        let counts = |host: &HostIndex| {
+            order.requested_at.is_none() || order.holders.values().any(|name| *name == format!("n{host}"))
+        };
+        let on_hosts: Vec<_> =
+            (0..self.hosts.len()).filter(counts).map(|host| self.contents_on(host)).collect();
+        let copies = on_hosts.iter().chain(&stored).filter(|it| it.site == self.site.number);
+        let best = copies.filter(|it| it.epoch == self.epoch()).map(|it| it.writes).max().unwrap_or(0);
+        if order.request.is_some_and(|it| it.needs_undo) {
+            let undo =
+                next.last_recovery.as_ref().and_then(|it| self.site.store.contents(it.undo_backup.as_ref()?));
+            let current = on_hosts.iter().filter(|it| it.epoch == self.epoch());
+            if current.map(|it| it.writes).max().unwrap_or(0) > undo.map_or(0, |it| it.writes) {
+                self.violate(Property::BestCopy, "the undo lacks writes");
+            }
+        }
+        let Contents { site, writes, .. } = self.inherited[&cluster];
         if order.requested_at.is_none() && site != self.site.number {
             self.violate(Property::Isolation, "another cluster's data is restored");
         } else if order.backup.is_none() && writes < best {
             self.violate(Property::BestCopy, &format!("{writes} of {best} writes are restored"));
         }
+        if order.backup.is_some() {
+            self.inherited.entry(cluster).and_modify(|it| it.epoch = cluster);
+        }
         self.raft.replace_cluster(cluster, host);
+    }
+
+    fn epoch(&self) -> raft::ClusterNumber {
+        self.inherited.get(&self.raft.cluster).map_or(0, |it| it.epoch)
     }
 
     fn check_recovery_needed(&mut self, order: &Order) {
@@ -222,8 +272,9 @@ impl Deployment {
     /// Counts the writes that a host has applied, including those from before a recovery.
     pub(crate) fn contents_on(&self, host: HostIndex) -> Contents {
         let data = self.raft.servers[host].data.as_ref().filter(|data| data.applied > 0 && !data.is_corrupt);
-        let inherited = |member| self.inherited.get(&raft::cluster_of(member)).map_or(0, |it| it.writes);
-        Contents { site: self.site.number, writes: data.map_or(0, |it| it.applied + inherited(it.member)) }
+        let inherited = data.and_then(|it| self.inherited.get(&raft::cluster_of(it.member)));
+        let (epoch, writes) = inherited.map_or((0, 0), |it| (it.epoch, it.writes));
+        Contents { site: self.site.number, epoch, writes: data.map_or(0, |it| it.applied + writes) }
     }
 
     /// Returns the number of writes with which the current cluster began.
@@ -254,7 +305,7 @@ impl Deployment {
     ) -> String {
         self.check_own_store();
         let mut backups = self.site.store.backups.borrow_mut();
-        let (number, unix_ms) = (backups.len() as u64, self.unix_ms());
+        let (number, unix_ms) = (backups.last().map_or(0, |(it, _)| it.number + 1), self.unix_ms());
         let id = format!("{number}-site{}", self.site.number);
         let backup = StoredBackup {
             id: id.clone(),

@@ -106,12 +106,23 @@ fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
         pair.strike_production(FaultKind::Shutdown, A_WHILE);
         (pair.restore_other(Request::default()), pair)
     };
-    for (result, mut pair) in [rehearse(false, true), rehearse(true, false)] {
+    for (result, mut pair) in [rehearse(false, true), rehearse(true, false), rehearse(true, true)] {
         assert!(result.unwrap_err().contains("--replace"));
         pair.run_for(A_WHILE);
         assert!(pair.is_isolated() && pair.production.working_voters().len() == 3);
     }
-    assert!(!rehearse(true, true).1.is_isolated());
+}
+
+#[test]
+fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
+    for is_named in [false, true] {
+        let mut pair = Pair::new(1, same_store_and_identity);
+        pair.other.site.cloud = Site::new(1).cloud;
+        pair.strike_production(FaultKind::StoreOutage, A_WHILE);
+        let result = pair.restore_other(if is_named { pair.naming_production() } else { Request::default() });
+        pair.run_for(A_WHILE);
+        assert_eq!((result.is_ok(), pair.is_isolated()), (is_named, !is_named));
+    }
 }
 
 #[test]
@@ -228,9 +239,10 @@ fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
 fn random_mistakes_never_harm_production() {
     for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(6)) {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let mut pair = Pair::new(seed, [same_store, copied_store, |_: &Site, own| own][seed as usize % 3]);
+        let sites = [same_store, copied_store, |_: &Site, own| own, same_store_and_identity];
+        let mut pair = Pair::new(seed, sites[seed as usize % 4]);
         let (original, own) = (pair.production.site.store.clone(), pair.other.site.store.clone());
-        let is_shared = seed % 3 == 0;
+        let is_shared = [0, 3].contains(&(seed % 4));
         for step in std::iter::once(0).chain(Vec::from_iter((0..5).map(|_| rng.random_range(0..7)))) {
             println!("seed {seed}: step {step}");
             match step {
@@ -243,6 +255,10 @@ fn random_mistakes_never_harm_production() {
                 _ => drop(pair.other.restore(0, Request::default())),
             }
             pair.run_for(SECOND * rng.random_range(3..30));
+        }
+        if seed % 4 == 3 {
+            // Once every member is destroyed, nothing tells a twin from a successor.
+            pair.other.site.cloud = Site::new(1).cloud;
         }
         pair.assert_unharmed();
     }

@@ -6,7 +6,7 @@ use chronik_core::disaster_recovery::{Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    random_case,
+    random_case, random_fault,
     scenarios::{FOREVER, SECOND, check, reaches},
 };
 use crate::{
@@ -14,6 +14,8 @@ use crate::{
         Deployment, LONG_TIMEOUT, Recovery, ServerKind, Setup,
         faults::{Fault, FaultKind},
         oracle::Property,
+        raft::TICK,
+        space::QUOTA,
         store::StoreMutant,
     },
     support::{environment, seed_count},
@@ -23,6 +25,8 @@ use crate::{
 const SEEDS: u64 = 8;
 /// The time from a proven loss until the cluster must be writable.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// The time within which a recovery that makes no progress must be cancelled.
+const LAPSE_LIMIT: Duration = Duration::from_secs(160);
 
 #[test]
 fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
@@ -197,12 +201,64 @@ fn restore_that_cannot_be_staged_stops_no_server() {
 #[test]
 fn restore_of_the_wrong_backup_can_be_undone() {
     check(&setup(3, 0), |run| {
-        let (writes, mut request) = (run.contents_on(0).writes, first_backup(run));
-        [false, true].into_iter().all(|has_writes| {
-            request.wanted = Wanted::Backup(run.restore(1, request.clone()).unwrap().undo_backup.unwrap());
-            run.run_for(RECOVERY_LIMIT);
-            run.working_voters().len() == 3 && (run.restored_writes() >= writes) == has_writes
-        })
+        run.restore(1, first_backup(run)).unwrap();
+        run.run_until(RECOVERY_LIMIT, |run| run.working_voters().is_empty());
+        let writes = (0..3).map(|host| run.contents_on(host).writes).max();
+        run.run_for(RECOVERY_LIMIT);
+        let wanted = Wanted::Backup(run.record().last_recovery.unwrap().undo_backup.unwrap());
+        run.restore(1, Request { wanted, ..Request::default() }).unwrap();
+        run.run_for(RECOVERY_LIMIT);
+        run.working_voters().len() == 3 && Some(run.restored_writes()) == writes
+    });
+}
+
+/// Returns true if the recovery ends in time, and whether it was committed.
+fn ends(run: &mut Deployment, limit: Duration) -> Option<bool> {
+    run.run_until(limit, |run| run.record().order.is_none() && run.held_hosts().is_empty())?;
+    Some(run.record().last_recovery.is_some())
+}
+
+#[test]
+fn restore_is_finished_only_if_every_copy_is_accounted_for() {
+    for (fault, hosts, is_committed) in [
+        (FaultKind::Reimage, 2..3, true),
+        (FaultKind::Termination, 1..2, true),
+        (FaultKind::HostLoss, 1..2, false),
+        (FaultKind::StoreOutage, 3..4, false),
+        (FaultKind::BrokenExport, 0..3, false),
+    ] {
+        check(&Setup { recovery: Recovery::OnRequest, ..setup(3, 0) }, |run| {
+            run.site.copy_time = 10 * SECOND;
+            run.restore(1, first_backup(run)).unwrap();
+            hosts.clone().for_each(|host| run.inject(fault, host, FOREVER));
+            run.add_host();
+            ends(run, LAPSE_LIMIT) == Some(is_committed)
+                && run.run_until(RECOVERY_LIMIT, |run| run.working_voters().len() >= 2).is_some()
+        });
+    }
+}
+
+#[test]
+fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
+    check_catches(StoreMutant::NoRenewals, &Setup { recovery: Recovery::OnRequest, ..setup(3, 0) }, |run| {
+        run.site.copy_time = LAPSE_LIMIT;
+        run.inject(FaultKind::Isolation, 0, FOREVER);
+        run.inject(FaultKind::HostLoss, 1, FOREVER);
+        run.run_for(40 * SECOND);
+        run.restore(2, Request::default()).unwrap();
+        ends(run, LAPSE_LIMIT + RECOVERY_LIMIT) == Some(true)
+    });
+}
+
+#[test]
+fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
+    check(&setup(3, 0), |run| {
+        run.inject(FaultKind::BrokenRestoreTool, 2, LAPSE_LIMIT);
+        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, FOREVER));
+        run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
+        ends(run, LAPSE_LIMIT) == Some(false)
+            && run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some()).is_none()
+            && run.run_until(LAPSE_LIMIT, |run| run.working_voters() == [2]).is_some()
     });
 }
 
@@ -302,6 +358,114 @@ fn recovery_is_safe_among_random_faults() {
     let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
     let failed: Vec<_> = seeds.filter(fails).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// Begins a recovery of any kind, and overlaps it with two to four faults and operations. Some faults never end.
+#[test]
+fn every_recovery_ends() {
+    let fails = |seed: &u64| {
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let recovery = if rng.random() { Recovery::Automatic } else { Recovery::OnRequest };
+        let setup = Setup { kind: ServerKind::Etcd, recovery, ..random_case(*seed).0 };
+        let run = &mut Deployment::new(*seed, &setup);
+        run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();
+        let problem =
+            overlap_recovery(run, &setup, rng).err().or(run.oracle.violations.values().next().cloned());
+        if let Some(problem) = &problem {
+            eprintln!("seed {seed} fails: {problem}\n{setup:?}\n{}", run.describe());
+        }
+        let (commits, cancels) =
+            (run.log.matches("commits the").count(), run.log.matches("cancels the").count());
+        println!("seed {seed}: {commits} committed, {cancels} cancelled");
+        problem.is_some()
+    };
+    let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
+    let failed: Vec<_> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Result<(), String> {
+    let (hosts, mut is_majority_lost) = (setup.voters + setup.spares, rng.random_bool(0.4));
+    let mut calm_in = Duration::ZERO;
+    if rng.random_bool(0.4) {
+        calm_in = disturb(run, hosts, rng);
+        run.run_for(SECOND * rng.random_range(0..10));
+    }
+    if is_majority_lost {
+        let losses = [FaultKind::Termination, FaultKind::DiskLoss, FaultKind::Reimage, FaultKind::HostLoss];
+        (0..=setup.voters / 2).for_each(|host| run.inject(*losses.choose(rng).unwrap(), host, SECOND));
+        is_majority_lost = run.run_until(40 * SECOND, |run| run.record().order.is_some()).is_none();
+    }
+    if let (Some(host), None) = (run.hosts_with_agent().choose(rng), run.record().order) {
+        let backup = run.site.store.list().pop().filter(|_| !is_majority_lost);
+        let wanted = backup.map_or(Wanted::MostAdvanced, |it| Wanted::Backup(it.id));
+        run.request_restore(*host, Request { wanted, ..Request::default() });
+    }
+    if rng.random_bool(0.8) {
+        run.run_until(run.site.copy_time + 10 * SECOND, |run| run.record().order.is_some());
+    }
+    for _ in 0..rng.random_range(2..=4) {
+        calm_in = calm_in.max(disturb(run, hosts, rng));
+        run.run_for(TICK * rng.random_range(0..24));
+    }
+    // An export and a staging can each be repeated once on another host.
+    let limit = calm_in + LAPSE_LIMIT + 4 * run.site.copy_time;
+    run.run_for(calm_in);
+    ends(run, limit).ok_or("the recovery has not ended")?;
+    run.end_lasting_faults();
+    // A request may have been waiting for that, and a second recovery follows a lost restorer.
+    for _ in 0..2 {
+        run.run_for(30 * SECOND);
+        ends(run, limit).ok_or("the next recovery has not ended")?;
+    }
+    run.converge();
+    Ok(())
+}
+
+/// Begins a fault or an operation. Returns its duration, or zero if the recovery must end in spite of it.
+fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
+    let (host, lasts) = (rng.random_range(0..hosts), SECOND * *[3, 10, 40, 150].choose(rng).unwrap());
+    let asked = run.hosts_with_agent().choose(rng).copied();
+    let backup = run.site.store.list().choose(rng).map(|it| it.id.clone());
+    let lasting = [
+        FaultKind::BrokenRestoreTool,
+        FaultKind::BrokenExport,
+        FaultKind::Maintenance,
+        FaultKind::NewerServer,
+    ];
+    match (rng.random_range(0..20), asked, backup) {
+        (0, Some(asked), backup) => {
+            let wanted = backup.filter(|_| rng.random()).map_or(Wanted::MostAdvanced, Wanted::Backup);
+            run.request_restore(asked, Request { wanted, ..Request::default() });
+        }
+        (1, Some(asked), _) => run.request_cancellation(asked),
+        (2, _, Some(any)) => run.site.store.lose(&run.record().order.and_then(|it| it.backup).unwrap_or(any)),
+        (3, ..) => (0..hosts).for_each(|host| run.ask_to_reboot(host, FaultKind::Shutdown, 10 * SECOND)),
+        (4, ..) => {
+            run.store_data(QUOTA / 2);
+            run.compact(QUOTA / 20);
+        }
+        (5, ..) => {
+            let kind = *lasting.choose(rng).unwrap();
+            (0..hosts).for_each(|host| run.inject(kind, host, FOREVER));
+        }
+        (6, ..) => run.inject(*lasting.choose(rng).unwrap(), host, FOREVER),
+        (7, ..) => {
+            run.inject(
+                *[FaultKind::StoreOutage, FaultKind::EarlierAgent].choose(rng).unwrap(),
+                hosts,
+                FOREVER,
+            );
+            run.add_host();
+        }
+        (roll, ..) => {
+            let own = [FaultKind::StoreOutage, FaultKind::OrderlyStop, FaultKind::EarlierAgent];
+            let kind = if roll < 10 { *own.choose(rng).unwrap() } else { random_fault(rng, hosts) };
+            run.inject(kind, host, lasts);
+            return lasts;
+        }
+    }
+    Duration::ZERO
 }
 
 pub(super) fn setup(voters: usize, spares: usize) -> Setup {

@@ -12,6 +12,7 @@ use chronik_core::{
     bootstrap::ClusterId,
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
 };
+use tokio::time::timeout;
 
 use super::{
     local_server::{LocalServer, now},
@@ -43,6 +44,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failure. An attempt may copy the whole database.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after which a new attempt to stage counts as progress, and the number of such attempts that may fail.
+const LONG_ATTEMPT: Duration = Duration::from_secs(20);
+const MAX_LONG_ATTEMPTS: u32 = 3;
 /// What each generation adds to the revision. It exceeds a week of 1,500 writes a second.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
@@ -54,6 +58,7 @@ pub(super) struct Restorer {
     /// What the agent's last instruction said; `None` before the first.
     is_urgent: Option<bool>,
     has_exported: bool,
+    long_attempts: u32,
 }
 
 /// The last task that has failed.
@@ -92,6 +97,7 @@ impl Restorer {
             failure: None,
             is_urgent: None,
             has_exported: false,
+            long_attempts: 0,
         })
     }
 
@@ -268,14 +274,22 @@ impl Restorer {
     }
 
     async fn stage(
-        &self,
+        &mut self,
         client: &Client,
         restoration: Restoration,
         report: LauncherReport,
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
         let report = LauncherReport { staged: None, ..report };
-        keep_reporting(client, &report, Box::pin(self.prepare(client, restoration))).await
+        let mut work = Box::pin(self.prepare(client, restoration));
+        if let Ok(result) = timeout(LONG_ATTEMPT, keep_reporting(client, &report, &mut work)).await {
+            return result;
+        }
+        // The recovery is cancelled if the last attempt's error stays.
+        let error = report.error.filter(|_| self.long_attempts >= MAX_LONG_ATTEMPTS);
+        let result = keep_reporting(client, &LauncherReport { error, ..report }, work).await;
+        self.long_attempts += 1;
+        result
     }
 
     async fn prepare(&self, client: &Client, restoration: Restoration) -> io::Result<String> {

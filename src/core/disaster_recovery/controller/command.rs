@@ -17,7 +17,6 @@ use crate::{
         evidence::{Evidence, Job, Peer, Question},
         local::StoreAccess,
         ownership,
-        record::ClusterRecord,
         request::{Accepted, Plan, Request, Wanted},
     },
 };
@@ -188,7 +187,7 @@ impl Command {
         let Some(request) = self.request.clone() else {
             let order = evidence.record.order.as_ref().ok_or("no recovery is waiting to be committed")?;
             ownership::check_own_order(&evidence, order)?;
-            records.write(ClusterRecord { order: None, ..evidence.record }, self.token, view, out);
+            records.write(evidence.record.with_order(None), self.token, view, out);
             return Ok(Phase::Writing(None));
         };
         request.anticipate_import(&mut evidence);

@@ -65,12 +65,21 @@ pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<Clu
     is_other.then_some(record.cluster_id)
 }
 
-/// Describes a hold, with its fix. `error` is the launcher's.
+/// Returns the command with which these hosts take the place of the recorded cluster.
+pub(super) fn restore_command(records: &Records, view: &View<'_>) -> String {
+    let evidence = records.evidence(view);
+    let needs_name = !evidence.is_copy && ownership::check_own(&evidence).is_err();
+    let flag = if needs_name { format!(" --replace {}", evidence.record.cluster_id) } else { String::new() };
+    format!("run `chronik-agent backup restore{flag}`")
+}
+
+/// Describes a hold, with its fix. `error` is the launcher's, and `restore` a [`restore_command`].
 pub(super) fn explain(
     hold: Hold,
     state: &ControllerState,
     error: Option<&String>,
     has_snapshots: bool,
+    restore: &str,
 ) -> Reason {
     let detail = |text: Option<&String>| text.map(|text| format!(" ({})", shown(text))).unwrap_or_default();
     let recorded = state.record.as_ref().map(|record| record.cluster_id.to_string()).unwrap_or_default();
@@ -81,12 +90,14 @@ pub(super) fn explain(
             .reason(&recorded, "bring its members back; to start again, use another --backup URL"),
         Hold::ClusterExists | Hold::Recovering if state.conflict.is_some() => WaitCause::CLUSTER_EXISTS.reason(
             &recorded,
-            "it had another --retry-join or namespace: use another --backup URL, and for a copy of its data, --restore-from; \
-             if these hosts are its successors, run `chronik-agent backup restore`",
+            &format!(
+                "it had another --retry-join or namespace: use another --backup URL, and for a copy of its data, \
+                 --restore-from; if these hosts are its successors, {restore}"
+            ),
         ),
         Hold::ClusterExists => WaitCause::CLUSTER_EXISTS.reason(
             &recorded,
-            "wait for its members, or if they are lost, run `chronik-agent backup restore`; to start empty, use another --backup URL",
+            &format!("wait for its members, or if they are lost, {restore}; to start empty, use another --backup URL"),
         ),
         Hold::Importing => WaitCause::RECOVERING.reason(
             &detail(state.waiting.as_ref()),
@@ -103,8 +114,10 @@ pub(super) fn explain(
         ),
         Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(
             &detail(error),
-            "run the server through `exec`, which moves the data aside once it reaches the new cluster; if the recovery was \
-             a mistake, see \"Reinstate a cluster\" in runbook.md",
+            &format!(
+                "run the server through `exec`, which moves the data aside once it reaches the new cluster; if that is \
+                 lost, {restore}; if the recovery was a mistake, see \"Reinstate a cluster\" in runbook.md"
+            ),
         ),
     }
 }

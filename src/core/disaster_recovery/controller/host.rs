@@ -117,6 +117,7 @@ impl Host {
                 error,
                 version: last.and_then(|it| it.version),
                 can_prepare: last.is_some_and(|it| it.can_prepare),
+                can_export: Some(last.is_some_and(|it| it.can_export)),
                 ..HostReport::default()
             },
             staged: launcher.and_then(|it| it.staged.clone()),

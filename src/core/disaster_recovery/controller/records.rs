@@ -94,6 +94,10 @@ impl Records {
         self.known().map(|record| record.token)
     }
 
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
     pub(super) fn age(&self, now: Instant) -> Duration {
         now - self.since
     }
@@ -313,6 +317,7 @@ impl Records {
             me: view.me,
             peers: view.peers.clone(),
             heard: heard.map(|member| member.id).collect(),
+            contacts: view.membership.members.keys().copied().collect(),
             voters: if is_current { view.voters() } else { Vec::new() },
             backups: Vec::new(),
             census: Census {

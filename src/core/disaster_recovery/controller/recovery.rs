@@ -10,11 +10,10 @@ use super::{
     view::View,
 };
 use crate::disaster_recovery::{
-    choice::needs_older_restorer,
     evidence::{Evidence, Peer},
     local::{Staged, StoreAccess},
-    record::{ClusterRecord, Restoration},
-    steps::{RECORD_POLL_INTERVAL, Step},
+    record::Restoration,
+    steps::{ORDER_LIFETIME, RECORD_POLL_INTERVAL, RENEWAL_INTERVAL, Step},
 };
 
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,6 +25,8 @@ pub(super) struct Recovery {
     survey: Option<Survey>,
     /// What the last survey began with, since when that has not changed, and when to repeat it anyway.
     last: Option<(Reports, Instant, Instant)>,
+    /// The number under which the store last had the record, and since when. A renewal writes it again.
+    lease: Option<(u64, Instant)>,
     progress: Progress,
 }
 
@@ -33,7 +34,6 @@ pub(super) struct Recovery {
 struct Reports {
     peers: Vec<Peer>,
     staged: Option<Staged>,
-    can_export: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +68,8 @@ impl Recovery {
             *self = Self { token: records.token(), ..Self::default() };
         }
         let Some(evidence) = evidence else { return };
+        let lease = self.lease.filter(|(number, _)| *number == records.number());
+        let (_, renewed_at) = *self.lease.insert(lease.unwrap_or((records.number(), view.now)));
         // This agent's own report follows a new record within a second.
         let is_reported = view.peers.get(&view.me).is_some_and(|me| me.report.token == self.token);
         if records.access() != StoreAccess::Read || !is_reported && evidence.record_age < RETRY_INTERVAL {
@@ -79,15 +81,18 @@ impl Recovery {
         }
         if evidence.is_refuted() {
             tracing::warn!("cancelling the recovery, because a majority of the voters is back");
-            return records.write(ClusterRecord { order: None, ..evidence.record }, out.token(), view, out);
+            return records.write(evidence.record.with_order(None), out.token(), view, out);
         }
         let staged = launcher.and_then(|it| it.staged.clone());
         if let Some(result) = self.survey.as_ref().and_then(Survey::result) {
-            let progress = match result {
-                Ok(surveyed) => self.take_step(&surveyed, staged.as_ref(), (records, members), view, out),
-                Err(error) => Some(Progress { waiting: Some(error), ..Progress::default() }),
+            let (surveyed, step) = match &result {
+                Ok(surveyed) => (surveyed, surveyed.next_step(staged.as_ref())),
+                Err(error) => (&evidence, Step::Wait(error.clone())),
             };
-            let Some(progress) = progress else { return };
+            let idle = view.now - renewed_at;
+            let Some(progress) = take_step(step, surveyed, idle, (records, members), view, out) else {
+                return;
+            };
             if let Some(reason) = &progress.waiting
                 && progress.waiting != self.progress.waiting
             {
@@ -96,7 +101,7 @@ impl Recovery {
             (self.survey, self.progress) = (None, progress);
         }
         let peers = view.peers.values().cloned().collect();
-        let reports = Reports { peers, staged, can_export: launcher.is_some_and(|it| it.can_export) };
+        let reports = Reports { peers, staged };
         if self.survey.is_none() && records.is_settled() && self.is_survey_due(reports, view.now) {
             self.survey = Some(Survey::begin(evidence, out));
         }
@@ -113,43 +118,52 @@ impl Recovery {
             Some((reports, since, now + ((now - since) / 8).clamp(MIN_INTERVAL, RECORD_POLL_INTERVAL)));
         true
     }
+}
 
-    /// Returns `None` if the step must be tried again with the same evidence.
-    fn take_step(
-        &self,
-        evidence: &Evidence,
-        staged: Option<&Staged>,
-        (records, members): (&mut Records, &mut MemberRecorder),
-        view: &View<'_>,
-        out: &mut Outbox,
-    ) -> Option<Progress> {
-        let mut progress = Progress::default();
-        match evidence.next_step(staged) {
-            Step::Idle => {}
-            Step::Wait(why) => progress.waiting = Some(why),
-            Step::Stage(restoration) => {
-                progress.waiting = evidence.peers.get(&view.me).map(Peer::describe_progress);
-                progress.wants_export = restoration.backup.is_none()
-                    && self.last.as_ref().is_some_and(|(reports, ..)| reports.can_export)
-                    && needs_older_restorer(evidence, view.me);
-                progress.restoration = (!progress.wants_export).then_some(restoration);
-            }
-            Step::Close(_) if view.is_in_maintenance => {
-                progress.waiting = Some("maintenance mode is on".to_owned())
-            }
-            Step::Close(record) => {
-                tracing::warn!(
-                    "a majority of the voters is proven to be lost: starting an automatic recovery"
-                );
-                records.write(record, out.token(), view, out);
-            }
-            Step::End(mut record) => {
-                if !members.add_volumes(&mut record.members, view.now, out) {
-                    return None;
-                }
-                records.write(record, out.token(), view, out);
-            }
+/// Returns `None` if the step must be tried again with the same evidence. `idle` is the time since the last renewal.
+fn take_step(
+    step: Step,
+    evidence: &Evidence,
+    idle: Duration,
+    (records, members): (&mut Records, &mut MemberRecorder),
+    view: &View<'_>,
+    out: &mut Outbox,
+) -> Option<Progress> {
+    let (mut progress, me) = (Progress::default(), evidence.peers.get(&view.me));
+    let mut is_working = true;
+    match step {
+        Step::Idle => return Some(progress),
+        Step::Wait(why) => (progress.waiting, is_working) = (Some(why), false),
+        Step::Proxy(why) => progress.waiting = Some(why),
+        Step::Export => (progress.waiting, progress.wants_export) = (me.map(Peer::describe_export), true),
+        Step::Stage(restoration) => {
+            (progress.waiting, progress.restoration) = (me.map(Peer::describe_progress), Some(restoration));
+            is_working = me.is_some_and(|me| me.report.error.is_none());
         }
-        Some(progress)
+        Step::Close(_) if view.is_in_maintenance => {
+            (progress.waiting, is_working) = (Some("maintenance mode is on".to_owned()), false);
+        }
+        Step::Close(record) => {
+            tracing::warn!("a majority of the voters is proven to be lost: starting an automatic recovery");
+            records.write(record, out.token(), view, out);
+            return Some(progress);
+        }
+        Step::End(mut record) => {
+            if let Some((_, reason)) = &record.given_up {
+                tracing::warn!(reason, "cancelling the recovery, which cannot go on");
+            } else if !members.add_volumes(&mut record.members, view.now, out) {
+                return None;
+            }
+            records.write(record, out.token(), view, out);
+            return Some(progress);
+        }
     }
+    if is_working && idle >= RENEWAL_INTERVAL {
+        records.write(evidence.record.clone(), evidence.record.token, view, out);
+    } else if idle >= ORDER_LIFETIME
+        && let Some(record) = progress.waiting.as_ref().and_then(|why| evidence.give_up(why))
+    {
+        return take_step(Step::End(record), evidence, idle, (records, members), view, out);
+    }
+    Some(progress)
 }

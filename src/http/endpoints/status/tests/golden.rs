@@ -171,6 +171,7 @@ fn cases() -> Vec<(&'static str, Case)> {
         host: "node-1".to_owned(),
         backup: None,
         index: None,
+        undo_backup: None,
     };
     let recovering = WaitCause::RECOVERING.reason("", "wait");
     vec![
