@@ -261,9 +261,13 @@ impl Deployment {
         assert!(self.run_until(CONVERGENCE_LIMIT, done).is_some(), "no cluster formed\n{}", self.describe());
     }
 
+    pub(crate) fn next_host(&self) -> Option<HostIndex> {
+        self.hosts.iter().position(|host| host.lifecycle == Lifecycle::Unused)
+    }
+
     /// Launches the next unused host.
     pub(crate) fn add_host(&mut self) {
-        if let Some(host) = self.hosts.iter().position(|host| host.lifecycle == Lifecycle::Unused) {
+        if let Some(host) = self.next_host() {
             self.hosts[host].lifecycle = Lifecycle::InService;
             self.note(format_args!("n{host} is launched"));
         }

@@ -19,8 +19,10 @@ pub(super) const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a recovery waits if its proof is missing or indirect, so that a majority behind a partition can cancel it.
 pub(super) const OBJECTION_PERIOD: Duration = RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
-/// How long an order lasts without a renewal. It outlasts a reboot. An automatic recovery then pauses for as long.
+/// How long an order lasts without a renewal. It outlasts a reboot.
 pub(super) const ORDER_LIFETIME: Duration = Duration::from_secs(120);
+/// How long the servers run between a cancelled recovery and the next automatic one.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// How long an order is renewed for an earlier agent, whose progress is unknown.
 const PROXY_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -87,8 +89,8 @@ impl Evidence {
 
     fn check_pause_is_over(&self) -> Result<(), String> {
         match &self.record.given_up {
-            Some((at, why)) if Duration::from_millis(at.abs_diff(self.unix_ms)) < ORDER_LIFETIME => {
-                Err(format!("the last attempt was cancelled ({why}), and the next begins within two minutes"))
+            Some((at, why)) if Duration::from_millis(at.abs_diff(self.unix_ms)) < RETRY_PAUSE => {
+                Err(format!("the last attempt was cancelled ({why}), and the next begins within 30 s"))
             }
             Some(_) | None => Ok(()),
         }

@@ -50,7 +50,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "run `chronik-agent backup restore`",
             Test("test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down"),
         ),
-        ("run `chronik-agent backup restore{flag}`", Test("test_orderly_shutdown_under_writes_loses_nothing")),
+        (
+            "run `chronik-agent backup restore{flag}`",
+            Test("test_orderly_shutdown_under_writes_loses_nothing"),
+        ),
         ("run `chronik-agent backup now`", Test("test_full_store_is_reported_and_keeps_its_backups")),
         ("to undo this restore", Test("test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone")),
         (

@@ -295,9 +295,12 @@ impl Deployment {
             }
         }
         state.has_exported |= exports;
-        if exports && self.reach_store(host).is_ok() && !self.suffers(host, &[FaultKind::BrokenExport]) {
+        if let Some(export) = export.filter(|_| exports && self.has_data(host))
+            && self.reach_store(host).is_ok()
+            && !self.suffers(host, &[FaultKind::BrokenExport])
+        {
             self.note(format_args!("n{host} exports its data"));
-            self.back_up(host, export.unwrap().cluster_id, true);
+            self.back_up(host, export.cluster_id, true);
         }
         match (instruction.task, staged) {
             (Some(Task::Stop), _) => self.raft.servers[host].process = None,

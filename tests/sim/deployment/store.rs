@@ -14,7 +14,13 @@ use chronik_core::{
     },
 };
 
-use super::{Deployment, Lifecycle, Recovery, faults::FaultKind, oracle::Property, raft};
+use super::{
+    Deployment, Lifecycle, Recovery,
+    faults::{Fault, FaultKind},
+    oracle::Property,
+    raft,
+    recovery::derived_id,
+};
 use crate::sim::{HostIndex, Simulation};
 
 /// Tells deployments apart for the oracle, whatever their agents believe.
@@ -69,7 +75,7 @@ pub(crate) struct Store {
 pub(crate) struct Contents {
     /// The deployment that made the copy.
     site: SiteNumber,
-    /// The last cluster that was restored from a named backup, or 0. Only within an epoch do more writes make a better copy.
+    /// The last cluster that an operator asked for, or 0. Only within an epoch do more writes make a better copy.
     epoch: raft::ClusterNumber,
     pub(crate) writes: usize,
 }
@@ -191,11 +197,18 @@ impl Deployment {
         let closed =
             head.description().filter(|it| it.cluster_id != record.cluster_id).and_then(|it| it.order);
         let staged =
-            self.hosts[host].recovery.staged.as_ref().filter(|(it, _)| it.cluster_id == record.cluster_id);
-        if let (Some(order), Some((_, cluster))) = (closed, staged) {
+            self.inherited.keys().find(|it| derived_id(raft::first_member(**it)) == Some(record.cluster_id));
+        if let (Some(order), Some(cluster)) = (closed, staged) {
             self.commit_recovery(host, *cluster, &order, &record);
         } else if let Some(order) = &record.order {
             self.note(format_args!("n{host} closes the cluster"));
+            // The planners need as long to notice it as a fault.
+            self.faults.push(Fault {
+                kind: FaultKind::ServerStop,
+                host,
+                at: self.now,
+                lasts: Duration::ZERO,
+            });
             self.check_recovery_needed(order);
         } else if head.latest.is_some_and(|it| it.order.is_some()) {
             self.note(format_args!("n{host} cancels the recovery: {:?}", record.given_up));
@@ -213,19 +226,26 @@ impl Deployment {
         self.note(format_args!("n{host} commits the recovery"));
         self.check_recovery_needed(order);
         let stored: Vec<_> = self.site.store.backups.borrow().iter().map(|(_, contents)| *contents).collect();
-        // An operator gives up the copies that the plan does not show, and a restore those that it has replaced.
+        // An operator gives up the copies that the plan does not show.
         let counts = |host: &HostIndex| {
             order.requested_at.is_none() || order.holders.values().any(|name| *name == format!("n{host}"))
         };
-        let on_hosts: Vec<_> =
-            (0..self.hosts.len()).filter(counts).map(|host| self.contents_on(host)).collect();
-        let copies = on_hosts.iter().chain(&stored).filter(|it| it.site == self.site.number);
-        let best = copies.filter(|it| it.epoch == self.epoch()).map(|it| it.writes).max().unwrap_or(0);
+        let copies = (0..self.hosts.len()).filter(counts).map(|host| self.contents_on(host)).chain(stored);
+        let copies = copies.filter(|it| (it.site, it.epoch) == (self.site.number, self.epoch()));
+        let best = copies.map(|it| it.writes).max().unwrap_or(0);
         if order.request.is_some_and(|it| it.needs_undo) {
-            let undo =
-                next.last_recovery.as_ref().and_then(|it| self.site.store.contents(it.undo_backup.as_ref()?));
-            let current = on_hosts.iter().filter(|it| it.epoch == self.epoch());
-            if current.map(|it| it.writes).max().unwrap_or(0) > undo.map_or(0, |it| it.writes) {
+            let is_current = |host: &HostIndex| {
+                self.raft.servers[*host]
+                    .data
+                    .as_ref()
+                    .is_some_and(|it| raft::cluster_of(it.member) == self.raft.cluster)
+            };
+            let present =
+                (0..self.hosts.len()).filter(counts).filter(is_current).map(|it| self.contents_on(it).writes);
+            let undo = next.last_recovery.as_ref().and_then(|it| it.undo_backup.as_ref());
+            // A fault may have deleted it since.
+            let saved = undo.map_or(0, |id| self.site.store.contents(id).map_or(usize::MAX, |it| it.writes));
+            if present.max().unwrap_or(0) > saved {
                 self.violate(Property::BestCopy, "the undo lacks writes");
             }
         }
@@ -235,7 +255,7 @@ impl Deployment {
         } else if order.backup.is_none() && writes < best {
             self.violate(Property::BestCopy, &format!("{writes} of {best} writes are restored"));
         }
-        if order.backup.is_some() {
+        if order.requested_at.is_some() {
             self.inherited.entry(cluster).and_modify(|it| it.epoch = cluster);
         }
         self.raft.replace_cluster(cluster, host);

@@ -243,7 +243,7 @@ fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
     check_catches(StoreMutant::NoRenewals, &Setup { recovery: Recovery::OnRequest, ..setup(3, 0) }, |run| {
         run.site.copy_time = LAPSE_LIMIT;
         run.inject(FaultKind::Isolation, 0, FOREVER);
-        run.inject(FaultKind::HostLoss, 1, FOREVER);
+        run.inject(FaultKind::Termination, 1, FOREVER);
         run.run_for(40 * SECOND);
         run.restore(2, Request::default()).unwrap();
         ends(run, LAPSE_LIMIT + RECOVERY_LIMIT) == Some(true)
@@ -257,7 +257,7 @@ fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
         (0..2).for_each(|host| run.inject(FaultKind::Termination, host, FOREVER));
         run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
         ends(run, LAPSE_LIMIT) == Some(false)
-            && run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some()).is_none()
+            && run.run_until(20 * SECOND, |run| run.record().order.is_some()).is_none()
             && run.run_until(LAPSE_LIMIT, |run| run.working_voters() == [2]).is_some()
     });
 }
@@ -451,11 +451,8 @@ fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
         }
         (6, ..) => run.inject(*lasting.choose(rng).unwrap(), host, FOREVER),
         (7, ..) => {
-            run.inject(
-                *[FaultKind::StoreOutage, FaultKind::EarlierAgent].choose(rng).unwrap(),
-                hosts,
-                FOREVER,
-            );
+            let kind = *[FaultKind::StoreOutage, FaultKind::EarlierAgent].choose(rng).unwrap();
+            run.next_host().into_iter().for_each(|host| run.inject(kind, host, FOREVER));
             run.add_host();
         }
         (roll, ..) => {
