@@ -205,6 +205,7 @@ pub(crate) struct QuarantineLink {
 pub(crate) struct TaskLinks {
     pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
     pub(crate) backup: Option<backup_link::BackupLink>,
+    pub(crate) launcher: Option<mpsc::Sender<backup_link::LauncherQuery>>,
     /// When gossip last asked for current seeds, because an unknown node answered at one.
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
     pub(crate) space: watch::Sender<crate::disk_space::LauncherSpace>,

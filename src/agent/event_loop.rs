@@ -11,6 +11,7 @@ use std::{
 
 use chronik_core::{
     bootstrap::{NodeRecord, Reason},
+    disaster_recovery::{RECOVERY_AUTHOR, direct_launcher},
     gossip::Event,
     machine::Machine,
     membership::{ReservedTag, datacenter},
@@ -35,7 +36,7 @@ use super::{
 };
 use crate::{
     config::LEAVE_WITHIN,
-    handle::{Command, JoinOutcome},
+    handle::{Command, JoinOutcome, backup_link::LauncherQuery},
     net::{
         sockets::Datagrams,
         transport::{self, CompletedDial, Frame, Request, TransportQuotas},
@@ -86,6 +87,7 @@ pub(super) struct EventLoopInputs {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
     pub(super) backup: mpsc::Receiver<PendingUpdate>,
+    pub(super) launcher: mpsc::Receiver<LauncherQuery>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
     /// `None` if a driver watches the server.
@@ -163,6 +165,7 @@ enum WakeReason {
     Command(Command),
     Planner(Box<PlannerMessage>),
     Backup(Box<PendingUpdate>),
+    Launcher(LauncherQuery),
     Request(Request),
     Update(Update),
     DialCompleted(CompletedDial),
@@ -246,6 +249,7 @@ impl EventLoop {
                 Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
                 Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
                 Some(update) = self.inputs.backup.recv() => WakeReason::Backup(Box::new(update)),
+                Some(query) = self.inputs.launcher.recv() => WakeReason::Launcher(query),
                 Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
                 Some(()) = self.publisher.servers.probes.changed() => WakeReason::ProbeEnded,
                 () = self.timer.wait(due, now()) => WakeReason::Timer,
@@ -316,9 +320,13 @@ impl EventLoop {
             WakeReason::Planner(message) => {
                 self.rpc_router.handle_planner_message(*message, &mut self.machine, now)
             }
-            WakeReason::Backup(_) if self.leaving.deadline.is_some() => {}
+            WakeReason::Backup(_) | WakeReason::Launcher(_) if self.leaving.deadline.is_some() => {}
+            WakeReason::Launcher(LauncherQuery { launcher, reply }) => {
+                let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
+                reply.send(direct_launcher(&mut self.machine, &launcher, &by, now)).ok();
+            }
             WakeReason::Backup(update) => {
-                let by = self.author(chronik_core::disaster_recovery::RECOVERY_AUTHOR.parse().ok(), now);
+                let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
                 if let Some(event) = update.apply(&mut self.machine, &by, now) {
                     self.publisher.change_events.recovery = Some(event);
                 }
@@ -396,6 +404,9 @@ impl EventLoop {
         }
         if let Ok(update) = self.inputs.backup.try_recv() {
             self.handle_wake(WakeReason::Backup(Box::new(update)), now);
+        }
+        if let Ok(query) = self.inputs.launcher.try_recv() {
+            self.handle_wake(WakeReason::Launcher(query), now);
         }
         if let Ok(update) = self.inputs.provider_updates.try_recv() {
             self.handle_wake(WakeReason::Update(update), now);

@@ -60,12 +60,22 @@ pub(crate) struct DiskVerdict {
     /// True if the launcher should report to `PUT /v1/server/recovery`, even while the server runs.
     #[serde(default)]
     pub(crate) can_recover: bool,
+    /// The same for an agent without a backup store, which needs to know only what the launcher has staged.
+    #[serde(default)]
+    pub(crate) can_recover_without_store: bool,
+    /// True if a recovery has replaced the cluster of the data, so that `GET /v1/server/old-data` applies.
+    #[serde(default)]
+    pub(crate) is_replaced: bool,
     /// True if the launcher should report to `PUT /v1/server/space` while the server runs.
     #[serde(default)]
     pub(crate) can_defragment: bool,
 }
 
 impl DiskVerdict {
+    pub(crate) fn has_recovery_tasks(&self) -> bool {
+        self.can_recover || self.can_recover_without_store
+    }
+
     pub(crate) fn disk(&self) -> Disk {
         Disk {
             volume: self.missing_volume.as_ref().map(|why| ObstacleKind::VolumeMissing.because(why)),

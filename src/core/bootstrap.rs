@@ -222,8 +222,8 @@ impl Bootstrap {
         self.paxos.record().notes.as_ref().filter(|it| it.may_have_started()).map(|it| it.cluster_id)
     }
 
-    /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. `voters recover`
-    /// begins a new branch with the same cluster id, and uses the log indexes of the abandoned one again.
+    /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
+    /// that keeps the cluster id begins a new branch, and uses the log indexes of the abandoned one again.
     #[doc(hidden)]
     pub fn branch(&self) -> Option<u64> {
         let (record, cluster) = (self.paxos.record(), self.cluster()?);

@@ -17,6 +17,7 @@ mod proof;
 mod record;
 mod request;
 mod steps;
+mod without_store;
 
 pub use self::{
     choice::latest_backup,
@@ -36,4 +37,5 @@ pub use self::{
         imported_cluster,
     },
     request::{Plan, Request, Wanted},
+    without_store::direct_launcher,
 };

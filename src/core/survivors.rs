@@ -11,6 +11,7 @@ pub use position::{LocalServer, Outlived, Position};
 
 use crate::{
     bootstrap::Status,
+    machine::Machine,
     membership::{Member, Membership},
     node::NodeId,
     quorum::Quorum,
@@ -82,6 +83,16 @@ pub fn choose<'a>(
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.
 pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
     membership.active_servers().filter(|it| Position::of(it) == Some(Position::SecondCluster)).collect()
+}
+
+/// Returns true if gossip shows that the local server's cluster has a successor, so that its writes would be lost.
+pub(crate) fn is_superseded(machine: &Machine) -> bool {
+    let (membership, status) = (machine.membership(), machine.founding());
+    // A recovery that keeps the cluster id can be cancelled until the kept server leads.
+    let is_led = |it: &Member| has_leader(it) && status.cluster.as_ref().is_some_and(|c| c.has_voter(it.id));
+    status.replaced_data().is_some()
+        || membership.members.get(&machine.me().id).and_then(Position::of) == Some(Position::SecondCluster)
+            && membership.active().any(is_led)
 }
 
 fn compare<'a>(

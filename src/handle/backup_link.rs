@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use chronik_core::disaster_recovery::{ControllerState, Encoding, Instruction, Plan, Request};
+use chronik_core::disaster_recovery::{
+    ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
@@ -40,6 +42,13 @@ pub(crate) enum BackupCommand {
     BackUp(Responder<Backup>),
     Restore(Request, Responder<Plan>),
     Cancel(Responder<()>),
+}
+
+/// A report of `exec` for the event loop, which responds with its task in a recovery without the store.
+#[derive(Debug)]
+pub(crate) struct LauncherQuery {
+    pub(crate) launcher: Box<Launcher>,
+    pub(crate) reply: oneshot::Sender<Option<Task>>,
 }
 
 impl BackupLink {

@@ -23,6 +23,11 @@ pub(crate) fn support(handle: &Handle) -> Support {
     }
 }
 
+/// Returns true if `exec` can make a new cluster from the server's data, with or without a store.
+pub(crate) fn is_restorable(handle: &Handle) -> bool {
+    handle.state.get().copy.support == Support::Ranked
+}
+
 /// Returns the position that this agent announces.
 pub(crate) fn position(
     machine: &Machine,

@@ -140,6 +140,11 @@ pub(crate) trait Snapshots: Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Marks the stopped server's whole log as committed, so that a recovery in place discards none of it.
+    fn commit_log(&self, _: &ServerDataDirs) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Durably stages the new cluster's data, replacing any earlier attempt, and returns its identity if the data has
     /// one. The existing data is not changed. If the job has a snapshot, the server may be running.
     fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>>;

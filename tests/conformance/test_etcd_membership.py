@@ -318,8 +318,8 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     eventually(lambda: "is the leader, so quorum is not lost" in refusal())
     second.kill()
     third.kill()
-    eventually(lambda: assert_fails(first, f"{recover} --i-will-lose-data", "", code=3))
     assert_fails(first, recover, "confirm with --i-will-lose-data")
+    first.request_recovery()
     first.kill("server")
     cluster.wait_for_voters([first.start()])
     eventually(lambda: cluster.kind.read(first) == {1})
@@ -327,7 +327,7 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     second.start()
     third.start()
     cluster.wait_for_voters()
-    for host in (second, third):
+    for host in hosts:
         host.check("rm -r /var/lib/etcd/.chronik-old-data")
 
     def applied(host):
@@ -359,9 +359,9 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     third.destroy()
     # Either copy may be the newer one, and the other is refused.
     keep = "chronik-agent voters recover --keep {} --i-will-lose-data --yes".format
-    kept = eventually(lambda: next((host for host in (first, second) if host.run(keep(host)).ok), False))
+    eventually(lambda: any(host.run(keep(host)).ok for host in (first, second)))
     cluster.wait_for_voters()
-    assert (second if kept is first else first).old_data() and not kept.old_data()
+    assert first.old_data() and second.old_data()
 
 
 def test_cluster_without_a_driver_is_never_bootstrapped_twice(cluster):

@@ -137,6 +137,7 @@ def test_recovery_survives_a_reboot_and_happens_once(new_cluster, kind):
     writer.verify()
     for host in others:
         host.destroy()
+    survivor.stop("server")
     survivor.request_recovery()
     survivor.kill()
     stored = survivor.path("/var/lib/chronik-agent/recovery.json")
@@ -164,6 +165,7 @@ def test_recovery_is_cancelled_when_the_majority_returns(new_cluster, kind):
     survivor, *others = cluster.bootstrap()
     for host in others:
         host.kill()
+    survivor.stop("server")
     survivor.request_recovery()
     survivor.kill()
     for host in others:
@@ -201,11 +203,8 @@ def test_majority_that_ran_beside_a_recovery_keeps_its_data(new_cluster):
     *majority, lone = cluster.leader_first()
     lone.network(up=False)
     lone.request_recovery()
-    lone.kill("server")
-    lone.start()
+    eventually(lambda: lone.check("etcdctl put recovered yes"))
     eventually(lambda: cluster.kind.write(majority[0], 1))
-    # etcd stores that a write is committed only with the next one, and a recovery discards the uncommitted entries.
-    eventually(lambda: cluster.kind.write(majority[0], 2))
     for host in majority:
         host.kill()
     lone.network(up=True)
@@ -217,6 +216,68 @@ def test_majority_that_ran_beside_a_recovery_keeps_its_data(new_cluster):
     lone.kill("server")
     majority[0].request_recovery()
     eventually(lambda: 1 in cluster.kind.read(majority[0]))
+
+
+@pytest.mark.parametrize(
+    ("version", "has_key"),
+    [
+        ("system", True),
+        ("system", False),
+        pytest.param("current", True, marks=pytest.mark.nightly),
+        pytest.param("current", False, marks=pytest.mark.nightly),
+    ],
+)
+def test_recovery_after_a_crash_gives_every_voter_every_write(new_cluster, version, has_key):
+    cluster = new_cluster("etcd", version)
+    commands = cluster.kind.commands()
+    commands = commands if has_key else commands.replace("--encrypt-key-file /etc/chronik-agent/key", "")
+    for _ in range(3):
+        cluster.add_host(commands)
+    cluster.bootstrap()
+    survivor, *lost = cluster.leader_first()
+    before = cluster_id(survivor)
+    # etcd stores that a write is committed only with the next one, which an agent's check would be.
+    for host in cluster.hosts:
+        host.kill("agent")
+    for number in range(5):
+        eventually(lambda number=number: cluster.kind.write(survivor, number))
+    time.sleep(0.3)
+    for host in lost:
+        host.destroy()
+    survivor.kill()
+    survivor.start("agent")
+    survivor.request_recovery()
+    for host in (survivor, cluster.add_host(commands), cluster.add_host(commands)):
+        host.start()
+    cluster.wait_for_voters()
+    assert [cluster.kind.read(host) for host in cluster.hosts] == [set(range(5))] * 3
+    assert (cluster_id(survivor) != before) == has_key == bool(survivor.old_data())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("has_key", [True, False])
+def test_gossip_alone_stops_the_old_majority(new_cluster, has_key):
+    cluster = new_cluster("etcd")
+    commands = cluster.kind.commands()
+    commands = commands if has_key else commands.replace("--encrypt-key-file /etc/chronik-agent/key", "")
+    for _ in range(3):
+        cluster.add_host(commands)
+    cluster.bootstrap()
+    *majority, lone = cluster.leader_first()
+    lone.network(up=False)
+    lone.request_recovery()
+    if not has_key:
+        lone.kill("server")
+        lone.start()
+    eventually(lambda: lone.check("etcdctl put recovered yes"))
+    eventually(lambda: cluster.kind.write(majority[0], 2))
+    lone.drop("tcp dport 2380")
+    lone.drop("tcp sport 2380")
+    lone.network(up=True)
+    for host in majority:
+        eventually(lambda host=host: "writes that the recovered cluster lacks" in host.log("server"))
+        assert not host.old_data()
+    assert "data_diverged" in lone.problems()
 
 
 def restore(cluster, hosts, token="etcd-cluster"):

@@ -129,9 +129,9 @@ class Release:
         endpoints = ",".join(f"{pod['status']['podIP']}:2379" for pod in self.pods().values())
         run(images.server_binary("etcdctl"), f"--endpoints={endpoints}", "move-leader", f"{int(member):x}")
 
-    def follow_guide(self, heading: str, page: str = GUIDE, stop_on_error: bool = True) -> str:
+    def follow_guide(self, heading: str, page: str = GUIDE) -> str:
         """Runs the first block of commands in a section of the guide."""
-        return run("bash", "-euc" if stop_on_error else "-uc", documented(page, f"## {heading}\n"))
+        return run("bash", "-euc", documented(page, f"## {heading}\n"))
 
     def agent(self, ordinal: int, *arguments: str) -> str:
         return run("kubectl", "exec", f"{self.name}-{ordinal}", "-c", "agent", "--", "/chronik-agent", *arguments)

@@ -128,7 +128,7 @@ def test_lost_majority(installed):
             assert not is_ready(installed.pods()["etcd-0"])
             status = attempt("kubectl", "exec", "etcd-0", "-c", "agent", "--", "/chronik-agent", "status").stdout
             assert "kubectl" in status and "systemctl" not in status, status
-        installed.follow_guide("Recover a release without backups", RUNBOOK, stop_on_error=False)
+        installed.follow_guide("Recover a release without backups", RUNBOOK)
 
 
 @nightly

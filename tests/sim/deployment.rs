@@ -15,6 +15,7 @@ pub(crate) mod space;
 mod status;
 pub(crate) mod store;
 pub(crate) mod turns;
+mod without_store;
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
@@ -62,6 +63,8 @@ pub(crate) enum ServerKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recovery {
     Off,
+    /// They have only a gossip key, with which `voters recover` makes a new cluster.
+    WithoutStore,
     Automatic,
     /// Without `--auto-recover`.
     OnRequest,
@@ -164,6 +167,10 @@ impl ServerKind {
 }
 
 impl Setup {
+    fn has_store(&self) -> bool {
+        !matches!(self.recovery, Recovery::Off | Recovery::WithoutStore)
+    }
+
     /// Returns a busy etcd cluster in one zone, with repair on.
     pub(crate) fn etcd(voters: usize, spares: usize) -> Self {
         Self {
@@ -337,7 +344,13 @@ impl Deployment {
                 self.run_reconciler(host);
                 self.run_job(host);
             }
-            if self.setup.recovery != Recovery::Off && self.has_agent(host) {
+            if self.has_agent(host)
+                && self.raft.servers[host].process.is_some()
+                && self.now.subsec_nanos() == 0
+            {
+                self.advance_without_store(host);
+            }
+            if self.setup.has_store() && self.has_agent(host) {
                 self.run_recovery(host);
             }
         }

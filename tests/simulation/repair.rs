@@ -15,6 +15,7 @@ mod scenarios;
 mod space;
 mod turns;
 mod versions;
+mod without_store;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
-//! process with that command. With backups, defragmentation or automatic TLS, the command runs as a child instead.
+//! process with that command. A server that the agent must be able to stop runs as a child instead.
 
 mod copied_data;
 mod decision;

@@ -4,12 +4,13 @@ mod list;
 
 use std::time::{Duration, Instant};
 
-use chronik_core::node::NodeId;
+use chronik_core::{escape::shown, node::NodeId};
 use clap::{Args, Subcommand};
 
 use crate::{
     api::{
         self,
+        status::ClusterStatus,
         voters::{ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus, Voters},
     },
     cli::{
@@ -59,7 +60,7 @@ enum VotersSubcommand {
     Replace(VoterChangeArgs),
     /// Recover from permanent quorum loss by keeping a single server
     ///
-    /// The kept server becomes the only member. Run this command against that server's own agent.
+    /// The kept server's data starts a cluster with one member, which the others then join. Run this command against that server's own agent.
     Recover(RecoverArgs),
 }
 
@@ -226,8 +227,8 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     }
     writeln!(
         output.err,
-        "The server of {} becomes the only member, with its current data; any writes that it has not received are \
-         lost. Every other server is marked as removed, and joins as a new member once its data is moved aside, which \
+        "The cluster is rebuilt from the data of {}, unless its backup store knows a more advanced copy; any writes \
+         that this data lacks are lost. Every other server joins as a new member once its data is moved aside, which \
          `exec` does if there is a gossip key.\n\
          First verify on the other hosts that their servers are stopped. This host may be the one that is cut off, and \
          two clusters would then accept writes.",
@@ -236,30 +237,45 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+    // An agent of an earlier release may have no status.
+    let status = async || client.get_json::<ClusterStatus>("/v1/status").await.ok();
+    let old = status().await.and_then(|it| it.cluster_id);
     let request = RecoverRequest { keep: args.keep.clone(), i_will_lose_data: true };
-    match client.post::<Voters>("/v1/voters/recover", &request).await {
+    match client.post_slow::<Voters>("/v1/voters/recover", &request).await {
         Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
         Ok(_) => writeln!(
             output.err,
-            "start the server of {} through `chronik-agent exec` now, and stop it first if it is running",
+            "unless `exec` restarts the server of {} by itself, stop it and start it through `chronik-agent exec` now",
             args.keep
         )?,
         Err(error) => return report_refusal(error, output),
     }
-    let until = now() + args.timeout;
+    let (until, mut was_closed) = (now() + args.timeout, false);
     while now() < until {
-        let voters: Voters = client.get_json("/v1/voters").await?;
-        if voters.leader.is_some() && voters.members.len() == 1 {
+        let (voters, status): (Voters, _) = (client.get_json("/v1/voters").await?, status().await);
+        let is_new = status.as_ref().is_some_and(|it| it.cluster_id != old && it.writable == Some(true));
+        let store = status.and_then(|it| it.backup);
+        if is_new || voters.leader.is_some() && voters.members.len() == 1 {
+            if let Some(recovery) = store.and_then(|it| it.last_recovery).filter(|_| was_closed) {
+                writeln!(output.err, "{}", shown(&recovery.message))?;
+            }
             writeln!(output.out, "done")?;
             return Ok(Outcome::Done);
         }
+        if was_closed && store.as_ref().is_some_and(|it| !it.recovering && it.recorded_cluster_id == old) {
+            writeln!(
+                output.err,
+                "the recovery was cancelled: `chronik-agent status` shows whether the cluster has a leader"
+            )?;
+            return Ok(Outcome::Failed);
+        }
+        was_closed |= store.is_some_and(|it| it.recovering);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let timeout = humantime::format_duration(args.timeout);
     writeln!(
         output.err,
-        "timed out after {timeout}: the recovery is still pending; the kept server becomes the cluster's only \
-        member as soon as it starts"
+        "timed out after {timeout}: the recovery continues; `chronik-agent status` says what it waits for"
     )?;
     Ok(Outcome::TimedOut)
 }

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     Bootstrap,
-    cluster::{Cluster, initial_config::ClusterId},
+    cluster::{Cluster, initial_config::ClusterId, server_id::ServerId},
     config::{Config, ServerJoinMethod},
     decision::{
         DecisionOutcome,
@@ -32,7 +32,7 @@ use super::{
     replicated::{
         anti_entropy::StateSyncAction,
         signed_server_report::{GroupReport, ListIndex},
-        state::ReplicatedState,
+        state::{DirectiveScope, ReplicatedState},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
     storage::{
@@ -368,9 +368,23 @@ impl Bootstrap {
         self.inputs.recovery().map(|pending| pending.request)
     }
 
+    /// Returns a number that identifies the pending recovery, and whether it is held back after a restart. Returns `None` if
+    /// the cluster must keep its id: `--cluster-id` names it, or no gossip key makes the other agents trust a new one.
+    pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
+        let may_change =
+            self.config().words == DirectiveScope::Everywhere && self.inputs.pinned_cluster().is_none();
+        let pending = self.inputs.recovery().filter(|_| may_change)?;
+        Some((pending.request.report_number, pending.held_until.is_some()))
+    }
+
+    /// Returns the cluster that a server's data names.
+    pub(crate) fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
+        ClusterId::of_server_data(&self.config().cluster_name, server)
+    }
+
     /// See [`recovery::dropped_by`].
     pub(crate) fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
-        recovery::dropped_by(self.paxos.record(), self.cluster()?)
+        recovery::dropped_by(self.paxos.record(), self.cluster()?, self.decision())
     }
 
     /// Continues a recovery that was requested before the agent restarted, or cancels it if it `has_expired`. Does

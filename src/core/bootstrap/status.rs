@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    cluster::initial_config::ClusterId,
     cluster::{Cluster, server_id::ServerId},
     decision::{instruction::Decision, reason::Reason},
     operator::{directive::DirectiveSummary, override_proposal::OverrideProposal},
@@ -49,6 +50,14 @@ impl Status {
         let changed = *self != next;
         *self = Self { index: self.index + u64::from(changed), ..next };
         changed
+    }
+
+    /// Returns the cluster of the local server's data, if a recovery has replaced it. A cluster that an operator has
+    /// abandoned does not count: its servers keep running, so that their data can be copied.
+    #[doc(hidden)]
+    pub fn replaced_data(&self) -> Option<ClusterId> {
+        let mut replaced = self.words.iter().filter_map(DirectiveSummary::replaced_cluster);
+        replaced.find(|id| self.decision.reasons().contains(&Reason::ClusterGivenUp { cluster_id: *id }))
     }
 
     /// Returns the decision for the server `asker`. It must wait if a different server is already running with this

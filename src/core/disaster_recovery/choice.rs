@@ -1,7 +1,7 @@
 //! Chooses the most advanced copy of the data.
 
 use super::{
-    evidence::{Evidence, LogEnd, ServerState, StoredBackup},
+    evidence::{DataCopy, Evidence, LogEnd, ServerState, StoredBackup},
     record::{ClusterRecord, Encoding, Order, Restoration},
 };
 use crate::{bootstrap::ClusterId, node::NodeId};
@@ -132,7 +132,6 @@ fn best_copy<'a>(evidence: &'a Evidence, order: &Order) -> Result<Source<'a>, St
 }
 
 /// Returns true if a host has a copy of this generation on a later branch. It has the latest writes, whatever its index.
-/// A backup is no such evidence, because agents that have lost their state count the branches from zero again.
 fn is_abandoned(
     Evidence { record, peers, .. }: &Evidence,
     generation: Option<usize>,
@@ -144,13 +143,24 @@ fn is_abandoned(
     branch.is_some() && copies.any(|other| other.0 == generation && other.1 > branch)
 }
 
+/// Returns true if a recovery that kept the cluster id has gone on without the host `node`, and has been backed up.
+///
+/// Agents that have lost their state count the branches from zero again, but then the record lists them.
+fn is_left_behind(Evidence { record, backups, .. }: &Evidence, node: NodeId, data: DataCopy) -> bool {
+    let generation = data.cluster_id.and_then(|id| record.generation(id));
+    let ids = generation.into_iter().flat_map(|it| &record.generations[it - 1]);
+    let saved = ids.filter_map(|id| latest_backup(backups, *id)?.branch).max();
+    saved > Some(data.branch.unwrap_or(0)) && record.members.iter().all(|it| it.node != Some(node))
+}
+
 /// Returns the best copy on a host up to the generation `newest`, and whether that host is a voter.
 fn best_host_copy<'a>(evidence: &Evidence, newest: usize) -> Option<(Source<'a>, bool)> {
     let Evidence { record, peers, .. } = evidence;
     let hosts = peers.iter().filter(|(_, peer)| peer.report.server != ServerState::Unknown);
     let copies = hosts.filter_map(|(node, peer)| {
         // A learner has a log before it has received any data.
-        let data = peer.report.data.filter(|data| !data.is_unreadable && data.index != Some(0))?;
+        let data = peer.report.data.filter(|data| !data.is_unreadable && data.index != Some(0));
+        let data = data.filter(|data| !is_left_behind(evidence, *node, *data))?;
         let is_voter = record.members.iter().any(|it| it.votes && evidence.host_of(it) == Some(peer));
         let generation = peer
             .report

@@ -182,7 +182,7 @@ impl HostReport {
         record.generation(self.data?.cluster_id?)
     }
 
-    pub(super) fn has_current_data(&self, record: &ClusterRecord) -> bool {
+    pub fn has_current_data(&self, record: &ClusterRecord) -> bool {
         self.generation(record) == Some(record.generations.len())
     }
 

@@ -636,3 +636,22 @@ fn longest_log_with_all_committed_entries_is_chosen() {
     }
     assert!(check_survivors_logs(true, Some(Mutant::RanksFinalBackupsByNumber)).is_err());
 }
+
+/// Compares one host's longer log with a backup from after a recovery that kept the cluster id.
+#[test]
+fn abandoned_history_never_outranks_a_later_backup() {
+    // The host, the branch that it reports, and whether its data is from after the recovery. The record lists only the first.
+    let cases =
+        [(1, Some(1), true), (1, Some(0), true), (3, Some(1), true), (3, Some(0), false), (3, None, false)];
+    let holds = |backup_branch| {
+        cases.iter().all(|(host, branch, is_later)| {
+            let mut hosts = [GONE; HOSTS];
+            hosts[*host] = (Place::Connected, Some(BACKUP_INDEX + 1));
+            let mut evidence = Model { voters: &[], mutant: None }.evidence(&initial_world(hosts), *host);
+            evidence.backups[0].branch = backup_branch;
+            evidence.peers.values_mut().for_each(|it| it.report.data.as_mut().unwrap().branch = *branch);
+            best_source(&evidence, &Order::default()).unwrap().backup.is_none() == *is_later
+        })
+    };
+    assert_eq!([Some(1), None].map(holds), [true, false]);
+}

@@ -35,7 +35,7 @@ pub struct Local {
 /// The reason why the local server cannot start on its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldData {
-    /// The local voter list does not include the server. That list may be out of date.
+    /// The local voter list, which may be out of date or a recovered cluster's, does not include the server.
     Removed,
     /// The data is from a backup.
     RolledBack {
@@ -74,7 +74,7 @@ impl Local {
             && status.holders.values().any(|holder| *holder == me)
     }
 
-    /// Returns what the [`Evidence`] must be about. Data of a foreign or given-up cluster has other reasons.
+    /// Returns what the [`Evidence`] must be about. Data of a foreign or abandoned cluster has other reasons.
     ///
     /// # Errors
     /// Returns the reason why the data must stay.
@@ -86,6 +86,7 @@ impl Local {
                 (OldData::Removed, cluster)
             }
             ([Reason::RemovedVoter { .. }], Some(cluster)) => (OldData::Removed, cluster),
+            (_, Some(cluster)) if status.replaced_data().is_some() => (OldData::Removed, cluster),
             ([Reason::ServerBehind { known, .. }], Some(cluster)) => {
                 (OldData::RolledBack { reached: self.has_log_index.then_some(*known) }, cluster)
             }

@@ -203,7 +203,7 @@ fn last_resort(step: &LastResort) -> String {
         }
         LastResort::Recover(name) => format!(
             "run `chronik-agent voters recover --keep {name} --i-will-lose-data` on {name}, which discards the \
-             writes that {name} has not stored as committed"
+             writes that {name} has not received"
         ),
         LastResort::StopSurvivors(hosts) => {
             format!("stop the server on {}, and check the status again", list(hosts))

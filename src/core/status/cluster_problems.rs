@@ -159,8 +159,9 @@ fn pending_restart(situation: &Situation<'_>) -> Option<Problem> {
     let is_pending = facts.bootstrap.decision.group()?.recovers && facts.server.as_ref()?.recovers_on_start;
     let message = format!("{me} is to continue as the only voter, which takes a restart of its server");
     let problem = Problem { is_first: true, ..Problem::new(Code::RestartRequired, Some(me), message) };
-    (is_pending && situation.phase != Phase::Quorate)
-        .then(|| problem.with_fix("restart it through `exec`, unless you just have"))
+    (is_pending && situation.phase != Phase::Quorate).then(|| {
+        problem.with_fix("restart it through `exec`, unless you just have or `exec` is staging the data")
+    })
 }
 
 fn blocked_recovery(situation: &Situation<'_>) -> Option<Problem> {

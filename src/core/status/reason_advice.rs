@@ -57,7 +57,7 @@ impl<'a> ReasonContext<'a> {
         let replace = format!("run `chronik-agent voters replace {me}` on another voter's host");
         // Maintenance mode or `--replace-failed never` can still prevent the repair; `status` and `exec` say so.
         match (reason, has_driver && self.has_key) {
-            (Reason::RemovedVoter { .. }, _) if self.membership.members.get(&self.me).and_then(Position::of).is_some_and(Position::has_diverged) => DIVERGED_FIX.to_owned(),
+            (Reason::RemovedVoter { .. } | Reason::ClusterGivenUp { .. }, _) if self.membership.members.get(&self.me).and_then(Position::of).is_some_and(Position::has_diverged) => DIVERGED_FIX.to_owned(),
             (Reason::ServerStateOld { .. } | Reason::ServerBehind { .. }, _) if self.affects_all_voters(reason) => {
                 let step = if self.has_readable_data == Some(true) {
                     "run `chronik-agent voters recover` on the host with the newest data"
@@ -73,6 +73,7 @@ impl<'a> ReasonContext<'a> {
             (Reason::ServerStateLost { .. }, false) if has_driver => replace,
             (Reason::ServerBehind { .. }, false) => format!("move its data directory aside, and {replace}"),
             (Reason::ServerBehind { .. } | Reason::RemovedVoter { .. }, true) => format!("unless `exec` does so itself, {}", reason.remedy()),
+            (Reason::ClusterGivenUp { .. }, true) if self.bootstrap.replaced_data().is_some() => "keep that data; `exec` moves it aside once the recovered cluster works, or says why not".to_owned(),
             (Reason::NobodyAdmits, _) if self.quorum.has_quorum() => "if this persists, check that the voters' agents have --server".to_owned(),
             (Reason::TooFewServers { have, need }, _) => self.enlist_running_agents(need.saturating_sub(*have)).unwrap_or_else(|| reason.remedy()),
             (Reason::Unanswered { missing, .. }, _) => {

@@ -15,7 +15,7 @@ use crate::{
 /// The state of a server's data. A server that follows the cluster's leader has none, so writes cause no gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
-    /// The last committed index. A recovery discards later entries, which may be a deposed leader's.
+    /// The last committed index. Later entries may be a deposed leader's, so they do not rank the copies.
     Committed(u64),
     /// Neither the server nor `exec` has reported an index since the server last had a leader.
     Unread,

@@ -8,7 +8,10 @@ use axum::{
     http::{HeaderMap, Uri, header::CONTENT_TYPE},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::disaster_recovery::{Request, Restoration, Task, Wanted, imported_cluster};
+use chronik_core::{
+    disaster_recovery::{Instruction, Launcher, Request, Restoration, Task, Wanted, imported_cluster},
+    survivors::Support,
+};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -17,7 +20,8 @@ use crate::{
     backup_store::BackupOrigin,
     handle::{
         Stopped,
-        backup_link::{BackupCommand, BackupLink, Responder},
+        backup_link::{BackupCommand, BackupLink, LauncherQuery, Responder},
+        survivor,
     },
     http::{
         request::{
@@ -69,7 +73,7 @@ pub(crate) async fn restore(
     Ok(ok_response(json(&plan(&api, request).await?)))
 }
 
-async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
+pub(super) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
     link(api)?;
     if let Some(obstacle) = api.shared.configuration.now().config.draft.recovery_obstacle() {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
@@ -142,7 +146,24 @@ pub(crate) async fn report(
     body: Body,
 ) -> Result<Response, Problem> {
     let report: LauncherReport = read_json(&headers, body, "this route is for `exec`").await?;
-    Ok(ok_response(json(&ask(&api, |reply| BackupCommand::Report(Box::new(report), reply)).await?)))
+    let (reply, task) = oneshot::channel();
+    let launcher = Box::new(Launcher {
+        is_running: report.is_running,
+        server_id: report.server_id.clone().and_then(|id| id.try_into().ok()),
+        staged: report.staged.clone(),
+        ..Launcher::default()
+    });
+    let mut instruction = Instruction::default();
+    if !survivor::is_restorable(&api.handle) || api.handle.links.backup.is_some() {
+        instruction = ask(&api, |reply| BackupCommand::Report(Box::new(report), reply)).await?;
+    }
+    if let (None, Some(queries)) = (&instruction.task, &api.handle.links.launcher)
+        && survivor::support(&api.handle) == Support::Ranked
+    {
+        queries.send(LauncherQuery { launcher, reply }).await.map_err(|_| Stopped)?;
+        instruction.task = task.await.map_err(|_| Stopped)?;
+    }
+    Ok(ok_response(json(&instruction)))
 }
 
 /// Reads the restoration in a request, which must be the one that the launcher has been told to stage.

@@ -109,6 +109,9 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         allows_rebuild,
         clone: api.handle.links.quarantine.borrow().as_ref().and_then(|link| link.task.clone()),
         can_recover,
+        can_recover_without_store: !can_recover
+            && matches!(api.shared.configuration.now().config.server, Some(ServerFlag::Etcd(_))),
+        is_replaced: snapshot.founding.replaced_data().is_some(),
         can_defragment: can_defragment(&api.shared.configuration.now().config),
     }
 }

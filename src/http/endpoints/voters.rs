@@ -11,13 +11,14 @@ use axum::{
 };
 use chronik_core::{
     bootstrap::{Cluster, ClusterId, Decision},
-    membership::former_id,
+    disaster_recovery::{HostReport, Request, ServerState},
+    membership::{ReservedTag, former_id},
     membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
     node::{NodeName, Role},
     survivors::{self, Position, Refusal},
 };
 
-use super::bootstrap;
+use super::{backup, bootstrap};
 use crate::{
     api::voters::{
         ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus, Voters,
@@ -25,6 +26,7 @@ use crate::{
     },
     handle::{
         Handle,
+        backup_link::BackupLink,
         change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT},
         survivor,
     },
@@ -93,8 +95,30 @@ pub(crate) async fn recover(
     let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     let snapshot = api.handle.snapshot();
     let cluster_id = check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
-    api.handle.recover(cluster_id).await?;
+    if is_store_usable(&api, &snapshot) {
+        backup::plan(&api, Request { is_confirmed: true, ..Request::default() }).await?;
+    } else if !snapshot.founding.decision.group().is_some_and(|group| group.recovers) {
+        api.handle.recover(cluster_id).await?;
+    }
     current_voters_response(&api)
+}
+
+/// Returns true if the store can arbitrate the recovery, which lets a majority that is only cut off cancel it. The local
+/// copy must take part in that comparison, and the operator must not have chosen it over a later history.
+fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
+    let tag = snapshot.myself().and_then(|me| ReservedTag::Recovery.of(&me.tags));
+    let own: HostReport = tag.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+    let is_compared = |link: &BackupLink| {
+        let state = link.state.borrow();
+        state.can_restore && state.record.as_ref().is_some_and(|it| own.has_current_data(it))
+    };
+    api.handle.links.backup.as_ref().is_some_and(is_compared)
+        && own.can_prepare
+        && own.server != ServerState::Unknown
+        && own.error.is_none()
+        && api.shared.configuration.now().config.draft.recovery_obstacle().is_none()
+        && matches!(snapshot.myself().and_then(Position::of), Some(Position::Committed(_) | Position::Unread))
+        && !snapshot.founding.decision.group().is_some_and(|group| group.recovers)
 }
 
 fn current_voters_response(api: &Api) -> Result<Response, Problem> {

@@ -16,7 +16,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         check_secret,
         has_committed_index: true,
-        // With `--force-new-cluster`, a learner panics with "removed all voters".
+        // A learner keeps naming its leader, and with `--force-new-cluster` it panics with "removed all voters".
         learner_restore: Some(
             "move the contents of its data directory DIR, and of any --wal-dir, to OLD, run `etcdutl snapshot restore \
              OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \

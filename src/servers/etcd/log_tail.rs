@@ -1,7 +1,7 @@
 //! Reads the log entries that a stopped member's database lacks, and adds entries to the log of a restored member.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, BufReader, Read},
     os::unix::fs::FileExt as _,
     path::Path,
@@ -15,9 +15,12 @@ use super::{
     messages::{DEACTIVATE, NO_SPACE},
     wal::{ENTRY, SNAPSHOT, field, files, first_index, lengths, number, read_next_record},
 };
+use crate::os::atomic_file;
 
 /// The record type of Raft's term, vote and commit index.
 const STATE: u64 = 3;
+/// The record type that begins a file with the checksum of the previous one.
+const CHECKSUM: u64 = 4;
 /// The field of `InternalRaftRequest` that every v3 request has.
 pub(super) const REQUEST_HEADER: u32 = 100;
 /// The fields of `InternalRaftRequest` that are not replayed: `AuthStatus`, which changes nothing and crashes 3.4, and
@@ -72,7 +75,14 @@ impl LogTail {
     }
 
     fn extend(&mut self, log: impl Read) {
-        scan(log, |kind, data, is_intact| match kind {
+        scan(log, |kind, data, is_intact| {
+            self.add(kind, data, is_intact);
+            true
+        });
+    }
+
+    fn add(&mut self, kind: u64, data: &[u8], is_intact: &dyn Fn() -> bool) {
+        match kind {
             ENTRY => {
                 let Some(index) = number(data, 3) else { return };
                 if index == self.applied && is_intact() {
@@ -100,7 +110,7 @@ impl LogTail {
                 self.commit = number(data, 3).unwrap_or_default()
             }
             _ => {}
-        });
+        }
     }
 }
 
@@ -114,6 +124,7 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
         if kind == STATE && is_intact() {
             state = [1, 2, 3].map(|tag| number(data, tag));
         }
+        true
     });
     let [Some(term), Some(vote), Some(mut index)] = state else { return Err(unknown()) };
     let mut writer = RecordWriter { log: Vec::new(), checksum };
@@ -125,6 +136,38 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
     file.write_all_at(&writer.log, end).map(|()| index)
 }
 
+/// Records that all of `tail`, which was read from the log in `dir`, is committed. A torn end is cut off as etcd would do
+/// it, after the file has been copied.
+pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
+    let Some(path) = files(dir).map_err(io::Error::other)?.into_iter().max() else { return Ok(()) };
+    let log = fs::read(&path)?;
+    let (mut state, mut last) = (None, (0, first_index(&path).unwrap_or_default().saturating_sub(1)));
+    let (end, checksum) = scan(&log[..], |kind, data, is_intact| {
+        let get = |tag| number(data, tag).unwrap_or_default();
+        match kind {
+            CHECKSUM => {}
+            _ if !is_intact() => return false,
+            STATE => state = Some([1, 2, 3].map(get)),
+            ENTRY => last = (get(2), get(3)),
+            _ => {}
+        }
+        true
+    });
+    // Otherwise a snapshot has replaced the log, or it is damaged before its end, which etcd reports.
+    let is_whole = last.1 == tail.applied + tail.entries.len() as u64;
+    let Some([term, vote, _]) = state.filter(|[.., commit]| is_whole && *commit < last.1) else {
+        return Ok(());
+    };
+    let file = File::options().write(true).open(&path)?;
+    if log[end as usize..].iter().any(|byte| *byte != 0) {
+        atomic_file::replace(&path.with_extension("wal.broken"), &log, 0o600)?;
+        file.set_len(end)?;
+    }
+    let mut writer = RecordWriter { log: Vec::new(), checksum };
+    writer.push(STATE, message(&[term.max(last.0), if last.0 > term { 0 } else { vote }, last.1], &[]));
+    file.write_all_at(&writer.log, end).and_then(|()| file.sync_all())
+}
+
 /// Returns the request that clears `alarm`, if that is about space. etcd raises it again if the database is still full.
 pub(super) fn disarm_request(alarm: &[u8]) -> Option<Vec<u8>> {
     let disarm = message(&[DEACTIVATE, number(alarm, 1).unwrap_or_default(), NO_SPACE], &[]);
@@ -132,9 +175,9 @@ pub(super) fn disarm_request(alarm: &[u8]) -> Option<Vec<u8>> {
     (number(alarm, 2) == Some(NO_SPACE)).then_some(request)
 }
 
-/// Calls `visit` with each record's type, its data and a test of its checksum. Returns the offset and the checksum at
-/// the end of the last record.
-fn scan(mut log: impl Read, mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool)) -> (u64, u32) {
+/// Calls `visit` with each record's type, its data and a test of its checksum, until it returns false. Returns the offset
+/// and the checksum at the end of the last accepted record.
+fn scan(mut log: impl Read, mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool) -> bool) -> (u64, u32) {
     let (mut end, mut previous, mut buffer) = (0, 0, Vec::new());
     while let Some((kind, _)) = read_next_record(&mut log, &mut buffer)
         && let Some((head, rest)) = buffer.split_first_chunk()
@@ -142,7 +185,9 @@ fn scan(mut log: impl Read, mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool)
     {
         let (checksum, data) =
             (number(record, 2).unwrap_or_default() as u32, field(record, 3).unwrap_or_default());
-        visit(kind, data, &|| crc32c(previous, data) == checksum);
+        if !visit(kind, data, &|| crc32c(previous, data) == checksum) {
+            break;
+        }
         (end, previous) = (end + buffer.len() as u64, checksum);
     }
     (end, previous)
@@ -221,6 +266,21 @@ mod tests {
         let at = bytes.windows(2).position(|id| id == [0x08, 96]).unwrap();
         bytes[at + 1] = 0;
         assert_eq!(read(&bytes), (5, vec![15]));
+    }
+
+    #[test]
+    fn whole_log_is_committed_and_a_torn_end_is_saved() {
+        let (dir, intact) = (tempfile::tempdir().unwrap(), log(&[entry(1, 5), commit(4), entry(2, 6)]));
+        let path = dir.path().join("0000000000000000-0000000000000000.wal");
+        let mut torn = log(&[entry(1, 5), commit(4), entry(2, 6), entry(9, 7)]);
+        let at = torn.windows(2).position(|id| id == [0x08, 97]).unwrap();
+        torn[at + 1] = 0;
+        for bytes in [[&intact[..], &[0; 64]].concat(), torn.clone()] {
+            fs::write(&path, &bytes).unwrap();
+            commit_all(dir.path(), &tail(&bytes)).unwrap();
+            assert_eq!(read(&fs::read(&path).unwrap()), (6, vec![15, 26]));
+            assert_eq!(fs::read(path.with_extension("wal.broken")).ok(), (bytes == torn).then_some(bytes));
+        }
     }
 
     #[test]

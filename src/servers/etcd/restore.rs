@@ -49,6 +49,15 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     Ok(StoredPosition { index: Some(tail.committed_index()), log_end })
 }
 
+/// `--force-new-cluster` drops the entries after the stored commit index, which etcd does not flush by itself. They may be
+/// acknowledged, and even be in the database, so that members which join later would hold different data.
+pub(super) fn commit_log(dirs: &ServerDataDirs) -> io::Result<()> {
+    if database::is_in_use(&dirs.dir.join(DATABASE)) {
+        return Err(io::Error::other("another etcd is using the data: stop it"));
+    }
+    log_tail::commit_all(&wal_dir(dirs), &stored_data(dirs)?.1)
+}
+
 /// Prepares the data for `clone detach`. The copy's clients are new, so its revisions stay as they are.
 pub(super) fn prepare_detached(
     dirs: &ServerDataDirs,

@@ -137,6 +137,10 @@ impl Snapshots for EtcdSnapshots {
         export(dirs, command, &self.installed)
     }
 
+    fn commit_log(&self, dirs: &ServerDataDirs) -> io::Result<()> {
+        restore::commit_log(dirs)
+    }
+
     fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>> {
         restore::prepare(job, &self.installed)
     }

@@ -83,7 +83,9 @@ impl Deployment {
             Check::Data => facts.data = Some(if self.has_data(host) { Data::Present } else { Data::Empty }),
             Check::Tasks => {
                 self.advance_recovery(host);
-                (facts.tasks, facts.data) = (Some(Ok(())), None);
+                let busy =
+                    self.advance_without_store(host).then(|| ObstacleKind::Delayed.because("restoring"));
+                (facts.tasks, facts.data) = (Some(busy.map_or(Ok(()), Err)), None);
             }
             Check::Permission => facts.permission = Some(self.ask_permission(host)),
             Check::OldData => facts.old_data = Some(self.check_old_data(host)),
@@ -118,6 +120,9 @@ impl Deployment {
         let permission = match &decision {
             Decision::Bootstrap(_) | Decision::Join(_) => Permission::Start,
             Decision::Resume(_) => Permission::Resume,
+            _ if report.has_state && self.world.machine(host).founding().replaced_data().is_some() => {
+                Permission::DataIsOld
+            }
             Decision::Wait { .. } | Decision::Conflict(_) => {
                 Permission::of_wait(decision.reasons().first().map(|it| it.code()))
             }

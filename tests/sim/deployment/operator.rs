@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use chronik_agent::membership_rpc::ChangeOperation;
 use chronik_core::{
-    bootstrap::ClusterId,
+    bootstrap::{ClusterId, RecoveryRequest},
     disaster_recovery::Request,
     status::{Advice, Code, Health, LastResort, Task},
     survivors::{self, Support},
 };
 
 use super::{
-    Deployment, Lifecycle, Recovery,
+    Deployment, Lifecycle,
     faults::FaultKind,
     oracle::{DETECTION_DELAY, Property},
     raft,
@@ -29,6 +29,10 @@ pub(crate) struct Operator {
     pub(crate) mutant: Option<Mutant>,
     /// True if an outage of the store is beyond the operator.
     pub(crate) is_store_lost: bool,
+    /// True if `voters recover` cannot stage a new cluster.
+    pub(crate) lacks_restore_tool: bool,
+    /// The last request that each host's agent has stored.
+    pub(super) requests: BTreeMap<HostIndex, RecoveryRequest>,
     /// How often each kind of step was taken.
     pub(crate) steps: BTreeMap<&'static str, u32>,
 }
@@ -39,6 +43,7 @@ pub(crate) enum Mutant {
     HiddenObstacles,
     ObstaclesAsDamage,
     EqualPositions,
+    UnsupervisedServers,
     NoBranches,
 }
 
@@ -70,7 +75,7 @@ impl Deployment {
     }
 
     pub(crate) fn can_reach_store(&self) -> bool {
-        self.setup.recovery != Recovery::Off && self.reach_store(0).is_ok()
+        self.setup.has_store() && self.reach_store(0).is_ok()
     }
 
     /// Reads the status on `host`, and takes the first step that is possible.
@@ -207,8 +212,8 @@ impl Deployment {
         }
     }
 
-    /// Runs `voters recover` on `host`, and restarts its server.
-    fn recover(&mut self, host: HostIndex) -> Result<(), String> {
+    /// Runs `voters recover` on `host`, without the store.
+    pub(crate) fn recover(&mut self, host: HostIndex) -> Result<(), String> {
         if !self.has_agent(host) {
             return Err("its agent is down".to_owned());
         }
@@ -230,7 +235,11 @@ impl Deployment {
         if self.site.store.abandon() > self.contents_on(host).writes && !self.operator.is_store_lost {
             self.violate(Property::SafeAdvice, "the store has a newer copy");
         }
-        self.raft.force_new_cluster(host);
+        if self.recovers_in_place() {
+            self.raft.force_new_cluster(host);
+        } else {
+            self.operator.requests.extend(self.world.machine(host).pending_recovery().map(|it| (host, it)));
+        }
         self.cure(&Vec::from_iter(0..self.hosts.len()), &[FaultKind::ServerStop]);
         Ok(())
     }

@@ -16,7 +16,7 @@ use chronik_core::planner::{
 };
 
 use super::{
-    Deployment, LONG_TIMEOUT, Recovery,
+    Deployment, LONG_TIMEOUT,
     faults::FaultKind,
     raft::{Configuration, Seat},
     server_id,
@@ -89,7 +89,12 @@ impl Deployment {
         let planner = self.setup.mutant.map_or_else(Planner::default, Planner::without);
         self.hosts[host].reconciler = Reconciler { planner, ..Reconciler::default() };
         self.publish(host, Update { history: self.hosts[host].history.clone(), ..Update::default() });
-        if self.setup.recovery != Recovery::Off {
+        if let Some(request) = self.operator.requests.get(&host).copied() {
+            self.world.drive_machine(host, |machine, now| {
+                machine.bootstrap().restore_recovery(request, false, now)
+            });
+        }
+        if self.setup.has_store() {
             self.restart_recovery(host);
         }
     }

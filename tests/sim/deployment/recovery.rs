@@ -249,7 +249,7 @@ impl Deployment {
         })
     }
 
-    fn launcher_report(&self, host: HostIndex) -> Launcher {
+    pub(super) fn launcher_report(&self, host: HostIndex) -> Launcher {
         let (server, state) = (&self.raft.servers[host], &self.hosts[host].recovery);
         let data = server.data.as_ref().filter(|_| server.process.is_none());
         let step = if state.has_exported { Shutdown::Finished } else { Shutdown::Exited };
@@ -322,7 +322,7 @@ impl Deployment {
         }
     }
 
-    fn stage(&mut self, host: HostIndex, restoration: Restoration) -> bool {
+    pub(super) fn stage(&mut self, host: HostIndex, restoration: Restoration) -> bool {
         let contents = match &restoration.backup {
             Some(id) => self.reach_store(host).ok().and_then(|()| self.site.store.contents(id)),
             None => self.has_data(host).then(|| self.contents_on(host)),

@@ -78,7 +78,9 @@ impl Deployment {
             Some(Mutant::ObstaclesAsDamage) => {
                 Some(Obstacle { kind: ObstacleKind::DataUnreadable, ..obstacle })
             }
-            Some(Mutant::EqualPositions | Mutant::NoBranches) | None => Some(obstacle),
+            Some(Mutant::EqualPositions | Mutant::NoBranches | Mutant::UnsupervisedServers) | None => {
+                Some(obstacle)
+            }
         }
     }
 

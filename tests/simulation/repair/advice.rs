@@ -64,8 +64,9 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
     ];
     let run = operate(2, &setup, &strikes, None);
     assert!(run.oracle.violations.is_empty() && !run.operator.steps.contains_key("recover"), "{}", run.log);
-    for mutant in [None, Some(Mutant::NoBranches)] {
-        let mut run = operate(1, &setup, &strikes, mutant);
+    // Only seed 3 lacks the restore tool, and so keeps the cluster id.
+    for (seed, mutant) in [(1, None), (3, None), (3, Some(Mutant::NoBranches))] {
+        let mut run = operate(seed, &setup, &strikes, mutant);
         (0..2).for_each(|host| run.inject(FaultKind::DiskLoss, host, SECOND));
         run.run_for(30 * SECOND);
         run.repair_store();
@@ -107,6 +108,7 @@ fn obedient_operator_loses_nothing_and_is_never_refused() {
 fn operate(seed: u64, setup: &Setup, strikes: &[Strike], mutant: Option<Mutant>) -> Deployment {
     let (mut run, rng) = (Deployment::new(seed, setup), &mut StdRng::seed_from_u64(!seed));
     (run.operator.mutant, run.operator.is_store_lost) = (mutant, seed % 2 == 1);
+    run.operator.lacks_restore_tool = seed % 4 == 3;
     for (fault, hosts, pause) in strikes {
         hosts.iter().for_each(|host| run.inject(*fault, *host, FOREVER));
         run.run_for(*pause);
@@ -136,7 +138,11 @@ fn random_case(seed: u64) -> (Setup, Vec<Strike>) {
     let has_store = rng.random_bool(0.25);
     let setup = Setup {
         repairs: has_store || rng.random_bool(0.7),
-        recovery: if has_store { Recovery::Automatic } else { Recovery::Off },
+        recovery: if has_store {
+            Recovery::Automatic
+        } else {
+            [Recovery::Off, Recovery::WithoutStore][seed as usize % 2]
+        },
         ..Setup::etcd(if rng.random_bool(0.9) { 3 } else { 5 }, rng.random_bool(0.25).into())
     };
     let all = Vec::from_iter(0..setup.voters + setup.spares);

@@ -123,7 +123,7 @@ impl Launcher<'_, '_, '_> {
                     self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await?
                 }
                 (_, None) => {
-                    let opened = opened.insert(self.open().await?);
+                    let opened = opened.insert(self.open(&round.verdict).await?);
                     self.await_decision(opened, &round).await?
                 }
                 (Instruction::Check(check), Some(opened)) => {
@@ -164,7 +164,7 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Opens the directory and reports its data, on which the agent's verdict about the disk depends.
-    async fn open(&mut self) -> Result<Opened, CliError> {
+    async fn open(&mut self, verdict: &DiskVerdict) -> Result<Opened, CliError> {
         old_data::finish_move(self.dir, self.waiting)?;
         let server = Arc::new(self.locate().await?.open(self.command)?);
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
@@ -173,7 +173,7 @@ impl Launcher<'_, '_, '_> {
             Decision::request(self.client, found, false, self.waiting).await?;
         }
         Ok(Opened {
-            restorer: Restorer::new(server.clone()),
+            restorer: Restorer::new(server.clone(), verdict.can_recover),
             server,
             old_data: OldDataCheck::default(),
             is_condition_met: false,
@@ -182,8 +182,12 @@ impl Launcher<'_, '_, '_> {
         })
     }
 
-    async fn check_disk(&mut self, opened: Option<&mut Opened>, round: &mut Round) -> Result<Next, CliError> {
-        let (dirs, report) = match opened {
+    async fn check_disk(
+        &mut self,
+        mut opened: Option<&mut Opened>,
+        round: &mut Round,
+    ) -> Result<Next, CliError> {
+        let (dirs, report) = match &mut opened {
             Some(opened) => (opened.server.dirs.clone(), mem::take(&mut opened.report)),
             None => {
                 let location = self.locate().await?;
@@ -198,6 +202,9 @@ impl Launcher<'_, '_, '_> {
         let report = round.with_versions(report);
         round.verdict = disk_report::send(self.client, &dirs, report, self.waiting).await?;
         round.facts.disk = Some(round.verdict.disk());
+        if let Some(restorer) = opened.and_then(|it| it.restorer.as_mut()) {
+            restorer.has_store = round.verdict.can_recover;
+        }
         Ok(Next::Check)
     }
 
@@ -225,16 +232,14 @@ impl Launcher<'_, '_, '_> {
                 facts.data = Some(symptoms::classify(&opened.found));
             }
             (Check::Tasks, found, _) => {
-                if round.verdict.can_recover
-                    && let Some(restorer) = &mut opened.restorer
-                    && Box::pin(restorer.advance(client, waiting)).await?
+                let mut result = match opened.restorer.as_mut().filter(|_| round.verdict.has_recovery_tasks())
                 {
-                    return Ok(Next::Reopen);
-                }
-                let result = match round.verdict.clone.as_ref().zip(found) {
-                    Some((task, found)) => copied_data::advance(client, task, server, found, waiting).await?,
+                    Some(restorer) => Box::pin(restorer.advance(client, waiting)).await?,
                     None => None,
                 };
+                if let (None, Some((task, found))) = (&result, round.verdict.clone.as_ref().zip(found)) {
+                    result = copied_data::advance(client, task, server, found, waiting).await?;
+                }
                 if result == Some(Ok(())) {
                     return Ok(Next::Reopen);
                 }
@@ -243,8 +248,17 @@ impl Launcher<'_, '_, '_> {
             (Check::Permission, Some(found), _) => {
                 let decision = round.decision.insert(Decision::request(client, found, false, waiting).await?);
                 let is_held = decision.allows_start() && !opened.is_condition_met;
-                facts.permission = Some(if is_held { Permission::Withheld } else { decision.permission() });
-                if !found.has_state || decision.permission() != Permission::DataIsOld {
+                facts.permission = Some(match decision.permission() {
+                    _ if is_held => Permission::Withheld,
+                    Permission::Withheld if round.verdict.is_replaced && found.has_state => {
+                        Permission::DataIsOld
+                    }
+                    permission @ (Permission::Start
+                    | Permission::Resume
+                    | Permission::DataIsOld
+                    | Permission::Withheld) => permission,
+                });
+                if !found.has_state || facts.permission != Some(Permission::DataIsOld) {
                     opened.old_data = OldDataCheck::default();
                 }
             }
@@ -331,10 +345,17 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Prepares the command, and tells the agent that the server is starting, which it may no longer allow.
-    async fn start(&mut self, opened: &Opened, round: &Round) -> Result<Next, CliError> {
+    async fn start(&mut self, opened: &mut Opened, round: &Round) -> Result<Next, CliError> {
         let (Ok(found), Some(decision)) = (&opened.found, &round.decision) else { return Ok(Next::Round) };
         let (client, waiting, server, verdict) =
             (self.client, &mut *self.waiting, &opened.server, &round.verdict);
+        // The request may be newer than this round's check of the tasks.
+        if let Some(restorer) = opened.restorer.as_mut().filter(|_| verdict.has_recovery_tasks())
+            && decision.response.recover
+            && Box::pin(restorer.advance(client, waiting)).await?.is_some()
+        {
+            return Ok(Next::Reopen);
+        }
         let args = (&server.configuration, &*server.command);
         let node: Node = waiting.retry(async || client.get_json("/v1/self").await).await?;
         let tls = ServerTls::prepare(server, &node.endpoints, decision).await?.map(Box::new);
@@ -366,23 +387,19 @@ impl Launcher<'_, '_, '_> {
                 .prepare(client, args, variables, starting.has_state.then_some(&server.data), waiting)
                 .await?;
         }
-        for (path, bytes) in &round.join_files {
-            match write_join_file(path, bytes) {
-                Err(error) if starting.has_state => waiting.note(&format!("warning: {error}")),
-                written => written?,
-            }
+        round.join_files.iter().try_for_each(|(path, bytes)| write_join_file(path, bytes))?;
+        if let Some(restorer) = opened.restorer.as_ref().filter(|_| last.response.recover) {
+            restorer.prepare_in_place(waiting)?;
         }
         match &opened.restorer {
             Some(restorer) if verdict.can_recover => restorer.finish()?,
             Some(restorer) if found.has_state => restorer.discard_unused(),
             _ => {}
         }
-        let can_recover = verdict.can_recover && opened.restorer.is_some();
-        let supervised = (can_recover || verdict.can_defragment || tls.is_some()).then(|| Supervised {
-            server: server.clone(),
-            can_recover,
-            tls,
-        });
+        let restorer =
+            Restorer::new(server.clone(), verdict.can_recover).filter(|_| verdict.has_recovery_tasks());
+        let supervised = (restorer.is_some() || verdict.can_defragment || tls.is_some())
+            .then(|| Supervised { server: server.clone(), restorer: restorer.map(Box::new), tls });
         Ok(Next::End(End::Start(prepared.command, supervised)))
     }
 }

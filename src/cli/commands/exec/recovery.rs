@@ -11,6 +11,7 @@ use std::{
 use chronik_core::{
     bootstrap::ClusterId,
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
+    launch::{Obstacle, ObstacleKind},
 };
 use tokio::time::timeout;
 
@@ -52,6 +53,8 @@ const REVISION_BUMP: u64 = 1_000_000_000;
 
 pub(super) struct Restorer {
     server: Arc<LocalServer>,
+    /// Without a store, the agent compares no copies, so the reports leave out the log and the tools.
+    pub(super) has_store: bool,
     kind: Kind,
     snapshots: Arc<dyn Snapshots>,
     failure: Option<Failure>,
@@ -87,11 +90,12 @@ fn describe_dirs(dirs: &ServerDataDirs) -> LauncherReport {
 
 impl Restorer {
     /// Returns `None` if this kind of server cannot be restored.
-    pub(super) fn new(server: Arc<LocalServer>) -> Option<Self> {
+    pub(super) fn new(server: Arc<LocalServer>, has_store: bool) -> Option<Self> {
         let flag = server.flag()?;
         let snapshots = flag.snapshots(&TlsFiles::default())?;
         Some(Self {
             server,
+            has_store,
             kind: flag.kind(),
             snapshots,
             failure: None,
@@ -109,16 +113,17 @@ impl Restorer {
         &*self.snapshots
     }
 
-    /// Reports the data, and carries out the agent's task. Returns true if the directory must be opened again.
+    /// Reports the data, and carries out the agent's task. Returns `Ok` if the directory must be opened again, and an
+    /// obstacle if the task holds the server back although the decision may not.
     pub(super) async fn advance(
         &mut self,
         client: &Client,
         waiting: &mut WaitProgress<'_, '_>,
-    ) -> Result<bool, CliError> {
+    ) -> Result<Option<Result<(), Obstacle>>, CliError> {
         let journal = RestoreJournal::read(&self.server.dirs.dir).map_err(|error| self.file_error(error))?;
         if let Some(journal) = journal.clone().filter(|it| it.is_moved && !it.staged.is_installed) {
             self.install(journal).map_err(|error| self.file_error(error))?;
-            return Ok(true);
+            return Ok(Some(Ok(())));
         }
         let report = self.describe_stopped();
         let Instruction { task, is_urgent, last_backup } = send(client, &report).await.unwrap_or_default();
@@ -126,36 +131,73 @@ impl Restorer {
         if last_backup == Some(LastBackup::Export) && !std::mem::replace(&mut self.has_exported, true) {
             let message = waiting.report_during(self.export(client, &report)).await;
             waiting.note(&message);
-            return Ok(false);
+            return Ok(None);
         }
+        let restoration = match &task {
+            Some(Task::Stage(wanted)) => Some(wanted),
+            Some(Task::Install(_) | Task::Stop) => journal.as_ref().map(|it| &it.staged.restoration),
+            Some(Task::MoveAside) | None => None,
+        };
+        let is_local = restoration.is_some_and(Restoration::is_local);
+        let is_installed = journal.as_ref().is_some_and(|it| it.staged.is_installed);
         let order = if let Some(Task::Stage(wanted)) = &task { Some(wanted.order) } else { None };
         let result = match (task, journal) {
-            _ if self.failure.as_ref().is_some_and(|it| waiting.elapsed() < it.retry_at) => return Ok(false),
+            (Some(Task::Stage(_)), _) if is_local && !self.has_tools() => return Ok(None),
+            _ if self.failure.as_ref().is_some_and(|it| waiting.elapsed() < it.retry_at) => None,
             (Some(Task::Stage(wanted)), journal)
                 if journal.as_ref().is_none_or(|it| it.staged.restoration != wanted) =>
             {
-                waiting.report_during(self.stage(client, wanted, report)).await
+                waiting.note("staging the data as a new cluster");
+                Some(waiting.report_during(self.stage(client, wanted, report)).await)
             }
             (Some(Task::Install(id)), Some(journal))
                 if journal.staged.cluster_id == id && !journal.is_moved =>
             {
-                self.move_aside(&report).and_then(|moved| {
+                Some(self.move_aside(&report).and_then(|moved| {
                     self.install(journal).map(|()| format!("installed the restored data{moved}"))
-                })
+                }))
             }
-            (Some(Task::MoveAside), _) if report.server_id.is_some() || report.is_unreadable => {
-                self.move_aside(&report).map(|moved| format!("a recovery has replaced the cluster{moved}"))
-            }
-            _ => return Ok(false),
+            (Some(Task::MoveAside), _) if report.server_id.is_some() || report.is_unreadable => Some(
+                self.move_aside(&report).map(|moved| format!("a recovery has replaced the cluster{moved}")),
+            ),
+            _ => None,
         };
-        let retry_at = waiting.elapsed() + RETRY_INTERVAL;
-        self.failure =
-            result.as_ref().err().map(|error| Failure { error: error.to_string(), order, retry_at });
-        if let Ok(message) = &result {
-            // An error is printed with the agent's reason to wait.
-            waiting.note(message);
+        match result {
+            Some(Ok(message)) => {
+                waiting.note(&message);
+                self.failure = None;
+                return Ok(Some(Ok(())));
+            }
+            // With a store, the error is printed with the agent's reason to wait.
+            Some(Err(error)) => {
+                let retry_at = waiting.elapsed() + RETRY_INTERVAL;
+                self.failure = Some(Failure { error: error.to_string(), order, retry_at });
+            }
+            None => {}
         }
-        Ok(result.is_ok())
+        Ok(is_local.then(|| Err(self.obstacle(is_installed))))
+    }
+
+    /// Says why a recovery without the store holds the server back.
+    fn obstacle(&self, is_installed: bool) -> Obstacle {
+        match &self.failure {
+            Some(it) => ObstacleKind::Refused.because(format!("cannot restore the data: {}", it.error)),
+            None if is_installed => ObstacleKind::Refused.because(
+                "the agent does not accept the restored data, because its state directory is unusable or the recovery \
+                 was cancelled; if the old cluster has a leader again, move this data aside",
+            ),
+            None => ObstacleKind::Delayed.because("the other agents are being asked whether the cluster has a leader"),
+        }
+    }
+
+    /// Readies the data for a recovery that keeps the cluster id, which the server carries out at its start.
+    pub(super) fn prepare_in_place(&self, waiting: &mut WaitProgress<'_, '_>) -> Result<(), ExecError> {
+        waiting.note("recovering under the same cluster id; a new one needs a gossip key, the server's restore tool, and no --cluster-id");
+        self.snapshots.commit_log(&self.server.dirs).map_err(|error| self.file_error(error))
+    }
+
+    fn has_tools(&self) -> bool {
+        self.snapshots.check_tools(&self.server.command).is_ok()
     }
 
     /// Reports the running server, and stages a backup beside it if asked to. Returns true if the server must stop.
@@ -165,6 +207,7 @@ impl Restorer {
         self.is_urgent = Some(instruction.as_ref().is_some_and(|it| it.is_urgent));
         match instruction.map(|it| (it.task, it.is_urgent)) {
             Some((Some(Task::Stop), _)) => return true,
+            Some((Some(Task::Stage(wanted)), _)) if wanted.is_local() => return self.has_tools(),
             Some((Some(Task::Stage(wanted)), _))
                 if wanted.backup.is_some()
                     && report.failed_order != Some(wanted.order)
@@ -175,7 +218,9 @@ impl Restorer {
                     staged.err().map(|it| Failure { error: it.to_string(), order, retry_at: Duration::MAX });
             }
             // The restore was given up. Whatever cannot be removed now goes at the next start.
-            Some((None, false)) if self.failure.take().is_some() || report.staged.is_some() => {
+            Some((None, false))
+                if self.has_store && (self.failure.take().is_some() || report.staged.is_some()) =>
+            {
                 drop(self.finish())
             }
             Some(_) | None => {}
@@ -215,9 +260,10 @@ impl Restorer {
     }
 
     /// Removes a copy that was staged before the store was given up, unless it has begun to replace the data.
+    /// A recovery without a store is complete once the server may start.
     pub(super) fn discard_unused(&self) {
         if RestoreJournal::read(&self.server.dirs.dir)
-            .is_ok_and(|journal| journal.is_none_or(|it| !it.is_moved))
+            .is_ok_and(|journal| journal.is_none_or(|it| !it.is_moved || it.staged.restoration.is_local()))
         {
             self.finish().ok();
         }
@@ -230,6 +276,10 @@ impl Restorer {
     /// Describes the host of a running server.
     fn describe(&self) -> LauncherReport {
         let (dir, is_urgent) = (&self.server.dirs.dir, self.is_urgent == Some(true));
+        let staged = RestoreJournal::read(dir).ok().flatten().map(|journal| journal.staged);
+        if !self.has_store {
+            return LauncherReport { is_running: true, staged, ..LauncherReport::default() };
+        }
         let tools = self.snapshots.check_tools(&self.server.command);
         let ready = tools.and_then(|()| if is_urgent { self.check_movable(true) } else { Ok(()) });
         let (error, failed_order) = match (ready, &self.failure) {
@@ -242,7 +292,7 @@ impl Restorer {
             || mounts::free_bytes(dir).unwrap_or(u64::MAX).saturating_sub(self.snapshots.overhead_bytes());
         LauncherReport {
             is_running: true,
-            staged: RestoreJournal::read(dir).ok().flatten().map(|journal| journal.staged),
+            staged,
             error,
             failed_order,
             version: self.snapshots.version(&self.server.command).map(Into::into),
@@ -256,8 +306,11 @@ impl Restorer {
     fn describe_stopped(&self) -> LauncherReport {
         let found = self.server.data.inspect();
         let server_id = found.as_ref().ok().filter(|it| it.has_state).map(|it| it.server_id.clone());
-        let position =
-            server_id.as_ref().map(|_| self.snapshots.stored_position(&self.server.dirs)).transpose();
+        let position = server_id
+            .as_ref()
+            .filter(|_| self.has_store)
+            .map(|_| self.snapshots.stored_position(&self.server.dirs))
+            .transpose();
         let is_unreadable = found.is_err() || position.is_err();
         let StoredPosition { index, log_end } = position.ok().flatten().unwrap_or_default();
         LauncherReport { server_id, is_unreadable, index, log_end, is_running: false, ..self.describe() }
@@ -299,6 +352,8 @@ impl Restorer {
         let login = match client.post_slow("/v1/server/recovery/login", &restoration).await {
             // An earlier agent has no such route.
             Err(ClientError::Refused { status: 404, .. }) => None,
+            // The server's own data has the agent's user.
+            _ if restoration.is_local() => None,
             login => Some(login.map_err(io::Error::other)?),
         };
         if let Some(id) = &restoration.backup {

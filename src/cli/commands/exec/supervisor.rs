@@ -57,7 +57,7 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// A server that runs as a child.
 pub(super) struct Supervised {
     pub(super) server: Arc<LocalServer>,
-    pub(super) can_recover: bool,
+    pub(super) restorer: Option<Box<Restorer>>,
     pub(super) tls: Option<Box<ServerTls>>,
 }
 
@@ -99,11 +99,10 @@ pub(super) async fn run(
 impl Server {
     async fn supervise(
         mut self,
-        Supervised { server, can_recover, tls }: Supervised,
+        Supervised { server, mut restorer, tls }: Supervised,
         api: &ApiFlags,
         output: &mut Output<'_>,
     ) -> io::Result<ExitStatus> {
-        let mut restorer = Restorer::new(server.clone()).filter(|_| can_recover);
         let recovery = async {
             let Some(restorer) = &mut restorer else { return std::future::pending().await };
             loop {
@@ -137,10 +136,10 @@ impl Server {
         let (stop_timeout, defragmentation) = match (self.during(watching).await, &restorer) {
             (Ok(task), _) => task,
             (Err(Interruption::Exited(status)), _) => return status,
-            (Err(Interruption::Stop(signal)), Some(restorer)) => {
+            (Err(Interruption::Stop(signal)), Some(restorer)) if restorer.has_store => {
                 return Box::pin(self.shut_down(signal, restorer, api, output)).await;
             }
-            (Err(Interruption::Stop(signal)), None) => {
+            (Err(Interruption::Stop(signal)), _) => {
                 return self.stop(signal, std::future::pending::<()>).await;
             }
         };

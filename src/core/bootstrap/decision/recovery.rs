@@ -9,9 +9,11 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
+use super::{instruction::Decision, reason::Reason};
 use crate::{
     bootstrap::{
         cluster::{Cluster, Voter, initial_config::ClusterId},
+        operator::directive::summarize_directives,
         replicated::signed_server_report::GroupReport,
         storage::record::BootstrapRecord,
     },
@@ -67,11 +69,21 @@ impl RecoveryRequest {
 
 /// If a recovery has taken the local server's vote, returns the kept server's agent, and whether the local server last
 /// listed that one as a voter.
-pub(crate) fn dropped_by(record: &BootstrapRecord, cluster: &Cluster) -> Option<(NodeId, bool)> {
-    let own = record.own_report()?.group.as_ref().filter(|own| own.cluster_id == cluster.id)?;
+pub(crate) fn dropped_by(
+    record: &BootstrapRecord,
+    cluster: &Cluster,
+    decision: &Decision,
+) -> Option<(NodeId, bool)> {
+    let own = record.own_report()?.group.as_ref()?;
     let lists = |id| own.voters.iter().any(|voter| voter.id == Some(id));
     if cluster.has_voter(record.node_id()) || !lists(record.node_id()) {
         return None;
+    }
+    if own.cluster_id != cluster.id {
+        let is_given_up = matches!(decision.reasons(), [Reason::ClusterGivenUp { .. }]);
+        let mut directives = summarize_directives(&record.knowledge.words);
+        let kept = directives.find(|it| is_given_up && it.replaced_cluster() == Some(own.cluster_id))?.node;
+        return Some((kept, lists(kept)));
     }
     let newest = record.authority().newest_generation(cluster.id);
     let is_kept = |id: &&NodeId| {

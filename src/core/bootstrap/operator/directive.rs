@@ -84,6 +84,13 @@ pub struct DirectiveSummary {
     pub by: Author,
 }
 
+impl DirectiveSummary {
+    /// Returns the cluster that this directive ends, if a recovery has issued it.
+    pub(crate) fn replaced_cluster(&self) -> Option<ClusterId> {
+        if let DirectiveAction::Over(id) = self.said { self.by.is_recovery().then_some(id) } else { None }
+    }
+}
+
 /// An action that an operator can order the agents to take.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
 #[serde(rename_all = "snake_case")]

@@ -123,7 +123,7 @@ impl Host {
             staged: launcher.and_then(|it| it.staged.clone()),
             access: records.unshared_with(view).map_or(records.access(), |_| StoreAccess::Failed),
             is_record_served: records.known().is_some_and(is_served),
-            is_replaced_in_gossip: view.is_replaced_in_gossip(),
+            is_replaced_in_gossip: view.bootstrap.replaced_data().is_some(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Keeps the running cluster and its members in the store's record.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -12,7 +12,7 @@ use super::{
     view::{View, instance_of},
 };
 use crate::disaster_recovery::{
-    record::{ClusterRecord, RecordedMember},
+    record::{ClusterRecord, RecordedMember, Recovered},
     steps::RECORD_POLL_INTERVAL,
 };
 
@@ -31,6 +31,15 @@ pub(super) struct MemberRecorder {
 
 impl MemberRecorder {
     pub(super) fn poll(&mut self, records: &mut Records, view: &View<'_>, out: &mut Outbox) {
+        // Any host does this at once, because the old voters may reach nothing but the store.
+        if records.lacks_recovery(view) {
+            if let Some(next) =
+                records.known().filter(|_| records.can_write(view)).and_then(|it| successor(it, view))
+            {
+                records.write(next, out.token(), view, out);
+            }
+            return;
+        }
         let runs = |is_established| match view.server {
             Some(_) if view.settings.has_snapshots => is_established && view.is_serving(),
             Some(_) => is_established,
@@ -50,6 +59,9 @@ impl MemberRecorder {
             || next.deployment.as_ref().is_none_or(|it| !it.shares_key(&view.settings.deployment))
         {
             next.deployment = Some(view.settings.deployment.clone());
+        }
+        if previous.is_none() && !view.replaced().is_empty() {
+            next.generations.insert(0, view.replaced());
         }
         next.encoding = encoding::next(records.encoding().as_ref(), view);
         if self.is_in_turn(previous, &next, view)
@@ -106,9 +118,44 @@ impl MemberRecorder {
     }
 }
 
+/// Returns the record that commits a recovery which was made without the store.
+fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
+    let cluster_id = view.cluster_id()?;
+    let latest = view
+        .bootstrap
+        .words
+        .iter()
+        .filter(|it| it.replaced_cluster().is_some())
+        .max_by_key(|it| it.by.at_ms)?;
+    let host = view
+        .membership
+        .members
+        .get(&latest.node)
+        .map_or_else(|| latest.node.to_string(), |it| it.name.to_string());
+    // The store may have missed several recoveries.
+    let missed: BTreeSet<_> =
+        view.replaced().into_iter().filter(|id| record.generation(*id).is_none()).collect();
+    let added = [missed, [cluster_id].into()].into_iter().filter(|ids| !ids.is_empty());
+    let recovered = Recovered {
+        unix_ms: latest.by.at_ms,
+        requested_at: Some(host.clone()),
+        host,
+        backup: None,
+        index: None,
+        undo_backup: None,
+    };
+    Some(ClusterRecord {
+        cluster_id,
+        generations: record.generations.iter().cloned().chain(added).collect(),
+        members: list(view, Some(record)),
+        last_recovery: Some(recovered),
+        ..record.with_order(None)
+    })
+}
+
 /// Returns the voters and learners. What gossip no longer says about one is taken from the `previous` record.
 fn list(view: &View<'_>, previous: Option<&ClusterRecord>) -> Vec<RecordedMember> {
-    let listed = view.server.as_ref().map(|server| server.members.clone());
+    let listed = view.server.as_ref().filter(|_| view.is_serving()).map(|server| server.members.clone());
     let mut members = listed.filter(|listed| !listed.is_empty()).unwrap_or_else(|| view.voters());
     for member in &mut members {
         // A restarted agent cannot name the agent of a learner that is down.

@@ -181,7 +181,18 @@ impl Records {
         };
         let recorded = self.known().filter(is_other).map(|record| record.cluster_id);
         let other = self.occupant.or(recorded).filter(|other| !view.abandoned().contains(other));
+        let other = other.filter(|_| !self.lacks_recovery(view));
         if self.access == StoreAccess::Read { other } else { None }
+    }
+
+    /// Returns true if a recovery without the store has replaced the recorded cluster by this agent's.
+    pub(super) fn lacks_recovery(&self, view: &View<'_>) -> bool {
+        let is_replaced = |(record, own): (&ClusterRecord, _)| {
+            record.generation(own).is_none() && view.replaced().iter().any(|id| record.is_current(*id))
+        };
+        self.occupant.is_none()
+            && !self.is_copy()
+            && self.known().zip(view.cluster_id()).is_some_and(is_replaced)
     }
 
     /// Checks that the store is the place for the backups of `cluster_id`, and that this host can encode them.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    bootstrap::{Attestation, ClusterId, DirectiveAction, Reason, Status},
+    bootstrap::{Attestation, ClusterId, DirectiveAction, DirectiveSummary, Status},
     disaster_recovery::{
         evidence::{HostReport, Peer},
         record::{Deployment, RecordedMember},
@@ -180,14 +180,9 @@ impl View<'_> {
         ids
     }
 
-    /// The server of a cluster that an operator has abandoned keeps running, so that its data can be copied.
-    pub(super) fn is_replaced_in_gossip(&self) -> bool {
-        let Status { words, decision, .. } = self.bootstrap;
-        let is_replaced =
-            |id| words.iter().any(|it| it.said == DirectiveAction::Over(id) && it.by.is_recovery());
-        decision
-            .reasons()
-            .iter()
-            .any(|it| matches!(it, Reason::ClusterGivenUp { cluster_id } if is_replaced(*cluster_id)))
+    /// Returns the clusters that recoveries have replaced, according to gossip.
+    pub(super) fn replaced(&self) -> BTreeSet<ClusterId> {
+        let replaced = self.bootstrap.words.iter().filter_map(DirectiveSummary::replaced_cluster);
+        replaced.filter(|id| Some(*id) != self.cluster_id()).collect()
     }
 }
