@@ -37,6 +37,8 @@ pub(crate) struct SpaceReport {
     pub(crate) volumes: Vec<VolumeSpace>,
     /// The sizes in bytes of the copies that were moved aside, by path; null if they were not listed this time.
     pub(crate) old_copies: Option<OldCopies>,
+    /// The size of the files in those directories, without the old copies. It is measured every 10 s.
+    pub(crate) stored_bytes: Option<u64>,
     /// How far the launcher has got with a defragmentation; null if it has not begun one.
     pub(crate) defrag: Option<DefragStage>,
     /// The reason why the defragmentation has failed, or why one would.

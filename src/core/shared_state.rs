@@ -78,6 +78,9 @@ pub struct HostReport {
     /// The time until the host is terminated, if that has been announced.
     #[n(4)]
     pub deadline_in_ms: Option<u64>,
+    /// The size of the server's data directory, if a launcher measures it.
+    #[n(9)]
+    pub stored_bytes: Option<u64>,
     /// `None` from an agent that has no driver, or does not support maintenance turns.
     #[n(10)]
     pub turn: Option<turn::Report>,

@@ -41,6 +41,7 @@ pub(super) fn host_report(handle: &Handle, is_server_up: bool) -> HostReport {
         running_version: None,
         installed_version: facts.installed_version,
         free_bytes: facts.free_bytes,
+        stored_bytes: handle.links.space.borrow().report(now()).and_then(|it| it.stored_bytes),
         is_volume_missing: facts.is_volume_missing,
         can_rebuild: facts.can_rebuild,
         has_room: handle.state.get().space.defragmenter.has_room(),

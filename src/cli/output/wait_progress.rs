@@ -27,6 +27,8 @@ const SYSTEMD_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 /// The extra start-up time that is requested from systemd just before the server is launched. It equals systemd's
 /// default start timeout, so the server gets the usual time however long the wait before it was.
 const SERVER_START_TIMEOUT: Duration = Duration::from_secs(90);
+/// The same for a new member, which may be ready only once it has copied the data. The agents remove one that is stuck.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Tracks the timeout of a command that is waiting for the agent or for a condition, and prints why it is waiting.
 pub(crate) struct WaitProgress<'a, 'b> {
@@ -149,8 +151,9 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
 
     /// Tells systemd that the server is about to start, and extends the unit's start timeout. `decision` is the name of
     /// the bootstrap decision, which is shown in the unit's status.
-    pub(crate) fn notify_starting(&self, decision: &str) {
-        systemd::ask_for_time(&format!("started: {decision}"), SERVER_START_TIMEOUT);
+    pub(crate) fn notify_starting(&self, decision: &str, is_joining: bool) {
+        let time = if is_joining { JOIN_TIMEOUT } else { SERVER_START_TIMEOUT };
+        systemd::ask_for_time(&format!("started: {decision}"), time);
     }
 }
 

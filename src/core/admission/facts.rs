@@ -47,7 +47,7 @@ pub(crate) struct Facts {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LearnerFacts {
-    /// The learners that have been running for a long time without catching up.
+    /// The learners that have been running for a long time without getting closer to the leader.
     pub(crate) slow: BTreeSet<ServerId>,
     /// The learners' agents that have been absent for longer than a restart takes.
     pub(crate) absent: BTreeSet<NodeId>,

@@ -16,6 +16,8 @@ const RECENT: Duration = Duration::from_secs(600);
 pub(super) const RESUME_DELAY: Duration = Duration::from_secs(10);
 /// The wait before a server is added a third time. It doubles with each further failure.
 const FIRST_BACKOFF: Duration = Duration::from_secs(60);
+/// Time without visible progress after which a learner gives way to a waiting server.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A server's attempts to join since it last became a voter.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +57,25 @@ pub(super) fn failed_joins(inputs: &Inputs<'_>) -> BTreeMap<NodeId, FailedJoins>
     recent
         .map(|(node, (count, age))| (node, FailedJoins { count, backs_off: backs_off(count, age) }))
         .collect()
+}
+
+/// Returns how long a learner may show no progress. That quadruples whenever it has not been enough, so that two hosts whose
+/// progress is invisible do not displace each other forever.
+pub(super) fn catch_up_timeout(node: Option<NodeId>, inputs: &Inputs<'_>) -> Duration {
+    let (mut timeout, mut added_ms) = (CATCH_UP_TIMEOUT, u64::MAX);
+    for record in inputs.shared.history.done().filter(|it| node.is_some() && it.node == node) {
+        let lasted = Duration::from_millis(record.unix_ms.saturating_sub(added_ms));
+        match record.action {
+            ChangeAction::AddLearner | ChangeAction::AddVoter => added_ms = record.unix_ms,
+            ChangeAction::Promote => (timeout, added_ms) = (CATCH_UP_TIMEOUT, u64::MAX),
+            // The two records may come from different clocks.
+            ChangeAction::Remove if record.cause == RepairCause::NotReady.code() && lasted > timeout / 2 => {
+                timeout = timeout.saturating_mul(4);
+            }
+            ChangeAction::Remove | ChangeAction::UpdateAddress => {}
+        }
+    }
+    timeout
 }
 
 /// Returns the move between zones that the last promotion began, if it did.

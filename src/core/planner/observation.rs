@@ -175,9 +175,12 @@ impl Observer<'_> {
         let Inputs { server, agents, now, .. } = *self.inputs;
         let is_absent = |it: &Member| !it.status.is_active() && now >= it.since + AGENT_RESTART_TIME;
         let nodes = observation.learners().filter_map(|(_, it)| it.node);
-        let ids = observation.learners().map(|(id, _)| id);
+        let slow = observation.learners().filter(|(id, it)| {
+            let stuck_since = self.progress.stuck_since(id);
+            stuck_since.is_some_and(|at| now - at >= intent::catch_up_timeout(it.node, self.inputs))
+        });
         LearnerFacts {
-            slow: ids.filter(|id| self.progress.is_slow(id, now)).cloned().collect(),
+            slow: slow.map(|(id, _)| id.clone()).collect(),
             absent: nodes.filter(|node| agents.members.get(node).is_none_or(is_absent)).collect(),
             is_address_fixed: !server.abilities.can_move_learner,
             promote_themselves: server.abilities.promotes_itself(),

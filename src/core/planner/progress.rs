@@ -18,8 +18,9 @@ const STALL_TIME: Duration = Duration::from_secs(8);
 /// Time for which a learner must be current before it may vote. It is no shorter than [`MAX_LAG`], so the learner has
 /// applied all that the leader had at its start.
 const STABLE_PERIOD: Duration = MAX_LAG;
-/// Time after which a learner that has not caught up gives way to a waiting server.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// The growth of a learner's data that shows a copy in progress, and for how long. The size is measured every 10 s.
+const MIN_GROWTH_BYTES: u64 = 1 << 20;
+const GROWTH_LIFETIME: Duration = Duration::from_secs(20);
 /// Time for which an entry serves as proof that the other voters work. It covers two slow polls.
 const PROOF_LIFETIME: Duration = Duration::from_secs(10);
 /// Time for which the leader's indexes are kept. A longer gap between observations discards all evidence.
@@ -48,10 +49,21 @@ struct MemberProgress {
     /// The index at which the member stalled, until it is current again.
     stalled_at: Option<u64>,
     current_since: Option<Instant>,
-    unstable_since: Option<Instant>,
+    /// The time since which it has been neither stable nor closer to that than before.
+    stuck_since: Option<Instant>,
+    catch_up: CatchUp,
     acknowledged_since: Option<Instant>,
     unacknowledged_since: Option<Instant>,
     leaderless_since: Option<Instant>,
+}
+
+/// How far a member has got since it was last stable. Only a new best counts, so a copy that keeps restarting is no progress.
+#[derive(Debug, Clone, Copy, Default)]
+struct CatchUp {
+    most_bytes: Option<u64>,
+    grown_at: Option<Instant>,
+    /// The fewest entries by which it has been behind.
+    least_gap: Option<u64>,
 }
 
 impl Progress {
@@ -91,13 +103,26 @@ impl Progress {
                 None => it.leaderless_since.filter(|_| answers == Some(true) && !evidence.reports.is_empty()),
             }
             .filter(|_| inputs.has_leader() && *id != inputs.server.me);
-            it.set_state(self.judge((id, member), &it, answers, inputs, evidence));
+            let bytes = member.node.and_then(|node| evidence.reports.get(&node)?.host()?.stored_bytes);
+            let gap = it.applied.zip(self.indexes.back()).map(|(own, leader)| leader.0.saturating_sub(own.0));
+            if it.catch_up.record(bytes.filter(|_| it.applied.is_none()), gap, now) {
+                it.stuck_since = None;
+            }
+            let state = self.judge((id, member), &it, answers, inputs, evidence);
+            // A copy can fill a learner's link, so that probes time out.
+            let is_excused = matches!(state, MemberState::Down | MemberState::Stalled)
+                && !member.is_voter
+                && it.catch_up.grown_at.is_some_and(|at| now < at + GROWTH_LIFETIME);
+            it.set_state(if is_excused { MemberState::Behind } else { state });
             let abilities = inputs.server.abilities;
             let follows = it.applied.is_some() || abilities.is_progress_unknown() && has_leader.is_some();
             let is_promotable =
                 it.state == Some(MemberState::Current) && follows && !abilities.promotes_itself();
             it.current_since = keep(it.current_since, is_promotable);
-            it.unstable_since = keep(it.unstable_since, !it.is_stable(now) && !evidence.reports.is_empty());
+            it.stuck_since = keep(it.stuck_since, !it.is_stable(now) && !evidence.reports.is_empty());
+            if it.is_stable(now) {
+                it.catch_up = CatchUp::default();
+            }
             (id.clone(), it)
         });
         self.members = members.collect();
@@ -112,9 +137,9 @@ impl Progress {
         self.members.get(id).is_some_and(|member| member.is_stable(now))
     }
 
-    /// Returns true if the member has had enough time to become stable, and has not.
-    pub(super) fn is_slow(&self, id: &ServerId, now: Instant) -> bool {
-        self.members.get(id).and_then(|it| it.unstable_since).is_some_and(|at| now >= at + CATCH_UP_TIMEOUT)
+    /// Returns the time since which the member has been neither stable nor seen to catch up.
+    pub(super) fn stuck_since(&self, id: &ServerId) -> Option<Instant> {
+        self.members.get(id)?.stuck_since
     }
 
     /// Returns true if the member's agent reports its index.
@@ -220,6 +245,23 @@ impl Progress {
         } else {
             MemberState::Unverified
         }
+    }
+}
+
+impl CatchUp {
+    /// Returns true on progress. A server that is copying the data has no index, and so only its size can show that.
+    fn record(&mut self, bytes: Option<u64>, gap: Option<u64>, now: Instant) -> bool {
+        let has_grown =
+            self.most_bytes.zip(bytes).is_some_and(|(most, it)| it.saturating_sub(most) >= MIN_GROWTH_BYTES);
+        if has_grown {
+            (self.most_bytes, self.grown_at) = (bytes, Some(now));
+        }
+        self.most_bytes = self.most_bytes.or(bytes);
+        let is_closer = gap.is_some_and(|gap| self.least_gap.is_none_or(|least| gap < least));
+        if is_closer {
+            self.least_gap = gap;
+        }
+        has_grown || is_closer
     }
 }
 

@@ -236,9 +236,18 @@ pub(crate) fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> 
         std::path::absolute(dir.join(ARCHIVE_DIR)).and_then(fs::read_dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
         humantime::parse_rfc3339(entry.file_name().to_str()?).ok()?;
-        let bytes = list_files(&entry.path()).ok()?.iter().map(|(_, file)| file.len()).sum();
-        Some((entry.path().display().to_string(), bytes))
+        Some((entry.path().display().to_string(), tree_bytes(&entry.path())?))
     })
+}
+
+/// Returns the size of the data in `dir`, without the archive.
+pub(crate) fn data_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|it| it.file_name() != ARCHIVE_DIR).filter_map(|it| tree_bytes(&it.path())).sum()
+}
+
+fn tree_bytes(path: &Path) -> Option<u64> {
+    Some(list_files(path).ok()?.iter().map(|(_, file)| file.len()).sum())
 }
 
 /// Lists everything at or below `path` other than directories, without following links.

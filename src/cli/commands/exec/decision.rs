@@ -150,7 +150,8 @@ impl Decision {
                 RenderedConfigFile { path, text, is_private: false }.write()?;
             }
         }
-        waiting.notify_starting(self.response.decision.as_str());
+        let decision = self.response.decision;
+        waiting.notify_starting(decision.as_str(), decision == DecisionName::Join);
         Ok(Prepared { command: command.into(), warning, endpoints: node.endpoints })
     }
 }

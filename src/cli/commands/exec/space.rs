@@ -11,14 +11,17 @@ use super::local_server::LocalServer;
 use crate::{
     cli::api_flags::ApiFlags,
     disk_space::{DefragStage, OldCopies, SpaceInstruction, SpaceReport, VolumeSpace},
+    os::systemd,
     servers::{Kind, OfflineDefrag, ServerDataDirs, launch::data_archive},
 };
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an agent that hangs may keep the server stopped.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The old copies are listed in one of this many reports, because that visits each of their files.
+/// The data and the old copies are measured for one of this many reports, because that visits each of their files.
 const LISTING_PERIOD: u32 = 10;
+/// How much longer a server whose data has grown may take to start. etcd is ready only once it has copied the cluster's data.
+const START_EXTENSION: Duration = Duration::from_secs(600);
 
 /// A defragmentation that can begin once the server has stopped.
 pub(super) struct Defragmentation {
@@ -33,6 +36,7 @@ pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
 /// Reports until the agent asks for a defragmentation.
 pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentation {
     let tool = server.flag().filter(|it| it.kind() == Kind::Etcd).map(|_| Arc::new(OfflineDefrag::default()));
+    let (mut stored_bytes, mut most_bytes) = (None, None);
     loop {
         for round in 0..LISTING_PERIOD {
             sleep(REPORT_INTERVAL).await;
@@ -44,10 +48,20 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
                 let is_listed = round == 0 && volumes.iter().any(VolumeSpace::is_nearly_full);
                 let (old_copies, error) =
                     (is_listed.then(|| old_copies(&dirs)), command.as_ref().err().map(ToString::to_string));
-                (SpaceReport { volumes, old_copies, defrag: None, error }, command)
+                let stored_bytes = if round == 0 {
+                    Some(all(&dirs).map(|dir| data_archive::data_bytes(dir)).sum())
+                } else {
+                    stored_bytes
+                };
+                (SpaceReport { volumes, old_copies, stored_bytes, defrag: None, error }, command)
             });
-            if let Ok((report, command)) = inspection.await
-                && send(api, &report).await.is_some_and(|it| it.defragment)
+            let Ok((report, command)) = inspection.await else { continue };
+            stored_bytes = report.stored_bytes;
+            if most_bytes.is_some() && stored_bytes > most_bytes {
+                systemd::extend_timeout(START_EXTENSION);
+            }
+            most_bytes = most_bytes.max(stored_bytes);
+            if send(api, &report).await.is_some_and(|it| it.defragment)
                 && let Ok(Some(command)) = command
             {
                 return Defragmentation { command, volumes: report.volumes };
