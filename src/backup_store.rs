@@ -48,7 +48,7 @@ use futures_util::{
 use tokio::sync::watch;
 
 use self::{
-    backend::{Backend, Failure, Folder, REQUEST_TIMEOUT, within},
+    backend::{Backend, Failure, Folder, REQUEST_TIMEOUT, hedged, within},
     key_file::{Converter, Direction},
     layout::{BackupKey, BackupObjects, Format, Kind},
     transfer::Uploaded,
@@ -61,9 +61,6 @@ pub(crate) use self::{
     spool::spool,
     url::StoreUrl,
 };
-
-/// A blank host waits for the record before it starts its server, and says why after this long.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the 40 or so manifests that the default retention keeps in five round trips.
 const CONCURRENT_READS: usize = 8;
@@ -140,8 +137,7 @@ impl BackupStore {
 
     /// Identifies the store, without a request to a bucket. Two stores are the same if they share a name.
     pub(crate) async fn names(&self) -> Result<BTreeSet<String>, StoreError> {
-        let names = within(RECORD_TIMEOUT, self.backend.names()).await;
-        names.map(BTreeSet::from_iter).map_err(|it| self.error("read the cluster's record", &it))
+        self.request("read the cluster's record", self.backend.names()).await.map(BTreeSet::from_iter)
     }
 
     /// Tries each kind of request on a probe object, and deletes it. Returns warnings.
@@ -207,14 +203,14 @@ impl BackupStore {
             }
             self.cache.send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
             let Some(number) = latest else { return Ok(None) };
-            Ok(Some((number, self.backend.read(Folder::Records, &layout::record_name(number)).await?)))
+            Ok(Some((number, self.fetch_record(number).await?)))
         };
-        within(RECORD_TIMEOUT, read).await.map_err(|it| self.error("read the cluster's record", &it))
+        read.await.map_err(|it| self.error("read the cluster's record", &it))
     }
 
     /// Returns the record with this number, if there is one.
     pub(crate) async fn read_record_at(&self, number: u64) -> Result<Option<Bytes>, StoreError> {
-        match within(RECORD_TIMEOUT, self.backend.read(Folder::Records, &layout::record_name(number))).await {
+        match self.fetch_record(number).await {
             Err(Failure::Missing) => Ok(None),
             read => read.map(Some).map_err(|it| self.error(&format!("read record {number}"), &it)),
         }
@@ -224,7 +220,9 @@ impl BackupStore {
     /// caller's own after false or an error, so read it again.
     pub(crate) async fn write_record(&self, number: u64, body: Bytes) -> Result<bool, StoreError> {
         let name = layout::record_name(number);
-        self.request("write the cluster's record", self.backend.create(Folder::Records, &name, body)).await
+        // A bucket is probed first, with up to two more requests.
+        let created = within(3 * REQUEST_TIMEOUT, self.backend.create(Folder::Records, &name, body)).await;
+        created.map_err(|it| self.error("write the cluster's record", &it))
     }
 
     /// Returns the complete backups, ordered by cluster id and number. One with an invalid manifest counts as corrupt.
@@ -359,14 +357,20 @@ impl BackupStore {
         self.request("list a probe", listed).await
     }
 
+    async fn fetch_record(&self, number: u64) -> Result<Bytes, Failure> {
+        let name = layout::record_name(number);
+        hedged(|| self.backend.read(Folder::Records, &name)).await
+    }
+
     async fn latest_record_from(&self, first: u64) -> Result<Option<u64>, Failure> {
         let after = first.checked_sub(1).map(layout::record_name);
-        let entries = self.backend.list(Folder::Records, after.as_deref()).await?;
+        let entries = hedged(|| self.backend.list(Folder::Records, after.as_deref())).await?;
         Ok(entries.iter().filter_map(|entry| layout::record_number(&entry.name)).max())
     }
 
     async fn backup_objects(&self) -> Result<BTreeMap<BackupKey, BackupObjects>, StoreError> {
-        self.request("list the backups", self.backend.list(Folder::Backups, None)).await.map(layout::group)
+        let listed = hedged(|| self.backend.list(Folder::Backups, None)).await;
+        listed.map(layout::group).map_err(|it| self.error("list the backups", &it))
     }
 
     async fn describe(&self, key: &BackupKey, objects: &BackupObjects) -> Result<Backup, Failure> {
@@ -375,7 +379,7 @@ impl BackupStore {
             backup
         } else {
             let name = key.name(Kind::Manifest);
-            let parsed = match within(REQUEST_TIMEOUT, self.backend.read(Folder::Backups, &name)).await {
+            let parsed = match hedged(|| self.backend.read(Folder::Backups, &name)).await {
                 Ok(manifest) => Backup::from_manifest(key, &manifest),
                 Err(Failure::Corrupt(_)) => None,
                 Err(failure) => return Err(failure),

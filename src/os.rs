@@ -15,5 +15,6 @@ pub mod quota;
 pub(crate) mod shutdown;
 pub mod signals;
 pub(crate) mod spelling;
+pub(crate) mod stall;
 pub mod systemd;
 pub(crate) mod watchdog;

@@ -45,7 +45,7 @@ const KEY_FILE_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_QUEUED_COMMANDS: usize = 8;
 /// The time in which an `exec` that was stopped together with the agent says so.
 const SHUTDOWN_NOTICE: Duration = Duration::from_millis(300);
-/// The longest time for which a stopping agent waits for `exec`. It is within systemd's default timeout.
+/// The longest time for which a stopping agent waits for `exec` to begin a last backup. It is within systemd's default timeout.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(80);
 
 #[derive(Debug)]
@@ -243,4 +243,6 @@ pub(super) async fn outlast_launcher(link: Option<BackupLink>) {
     tokio::time::sleep(SHUTDOWN_NOTICE).await;
     let mut state = link.state.subscribe();
     tokio::time::timeout(SHUTDOWN_TIMEOUT, state.wait_for(|state| !state.is_shutting_down)).await.ok();
+    // `exec` ends an export that stalls.
+    state.wait_for(|state| !state.is_shutting_down || state.export.is_none()).await.ok();
 }

@@ -9,6 +9,9 @@ use futures_util::{TryStreamExt as _, stream::BoxStream};
 /// Limit for a small request, including a lookup of credentials, which may take 8 s.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The time after which a read is sent a second time. One lost request then leaves a voter time to object to a recovery.
+const HEDGE_DELAY: Duration = Duration::from_secs(5);
+
 /// Limit for an object that is read into memory. Records and manifests have a few hundred bytes per host.
 const MAX_SMALL_OBJECT_BYTES: u64 = 4 << 20;
 
@@ -124,6 +127,20 @@ pub(super) trait Writer: Send {
 
     /// Appends the last part, which may be empty, and makes the object durable and visible.
     async fn finish(&mut self, last: Bytes) -> Result<(), Failure>;
+}
+
+/// Sends a small read. If it is slow, sends it again, and takes the first response.
+pub(super) async fn hedged<T, F: Future<Output = Result<T, Failure>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let second = async {
+        tokio::time::sleep(HEDGE_DELAY).await;
+        request().await
+    };
+    tokio::select! {
+        first = within(REQUEST_TIMEOUT, request()) => first,
+        second = second => second,
+    }
 }
 
 pub(super) async fn within<T>(

@@ -1,6 +1,11 @@
 //! A store in a bucket of S3, GCS or Azure.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use chronik_providers::async_trait;
@@ -20,11 +25,12 @@ use crate::os::clock::now;
 const PARTS_IN_FLIGHT: usize = 5;
 
 /// How long a throttled request is repeated. Each is well within the caller's timeout, so that the cause is reported.
-const RECORD_PATIENCE: Duration = Duration::from_secs(3);
 const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
 const PART_PATIENCE: Duration = Duration::from_secs(60);
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// How often a long upload rewrites its marker, which other uploads take for a leftover once it is an hour old.
+const MARKER_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
 pub(super) struct Bucket {
@@ -118,7 +124,7 @@ impl Backend for Bucket {
     async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
         let path = self.path(folder, "");
         let prefix = format!("{path}/");
-        let listed = self.send(patience(folder), |client| {
+        let listed = self.send(REQUEST_PATIENCE, |client| {
             let objects = match after {
                 Some(name) => client.list_with_offset(Some(&path), &self.path(folder, name)),
                 None => client.list(Some(&path)),
@@ -130,7 +136,7 @@ impl Backend for Bucket {
 
     async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks<'static>), Failure> {
         let path = self.path(folder, name);
-        let object = self.send(patience(folder), |client| client.get(&path).boxed()).await?;
+        let object = self.send(REQUEST_PATIENCE, |client| client.get(&path).boxed()).await?;
         let object = object.map_err(self.explain(Operation::Get))?;
         Ok((object.meta.size, object.into_stream().map_err(self.explain(Operation::Get)).boxed()))
     }
@@ -183,6 +189,7 @@ impl Backend for Bucket {
             bucket: self.clone(),
             path: self.path(Folder::Backups, name),
             partial: partial.to_owned(),
+            marked_at: now(),
             upload_id: None,
             in_flight: JoinSet::new(),
             stored: BTreeMap::new(),
@@ -209,6 +216,7 @@ struct MultipartWriter {
     path: Path,
     /// The object that holds the upload's id, so that any agent can abort it. No listing shows the parts.
     partial: String,
+    marked_at: Instant,
     upload_id: Option<String>,
     in_flight: JoinSet<Result<(usize, PartId), Failure>>,
     stored: BTreeMap<usize, PartId>,
@@ -246,7 +254,14 @@ impl MultipartWriter {
 impl Writer for MultipartWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         let id = self.begin().await?;
-        self.drain_to(PARTS_IN_FLIGHT - 1).await?;
+        // On a slow link, five parts at once would show no progress for five times as long as the first alone.
+        self.drain_to(self.stored.len().min(PARTS_IN_FLIGHT - 1)).await?;
+        if now() > self.marked_at + MARKER_INTERVAL {
+            self.marked_at = now();
+            // A locked bucket refuses this, and the marker's deletion too.
+            let marker = self.bucket.path(Folder::Backups, &self.partial);
+            self.bucket.put(&marker, id.clone().into(), REQUEST_PATIENCE).await.ok();
+        }
         let (bucket, path) = (self.bucket.clone(), self.path.clone());
         let index = self.stored.len() + self.in_flight.len();
         self.in_flight.spawn(async move {
@@ -272,10 +287,6 @@ impl Writer for MultipartWriter {
         self.bucket.delete(Folder::Backups, &self.partial).await.ok();
         Ok(())
     }
-}
-
-fn patience(folder: Folder) -> Duration {
-    if folder == Folder::Records { RECORD_PATIENCE } else { REQUEST_PATIENCE }
 }
 
 fn entry(object: &ObjectMeta, prefix: &str) -> Entry {

@@ -210,7 +210,9 @@ impl FileWriter {
 impl Writer for FileWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         self.parts += 1;
-        self.file = Some(self.append(part, self.parts.is_multiple_of(PARTS_PER_SYNC)).await?);
+        // The early syncs show how long the later ones may take.
+        let syncs = self.parts.is_power_of_two() || self.parts.is_multiple_of(PARTS_PER_SYNC);
+        self.file = Some(self.append(part, syncs).await?);
         Ok(())
     }
 

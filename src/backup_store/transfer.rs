@@ -17,12 +17,15 @@ use super::{
     key_file::Converter,
     manifest::Backup,
 };
+use crate::os::clock::now;
 
 /// The smallest part that S3 and GCS accept. Their limit of 10,000 parts allows 48 GiB.
 pub(super) const PART_BYTES: usize = 5 << 20;
 
-/// Enough for all parts in flight on a link of 2 Mbit/s.
+/// Enough for one part on a link of 400 kbit/s.
 const PART_TIMEOUT: Duration = Duration::from_secs(120);
+/// A write may take this many times as long as the slowest before it, because more parts come to share the link.
+const MAX_SLOWDOWN: u32 = 6;
 
 /// A hook may dump its whole database before it prints the first byte.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,13 +46,16 @@ pub(super) async fn upload(
     let mut snapshot = SnapshotReader { data, bytes: 0, hash: Sha256::new() };
     let data = encode(stream::try_unfold(&mut snapshot, SnapshotReader::next).boxed());
     let mut parts = PartReader { data, unread: Bytes::new(), total_bytes: 0 };
-    let mut part = parts.next().await?;
+    let (mut part, mut limit) = (parts.next().await?, PART_TIMEOUT);
     while part.len() == PART_BYTES {
         // A read error waits for the write, which could otherwise create its object after the cleanup.
         let read = async { Ok(parts.next().await) };
-        part = try_join!(within(PART_TIMEOUT, writer.write(part)), read)?.1?;
+        let start = now();
+        let write = async { within(limit, writer.write(part)).await.map(|()| now() - start) };
+        let (took, next) = try_join!(write, read)?;
+        (part, limit) = (next?, limit.max(MAX_SLOWDOWN * took));
     }
-    within(PART_TIMEOUT, writer.finish(part)).await?;
+    within(limit, writer.finish(part)).await?;
     let stored_bytes = parts.total_bytes;
     drop(parts);
     Ok(Uploaded { bytes: snapshot.bytes, sha256: HEXLOWER.encode(&snapshot.hash.finalize()), stored_bytes })

@@ -26,7 +26,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
     task::JoinSet,
 };
@@ -46,8 +46,9 @@ pub(crate) const BOOTSTRAP_PEEK_PATH: &str = "/v1/bootstrap?look=true";
 /// unresponsive addresses takes several seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The time allowed for a request that transfers a backup. The agent itself ends a transfer that stalls.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A request that waits for the backup store has no time limit, because the agent ends work that stalls. At this interval,
+/// the client checks that the agent still responds.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
@@ -190,13 +191,38 @@ impl Client {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
 
+    /// Sends a request that waits for the backup store.
+    pub(crate) async fn request_slow(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<RawApiResponse, ClientError> {
+        self.while_responsive(self.request(method, path, body, Duration::MAX)).await?
+    }
+
+    async fn while_responsive<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
+        let silence = async {
+            loop {
+                tokio::time::sleep(LIVENESS_INTERVAL).await;
+                if let Err(error @ ClientError::Silent { .. }) = self.get("/livez", LIVENESS_INTERVAL).await {
+                    return error;
+                }
+            }
+        };
+        tokio::select! {
+            done = Box::pin(work) => Ok(done),
+            error = Box::pin(silence) => Err(error),
+        }
+    }
+
     /// Sends a `POST` request during which the agent may transfer a backup.
     pub(crate) async fn post_slow<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.parse(path, &self.request(Method::POST, path, to_json_body(request), TRANSFER_TIMEOUT).await?)
+        self.parse(path, &self.request_slow(Method::POST, path, to_json_body(request)).await?)
     }
 
     /// Streams `data` in a `POST` request. An error in `data` aborts the request, so the agent never takes it as complete.
@@ -205,16 +231,13 @@ impl Client {
         path: &str,
         data: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<T, ClientError> {
-        self.parse(path, &self.send(Method::POST, path, Body::from_stream(data), TRANSFER_TIMEOUT).await?)
+        let sent = self.send(Method::POST, path, Body::from_stream(data), Duration::MAX);
+        self.parse(path, &self.while_responsive(sent).await??)
     }
 
     /// Sends a `POST` request, and streams the response into `file`.
-    pub(crate) async fn download(
-        &self,
-        path: &str,
-        request: &impl Serialize,
-        mut file: File,
-    ) -> io::Result<()> {
+    pub(crate) async fn download(&self, path: &str, request: &impl Serialize, file: File) -> io::Result<()> {
+        let mut file = tokio::fs::File::from_std(file);
         let transfer = async {
             let (mut response, _connection) = self
                 .open(Method::POST, path, to_json_body(request).into())
@@ -223,11 +246,11 @@ impl Client {
             while let Some(frame) = response.frame().await {
                 let frame = frame
                     .map_err(|_| io::Error::other("the agent broke off the transfer; its log says why"))?;
-                io::Write::write_all(&mut file, &frame.into_data().unwrap_or_default())?;
+                file.write_all(&frame.into_data().unwrap_or_default()).await?;
             }
-            Ok(())
+            file.flush().await
         };
-        tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await?
+        self.while_responsive(transfer).await.map_err(io::Error::other)?
     }
 
     pub(crate) async fn put<T: DeserializeOwned>(
@@ -285,7 +308,7 @@ impl Client {
         body: Body,
         wait: Duration,
     ) -> Result<RawApiResponse, ClientError> {
-        let within = wait + RESPONSE_TIMEOUT;
+        let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
             let (response, _connection) = self.open(method, path, body).await?;
             let index = response.headers().get(INDEX_HEADER);

@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::driver::Fault;
+use crate::os::stall::unless_stalled;
 
 /// Number of bytes kept from the end of the program's standard error, of which only the last line is shown.
 const STDERR_TAIL: usize = 4 << 10;
@@ -121,9 +122,19 @@ pub(crate) async fn run(
     within: Duration,
     max: usize,
 ) -> Result<Vec<u8>, SubprocessError> {
+    run_while(command, input, (within, || ()), max).await
+}
+
+/// Like [`run`], but kills the program only once `progress` has not changed for `stall`.
+pub(super) async fn run_while<P: PartialEq>(
+    command: Command,
+    input: &[u8],
+    (stall, progress): (Duration, impl FnMut() -> P),
+    max: usize,
+) -> Result<Vec<u8>, SubprocessError> {
     let mut group = SubprocessGroup::spawn(command)?;
-    let result = tokio::time::timeout(within, run_to_completion(&mut group, input, max)).await;
-    result.map_err(|_| SubprocessError::Late(within))?
+    let result = unless_stalled(stall, progress, run_to_completion(&mut group, input, max)).await;
+    result.ok_or(SubprocessError::Late(stall))?
 }
 
 /// Like [`run`], but yields output of any size as it arrives, and then an error unless the program succeeded. Kills the
@@ -273,6 +284,17 @@ mod tests {
     async fn endless_stderr_ends_in_a_timeout() {
         let result = run(shell("yes >&2"), b"", Duration::from_millis(200), 100).await;
         assert!(matches!(result, Err(SubprocessError::Late(_))), "{result:?}");
+    }
+
+    #[tokio::test]
+    async fn a_program_outlasts_the_limit_only_while_it_makes_progress() {
+        let stall = Duration::from_millis(50);
+        for (steps, survives) in [(u64::MAX, true), (3, false)] {
+            let (mut progress, seconds) = (0..steps, if survives { "0.5" } else { "600" });
+            let result =
+                run_while(shell(&format!("sleep {seconds}")), b"", (stall, || progress.next()), 100).await;
+            assert_eq!(matches!(result, Err(SubprocessError::Late(_))), !survives, "{result:?}");
+        }
     }
 
     #[tokio::test]

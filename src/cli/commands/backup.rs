@@ -5,8 +5,10 @@ mod verify;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chronik_core::{bootstrap::ClusterId, escape::shown};
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -154,7 +156,7 @@ async fn run_subcommand(
             return recover(flags, request, None, output).await;
         }
         BackupSubcommand::Cancel(at) => {
-            at.client()?.delete::<ClusterStatus>(RECOVERY).await?;
+            at.client()?.request_slow(Method::DELETE, RECOVERY, Bytes::new()).await?;
             writeln!(output.out, "the recovery is cancelled")?;
         }
     }
@@ -173,7 +175,7 @@ async fn list(
         list.backups.sort_by_key(|backup| backup.taken);
         (format!("{}\n", json!(list)).into(), list)
     } else {
-        let response = client.get(BACKUPS, Duration::from_secs(60)).await?;
+        let response = client.request_slow(Method::GET, BACKUPS, Bytes::new()).await?;
         (response.body.clone(), client.parse(BACKUPS, &response)?)
     };
     if matches!(format, Format::Json) {

@@ -234,7 +234,7 @@ impl Controller {
         self.instruct_launcher(duty.task, &report, view);
         report.token.take_if(|_| !self.records.is_durable());
         report.question = self.commands.first().and_then(|(_, command)| command.question().cloned());
-        report.answer = self.preparation.answer();
+        (report.answer, report.is_backing_up) = (self.preparation.answer(), self.schedule.is_running());
         let hold = self.state.hold.or((!self.host.is_ready()).then_some(Hold::StoreUnread));
         let explain = |hold| {
             let restore = findings::restore_command(&self.records, view);

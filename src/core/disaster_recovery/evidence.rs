@@ -46,6 +46,9 @@ pub struct HostReport {
     /// True while it is a working voter whose reads of the record succeed on time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_watching: bool,
+    /// True while it backs up its running server. The agent ends a backup that stalls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backing_up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub question: Option<Question>,
     /// The id of a question, and the id of any backup that was taken for it or else the obstacle.

@@ -15,13 +15,17 @@ use super::{
     installation::{self, Installation, MAX_OUTPUT_BYTES},
     log_tail,
 };
-use crate::servers::{launch::wrapped_command::ServerCommandLine, staging::remove_tree, subprocess};
+use crate::servers::{
+    launch::{data_archive::data_bytes, wrapped_command::ServerCommandLine},
+    staging::remove_tree,
+    subprocess,
+};
 
 /// The paths of the database and the default log in a data directory.
 pub(super) const DATABASE: &str = "member/snap/db";
 pub(super) const LOG: &str = "member/wal";
-/// Enough to copy 8 GiB, etcd's suggested maximum, at 5 MB/s.
-const TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The longest time in which a program writes nothing. Enough to check 8 GiB, etcd's suggested maximum, at 5 MB/s.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The flags of an etcd that only applies its log. Its sockets are files in the working directory.
 const REPLAY_FLAGS: [&str; 6] = [
@@ -109,7 +113,8 @@ impl<'a> RestoreTools<'a> {
         // etcd may save only every other index.
         requests.extend([Vec::new(), Vec::new()]);
         let (end, copy) = (log_tail::append(&dir.join(LOG), &requests)? - 1, dir.join(DATABASE));
-        let is_applied = || database::applied_index(&copy).is_ok_and(|index| index >= end);
+        let index = || database::applied_index(&copy).ok();
+        let is_applied = || index() >= Some(end);
         let etcd = self.etcd.as_deref().unwrap_or(Path::new("etcd"));
         let mut command = self.command(etcd);
         command.args(REPLAY_FLAGS);
@@ -120,7 +125,7 @@ impl<'a> RestoreTools<'a> {
         };
         let failure = subprocess::block_on(async {
             tokio::select! {
-                ended = subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES) => ended.err(),
+                ended = subprocess::run_while(command, &[], (STALL_TIMEOUT, index), MAX_OUTPUT_BYTES) => ended.err(),
                 () = applied => None,
             }
         })?;
@@ -141,7 +146,8 @@ impl<'a> RestoreTools<'a> {
     fn run_tool(&self, flags: &[String], source: Option<PathBuf>) -> io::Result<Vec<u8>> {
         let mut command = self.command(&self.tool);
         command.args(["snapshot", "restore"]).args(flags).args(source);
-        subprocess::block_on(subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES))?
+        let limit = (STALL_TIMEOUT, || data_bytes(self.work));
+        subprocess::block_on(subprocess::run_while(command, &[], limit, MAX_OUTPUT_BYTES))?
             .map_err(|why| io::Error::other(format!("{} failed ({why})", self.tool.display())))
     }
 

@@ -16,7 +16,7 @@ use tokio::process::Command;
 use super::programs::{MAX_OUTPUT_BYTES, Programs, RESTORE, SNAPSHOT, STORED_INDEX};
 use crate::servers::{
     driver::{Identity, ServerDataDirs},
-    launch::data_dir::has_data,
+    launch::{data_archive::data_bytes, data_dir::has_data},
     snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots, StoredPosition},
     staging::Staging,
     subprocess,
@@ -25,6 +25,7 @@ use crate::servers::{
 const INDEX_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for output from `snapshot`, which may first write the whole snapshot to a file.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The longest time in which `restore` leaves the size of its directory unchanged.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Debug)]
@@ -40,12 +41,17 @@ pub(super) fn of(dir: &Path, own: &Endpoints) -> Option<Arc<dyn Snapshots>> {
 }
 
 impl HookSnapshots {
-    fn run(&self, name: &str, input: &Value, timeout: Duration) -> io::Result<Vec<u8>> {
+    fn run(
+        &self,
+        name: &str,
+        input: &Value,
+        limit: (Duration, impl Fn() -> u64 + Send),
+    ) -> io::Result<Vec<u8>> {
         let (hook, input) = (self.programs.dir.join(name), input.to_string());
-        subprocess::block_on(subprocess::run(
+        subprocess::block_on(subprocess::run_while(
             Command::new(&hook),
             input.as_bytes(),
-            timeout,
+            limit,
             MAX_OUTPUT_BYTES,
         ))?
         .map_err(|why| failed(&hook, why))
@@ -75,7 +81,7 @@ impl Snapshots for HookSnapshots {
             return Ok(StoredPosition::default());
         }
         let input = json!({"data_dir": path_value(&dirs.dir)?});
-        serde_json::from_slice(&self.run(STORED_INDEX, &input, INDEX_TIMEOUT)?)
+        serde_json::from_slice(&self.run(STORED_INDEX, &input, (INDEX_TIMEOUT, || 0))?)
             .map(|index| StoredPosition { index, log_end: None })
             .map_err(|_| failed(&hook, "it printed neither a number nor null"))
     }
@@ -91,7 +97,7 @@ impl Snapshots for HookSnapshots {
                 "staging_dir": path_value(work)?,
                 "set": job.set.iter().cloned().collect::<BTreeMap<_, _>>(),
             });
-            self.run(RESTORE, &input, RESTORE_TIMEOUT)?;
+            self.run(RESTORE, &input, (RESTORE_TIMEOUT, || data_bytes(work)))?;
             let empty = || failed(&self.programs.dir.join(RESTORE), "it left staging_dir empty");
             has_data(work, &[])?.then(|| work.to_owned()).ok_or_else(empty)
         };

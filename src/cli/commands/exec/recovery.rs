@@ -4,7 +4,10 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::OpenOptionsExt as _,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -13,6 +16,7 @@ use chronik_core::{
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
     launch::{Obstacle, ObstacleKind},
 };
+use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use super::{
@@ -28,7 +32,7 @@ use crate::{
         error::CliError,
         output::wait_progress::WaitProgress,
     },
-    os::mounts,
+    os::{mounts, stall::unless_stalled, systemd},
     servers::{
         Kind, ServerDataDirs, TlsFiles,
         launch::{
@@ -48,6 +52,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which a new attempt to stage counts as progress, and the number of such attempts that may fail.
 const LONG_ATTEMPT: Duration = Duration::from_secs(20);
 const MAX_LONG_ATTEMPTS: u32 = 3;
+/// How long an export may neither change the data's volume nor upload anything.
+const EXPORT_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// What each generation adds to the revision. It exceeds a week of 1,500 writes a second.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
@@ -243,12 +249,24 @@ impl Restorer {
     async fn export(&self, client: &Client, report: &LauncherReport) -> String {
         let (snapshots, dirs, command) =
             (self.snapshots.clone(), self.server.dirs.clone(), self.server.command.clone());
+        let chunks = Arc::new(AtomicU64::new(0));
+        let (counter, mut last) = (chunks.clone(), None);
+        let progress = || {
+            let now = Some((mounts::free_bytes(&self.server.dirs.dir).ok(), chunks.load(Ordering::Relaxed)));
+            if std::mem::replace(&mut last, now).is_some_and(|before| Some(before) != now) {
+                systemd::extend_timeout(EXPORT_STALL_TIMEOUT);
+            }
+            now
+        };
         let upload = async {
             let file = tokio::task::spawn_blocking(move || snapshots.export(&dirs, &command)).await??;
-            let uploaded = client.upload("/v1/server/recovery/export", backup_store::read_file(file));
-            uploaded.await.map_err(io::Error::other)
+            let data =
+                backup_store::read_file(file).inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+            client.upload("/v1/server/recovery/export", data.boxed()).await.map_err(io::Error::other)
         };
-        match keep_reporting(client, report, upload).await {
+        let uploaded =
+            unless_stalled(EXPORT_STALL_TIMEOUT, progress, Box::pin(keep_reporting(client, report, upload)));
+        match uploaded.await.unwrap_or_else(|| Err(io::Error::other("the backup has stalled"))) {
             Ok(BackupEntry { id, .. }) => format!("took the backup {id} of the stopped server"),
             Err(error) => format!("cannot back up the stopped server, whose data stays on its disk: {error}"),
         }

@@ -44,8 +44,6 @@ const FORWARDED: [Signal; 6] =
 const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
 /// How long a last backup may keep a server running, so that it can still stop within a pod's default grace period.
 const LIVE_BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long one may take afterwards. A service manager usually ends it sooner.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(300);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a spare may take to stop for a defragmentation. It has no clients, and survives a kill.
 const SPARE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -196,8 +194,8 @@ impl Server {
             // A second Ctrl-C skips the backup. SIGTERM does not, because the kubelet may send it twice.
             let interrupted = async { while next_signal(&mut self.listeners).await != Signal::INT {} };
             tokio::select! {
-                reported = timeout(EXPORT_TIMEOUT, report(Shutdown::Exited)) => {
-                    if let Some(message) = reported.unwrap_or_else(|_| Some("the last backup has timed out".to_owned())) {
+                reported = report(Shutdown::Exited) => {
+                    if let Some(message) = reported {
                         writeln!(output.err, "{}", shown(&message)).ok();
                     }
                 }

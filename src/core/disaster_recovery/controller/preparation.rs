@@ -1,5 +1,7 @@
 //! Does this host's part before a requested restore stops any server, and answers the agent that asked for it.
 
+use std::time::{Duration, Instant};
+
 use super::{
     messages::{BackupKind, Launcher},
     schedule::Schedule,
@@ -9,12 +11,16 @@ use crate::disaster_recovery::{evidence::Job, record::Restoration};
 
 /// The downloaded, the intermediate and the restored copy.
 const RESTORER_COPIES: u64 = 3;
+/// How long a launcher that is staging may be silent. Its writes can block it.
+const MAX_SILENCE: Duration = Duration::from_secs(30);
 const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Preparation {
     question: Option<u64>,
     has_begun: bool,
+    /// The last time at which the launcher was known to be staging.
+    staging_at: Option<Instant>,
     answer: Option<Result<Option<String>, String>>,
 }
 
@@ -51,6 +57,9 @@ impl Preparation {
                 schedule.result().map(|result| result.clone().map(Some))
             }
             (Job::Backup, _) => None,
+            (Job::Stage { .. }, None) if self.staging_at.is_some_and(|at| view.now < at + MAX_SILENCE) => {
+                None
+            }
             (Job::Stage { .. }, None) => Some(Err("its `exec` does not respond".to_owned())),
             (Job::Stage { restoration, bytes }, Some(launcher)) => {
                 let needed = if is_mine { bytes.saturating_mul(RESTORER_COPIES) } else { *bytes };
@@ -68,7 +77,7 @@ impl Preparation {
                     _ if is_mine
                         && launcher.staged.as_ref().is_none_or(|it| it.restoration != *restoration) =>
                     {
-                        self.has_begun = true;
+                        (self.has_begun, self.staging_at) = (true, Some(view.now));
                         return Some(restoration.clone());
                     }
                     Some(_) | None => Some(Ok(None)),

@@ -24,8 +24,11 @@ use crate::{
 
 /// The pause after an error, and the interval between reads while the server is held back.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How long failed reads hold a server back after the agent's start, when the network may not be ready yet.
-const STARTUP_PATIENCE: Duration = Duration::from_secs(4);
+/// How long failed reads hold a server back after the agent's start, when the network may not be ready yet. A read that takes
+/// this much longer than usual counts as failed until it ends, so that no restart waits for the store's timeout.
+const PATIENCE: Duration = Duration::from_secs(4);
+/// The operations that another host needs to act on a new record: the read that just missed it, the next one, and a write.
+const OPERATIONS_TO_REACT: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Records {
@@ -39,6 +42,9 @@ pub(super) struct Records {
     occupant: Option<ClusterId>,
     pending: Option<(Operation, Occasion)>,
     last: Option<Occasion>,
+    /// The duration of the last successful operation, and of the longest one since `known` was first read.
+    latency: Duration,
+    max_latency: Duration,
     is_read_wanted: bool,
     read_error: Option<String>,
     write_error: Option<(Instant, String)>,
@@ -79,6 +85,8 @@ impl Records {
             occupant: None,
             pending: None,
             last: None,
+            latency: Duration::ZERO,
+            max_latency: Duration::ZERO,
             is_read_wanted: false,
             read_error: None,
             write_error: None,
@@ -234,7 +242,11 @@ impl Records {
             (self.copy.record, self.copy.is_saving) = (self.known.clone(), true);
             out.actions.push(Action::SaveRecord(self.known.clone()));
         }
-        if self.pending.is_some() {
+        if let Some((operation, Occasion { at, .. })) = &self.pending {
+            if *operation == Operation::Read && view.now >= *at + PATIENCE + 2 * self.latency {
+                let late = "the store has not responded yet: check that this host can reach the store";
+                self.fail(self.read_error.clone().unwrap_or_else(|| late.to_owned()), view.now);
+            }
             return;
         }
         // A write that is still needed has been repeated by now.
@@ -267,7 +279,8 @@ impl Records {
 
     pub(super) fn handle_head(&mut self, head: Result<StoreHead, String>, view: &View<'_>, out: &mut Outbox) {
         let Some((operation, occasion)) = self.pending.take() else { return };
-        self.last = Some(occasion);
+        let took = view.now - occasion.at;
+        (self.last, self.max_latency) = (Some(occasion), self.max_latency.max(took));
         if operation == Operation::Write {
             self.write_error = head.as_ref().err().map(|error| (view.now, error.clone()));
         }
@@ -277,6 +290,7 @@ impl Records {
             Err(_) if operation == Operation::Write => return self.read_again(),
             Err(error) => return self.fail(error, view.now),
         };
+        self.latency = took;
         let reader = Reader {
             known: self.known.as_ref(),
             number: self.number,
@@ -300,14 +314,14 @@ impl Records {
             (Reading::Occupied(other), known) => (0, known, Some(other)),
         };
         if record != self.known {
-            (self.known, self.since) = (record, view.now);
+            (self.known, self.since, self.max_latency) = (record, view.now, took);
         }
         (self.number, self.occupant, self.access, self.read_error) =
             (number, occupant, StoreAccess::Read, None);
     }
 
     fn fail(&mut self, error: String, now: Instant) {
-        let is_starting = now < self.started + STARTUP_PATIENCE;
+        let is_starting = now < self.started + PATIENCE;
         self.access = if is_starting { StoreAccess::Pending } else { StoreAccess::Failed };
         self.read_error = Some(error);
     }
@@ -324,7 +338,8 @@ impl Records {
             record,
             is_copy: self.is_copy(),
             deployment: view.settings.deployment.clone(),
-            record_age: self.age(view.now),
+            // Every wait for the other hosts, such as the objection period, thus grows with the store's latency.
+            record_age: self.age(view.now).saturating_sub(OPERATIONS_TO_REACT * self.max_latency),
             me: view.me,
             peers: view.peers.clone(),
             heard: heard.map(|member| member.id).collect(),

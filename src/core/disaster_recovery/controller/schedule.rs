@@ -1,5 +1,5 @@
 //! Decides when the running server is backed up: on schedule, on request, and continually while the last voter waits for its
-//! termination.
+//! termination. While one host takes a backup, the others wait.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a voter's agent leaves a backup that is due to the agent before it in line.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(300);
+/// After a long backup, the hosts that have waited for it begin this far apart, so that each hears of the one before it.
+const STAGGER: Duration = Duration::from_secs(10);
 /// The interval between the backups of a last voter, and how long they go on after it last asked to leave.
 const LEAVING_INTERVAL: Duration = Duration::from_secs(5);
 const LEAVING_PERIOD: Duration = Duration::from_secs(60);
@@ -49,6 +51,9 @@ pub(super) struct Schedule {
     leaving_at: Option<Instant>,
     /// The last time at which the agent knew whether its server is up.
     known_at: Instant,
+    /// The first and the last time at which the latest backup of any host was seen running.
+    busy: (Instant, Instant),
+    is_busy: bool,
 }
 
 impl Schedule {
@@ -67,6 +72,8 @@ impl Schedule {
             error: None,
             leaving_at: None,
             known_at: now,
+            busy: (now, now),
+            is_busy: false,
         }
     }
 
@@ -76,6 +83,10 @@ impl Schedule {
 
     pub(super) fn error(&self) -> Option<&String> {
         self.error.as_ref()
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
     }
 
     pub(super) fn is_overdue(&self, view: &View<'_>) -> bool {
@@ -115,7 +126,10 @@ impl Schedule {
         if view.server.as_ref().is_some_and(|server| server.is_up || server.is_down) {
             self.known_at = view.now;
         }
-        if self.running.is_none() && (self.is_due || self.requested.is_some()) {
+        self.observe_backups(view);
+        // A refusal need not wait.
+        let may_begin = |kind| !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now);
+        if self.running.is_none() && self.requested.map_or(self.is_due, |(kind, _)| may_begin(kind)) {
             self.begin_backup(records, view, out);
         }
         let is_first = self.latest.as_ref().is_some_and(|(_, backup)| backup.is_none())
@@ -136,6 +150,32 @@ impl Schedule {
             self.is_reviewing = true;
             out.actions.push(Action::Review { with_version: view.is_serving() });
         }
+    }
+
+    fn observe_backups(&mut self, view: &View<'_>) {
+        let is_voter = |node| view.bootstrap.cluster.as_ref().is_some_and(|it| it.has_voter(node));
+        let mut others = view.peers.iter().filter(|(node, _)| **node != view.me && is_voter(**node));
+        let is_busy = self.running.is_some() || others.any(|(_, peer)| peer.report.is_backing_up);
+        if is_busy {
+            self.busy = (if self.is_busy { self.busy.0 } else { view.now }, view.now);
+            self.is_due = false;
+        }
+        self.is_busy = is_busy;
+    }
+
+    /// Returns the earliest time at which a backup of this kind overlaps no other; `None` while one is running.
+    ///
+    /// Requests go first. A host whose last backup failed goes last, because its attempts would otherwise keep out the others.
+    fn turn(&self, kind: BackupKind, view: &View<'_>) -> Option<Instant> {
+        let round = match kind {
+            // A server that is stopping cannot wait.
+            BackupKind::Final => return Some(view.now),
+            BackupKind::Requested => 0,
+            BackupKind::Scheduled => 1 + u32::from(self.error.is_some()),
+        };
+        let (voters, (begin, end)) = (u32::try_from(view.voters().len()).ok()?, self.busy);
+        let place = round * voters + view.rank().unwrap_or(0);
+        (!self.is_busy).then(|| end + STAGGER.min(end - begin) * place)
     }
 
     fn begin_backup(&mut self, records: &Records, view: &View<'_>, out: &mut Outbox) {
@@ -180,7 +220,8 @@ impl Schedule {
     /// Returns the time at which this agent should take the next backup.
     fn due_at(&self, view: &View<'_>) -> Option<Instant> {
         let interval = self.latest.as_ref()?.1.as_ref().map_or(Duration::ZERO, |_| self.interval(view));
-        Some(self.covered_at + interval + TAKEOVER_DELAY * view.rank()?)
+        let due = self.covered_at + interval + TAKEOVER_DELAY * view.rank()?;
+        Some(due.max(self.turn(BackupKind::Scheduled, view)?))
     }
 
     /// Works out until when the latest backup had all writes. With an outdated list, an attempt is made and reports the error.

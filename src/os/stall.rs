@@ -1,0 +1,27 @@
+//! Limits the time without progress, for work whose duration depends on the size of the data.
+
+use std::time::Duration;
+
+/// How often the progress is read within one limit.
+const CHECKS: u32 = 10;
+
+/// Awaits `work`. Returns `None` once `progress` has returned the same value for `limit`.
+pub(crate) async fn unless_stalled<T, P: PartialEq>(
+    limit: Duration,
+    mut progress: impl FnMut() -> P,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let stalled = async {
+        let (mut last, mut unchanged) = (progress(), 0);
+        while unchanged < CHECKS {
+            tokio::time::sleep(limit / CHECKS).await;
+            let before = std::mem::replace(&mut last, progress());
+            unchanged = if before == last { unchanged + 1 } else { 0 };
+        }
+    };
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        () = stalled => None,
+    }
+}
