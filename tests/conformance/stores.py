@@ -116,6 +116,7 @@ class Seaweed(Bucket):
     secret = "store-s3cret"
 
     def __init__(self, host):
+        self.host = host
         self.ca, cert, key = host.cluster.certificate("s3", "store-ca", host=host)
         users = {"admin": ["Admin"], "agent": ["Read", "List", "Write"], "reader": ["Read", "List"]}
         identities = [

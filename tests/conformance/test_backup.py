@@ -269,6 +269,19 @@ def test_unreachable_store_is_reported_and_does_not_affect_the_cluster(new_store
     eventually(lambda: not any(code.startswith("backup") for host in cluster.hosts for code in host.problems()))
 
 
+@NIGHTLY
+def test_store_that_is_slow_with_records_allows_a_restore(new_store):
+    cluster, store = new_store("moto")
+    (host,) = start(cluster, store)
+    put(cluster, "key-1 1")
+    backup = back_up(host)
+    put(cluster, "key-2 2")
+    with store.fault(lambda _, request: "records" in request.url and time.sleep(6)):
+        restored = host.run(f"chronik-agent backup restore {backup['id']} --i-will-lose-data --yes", 2 * TIMEOUT)
+        assert restored.ok, restored.text
+        eventually(lambda: cluster.kind.read(host) == {1})
+
+
 UPLOAD_STEPS = {
     "part": lambda request: request.args.get("partNumber") == "2",
     "completion": lambda request: request.method == "POST" and "uploadId" in request.args,

@@ -12,6 +12,7 @@ mod advice;
 mod ownership;
 mod recovery;
 mod scenarios;
+mod sizes;
 mod space;
 mod turns;
 mod versions;

@@ -81,6 +81,10 @@ pub(crate) enum FaultKind {
     PacketLoss,
     /// The host cannot reach the backup store.
     StoreOutage,
+    /// Its reads and writes of the record take this many seconds.
+    SlowRecords(u64),
+    /// Its backups take this many seconds to succeed or fail.
+    SlowBackups(u64),
     /// An operator requests this change to the host's server.
     Request(ChangeOperation),
 }

@@ -21,6 +21,8 @@ use crate::sim::HostIndex;
 
 /// The size of the server's data.
 pub(super) const DATA_BYTES: u64 = 1 << 30;
+/// The bytes that a new member copies in a second.
+const COPY_RATE: u64 = 512 << 10;
 /// The interval of `exec`'s reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The service manager's delay before it restarts a server, and `exec`'s before it moves old data aside.
@@ -241,7 +243,9 @@ impl Deployment {
         let is_full = self.suffers(host, &[FaultKind::FullDisk]);
         let facts = self.hosts[host].launcher.history.facts(self.world.now);
         let notice = self.active_faults.iter().find(|it| it.host == host && it.kind == FaultKind::SpotNotice);
+        let left = self.raft.snapshot_time_left(host).filter(|_| self.site.can_measure);
         HostReport {
+            stored_bytes: left.map(|it| DATA_BYTES.saturating_sub(it.as_secs() * COPY_RATE)),
             free_bytes: Some(if is_full { 0 } else { 10 * DATA_BYTES }),
             is_volume_missing: facts.is_volume_missing,
             installed_version: facts.installed_version,

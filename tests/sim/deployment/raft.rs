@@ -450,6 +450,12 @@ impl Raft {
         })
     }
 
+    /// Returns the time that a new member still needs for its snapshot, as of its last contact with the leader.
+    pub(super) fn snapshot_time_left(&self, host: HostIndex) -> Option<Duration> {
+        let process = self.servers[host].process.as_ref().filter(|_| self.data(host).log.is_empty())?;
+        Some(process.writing?.0.saturating_sub(process.heard_at))
+    }
+
     /// Returns true if the server responds to clients.
     pub(super) fn answers(&self, host: HostIndex) -> bool {
         self.servers[host].process.as_ref().is_some_and(|process| process.is_serving)

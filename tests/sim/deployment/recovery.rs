@@ -143,8 +143,35 @@ impl Deployment {
             // Actions take different times, so that their results arrive out of order.
             let ticks = (self.now.as_secs() as usize + host + position) % 3;
             let delay = if matches!(action, Action::Apply(_)) { Duration::ZERO } else { TICK * ticks as u32 };
-            self.hosts[host].recovery.pending.push((self.now + delay, action));
+            let due = self.now + delay + self.store_delay(host, &action);
+            if matches!(action, Action::BackUp(..)) && due > self.now + BACKUP_INTERVAL {
+                self.note(format_args!("n{host} begins a long backup"));
+            }
+            self.hosts[host].recovery.pending.push((due, action));
         }
+    }
+
+    fn store_delay(&self, host: HostIndex, action: &Action) -> Duration {
+        let seconds =
+            self.active_faults.iter().filter(|it| it.host == host).map(|it| match (it.kind, action) {
+                (FaultKind::SlowRecords(seconds), Action::ReadRecord | Action::WriteRecord(..))
+                | (FaultKind::SlowBackups(seconds), Action::BackUp(..)) => seconds,
+                _ => 0,
+            });
+        Duration::from_secs(seconds.sum())
+    }
+
+    /// Returns the hosts that are taking a backup.
+    pub(crate) fn backing_up(&self) -> Vec<HostIndex> {
+        let has_backup = |host: &HostIndex| {
+            self.hosts[*host].recovery.pending.iter().any(|(_, action)| matches!(action, Action::BackUp(..)))
+        };
+        (0..self.hosts.len()).filter(|host| self.has_agent(*host)).filter(has_backup).collect()
+    }
+
+    /// Runs `backup now` on `host`, without waiting for it.
+    pub(crate) fn request_backup(&mut self, host: HostIndex) {
+        self.control(host, vec![Event::BackupRequested]);
     }
 
     fn server_facts(&self, host: HostIndex) -> ServerFacts {
@@ -239,6 +266,7 @@ impl Deployment {
         let HostUpdate { hold, replaced, adopt, mut report, .. } = update;
         report.is_watching |= self.site.mutant == Some(StoreMutant::AlwaysWatching);
         report.can_export.take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
+        report.is_backing_up &= self.site.mutant != Some(StoreMutant::SilentBackups);
         self.check_undisturbed(host);
         self.set_tag(host, ReservedTag::Recovery, serde_json::to_string(&report).ok());
         let by = Author { by: RECOVERY_AUTHOR.parse().ok().map(AuthorName), ..Author::default() };

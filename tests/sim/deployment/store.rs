@@ -42,6 +42,8 @@ pub(crate) struct Site {
     pub(crate) can_prepare: bool,
     /// How long a launcher takes to stage a copy, or to export one.
     pub(crate) copy_time: Duration,
+    /// False for an `exec` that does not measure the server's data.
+    pub(crate) can_measure: bool,
     /// Each host's `--backup-key-file`.
     pub(crate) keys: BTreeMap<HostIndex, Vec<String>>,
     /// How often each host has read the record or listed the backups.
@@ -59,6 +61,8 @@ pub(crate) enum StoreMutant {
     AlwaysWatching,
     /// No order is renewed.
     NoRenewals,
+    /// No host says that it is taking a backup.
+    SilentBackups,
 }
 
 #[derive(Clone)]
@@ -93,6 +97,7 @@ impl Site {
             cloud: Rc::default(),
             can_prepare: true,
             copy_time: Duration::ZERO,
+            can_measure: true,
             keys: BTreeMap::new(),
             polls: BTreeMap::new(),
             mutant: None,
