@@ -110,6 +110,11 @@ impl Records {
         now - self.since
     }
 
+    /// Returns the time by which a slow store may delay another host's reaction to the known record.
+    pub(super) fn slack(&self) -> Duration {
+        OPERATIONS_TO_REACT * self.max_latency
+    }
+
     pub(super) fn access(&self) -> StoreAccess {
         self.access
     }
@@ -339,7 +344,7 @@ impl Records {
             is_copy: self.is_copy(),
             deployment: view.settings.deployment.clone(),
             // Every wait for the other hosts, such as the objection period, thus grows with the store's latency.
-            record_age: self.age(view.now).saturating_sub(OPERATIONS_TO_REACT * self.max_latency),
+            record_age: self.age(view.now).saturating_sub(self.slack()),
             me: view.me,
             peers: view.peers.clone(),
             heard: heard.map(|member| member.id).collect(),

@@ -160,7 +160,7 @@ fn take_step(
     }
     if is_working && idle >= RENEWAL_INTERVAL {
         records.write(evidence.record.clone(), evidence.record.token, view, out);
-    } else if idle >= ORDER_LIFETIME
+    } else if idle >= ORDER_LIFETIME + records.slack()
         && let Some(record) = progress.waiting.as_ref().and_then(|why| evidence.give_up(why))
     {
         return take_step(Step::End(record), evidence, idle, (records, members), view, out);
