@@ -70,8 +70,8 @@ Parameters:
     Type: String
     Description: >-
       Whether to recover from a lost majority without an operator. true deletes each volume with its instance, so losing
-      all instances loses the writes since the last backup, and lets the agents terminate hung instances.
-      Needs the agent 0.3.0 or later
+      all instances loses the writes since the last backup. The group then retains any instance that does not hand over its
+      data, until you terminate it. Needs the agent 0.3.0 or later
     Default: "false"
     AllowedValues: ["true", "false"]
   RestoreFrom:
@@ -181,7 +181,6 @@ Resources:
               - Effect: Allow
                 Action:
                   - ec2:DescribeInstances
-                  - ec2:DescribeInstanceStatus
                   - ec2:DescribeVolumes
                   - ec2:DescribeLaunchTemplateVersions
                   - autoscaling:DescribeAutoScalingGroups
@@ -229,16 +228,6 @@ Resources:
                 Condition:
                   StringEquals:
                     aws:ResourceTag/chronik: !Ref AWS::StackName
-              # Hung instances that the group has given up would block a recovery.
-              - !If
-                - RecoversAutomatically
-                - Effect: Allow
-                  Action: [ec2:TerminateInstances]
-                  Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/*
-                  Condition:
-                    StringEquals:
-                      aws:ResourceTag/aws:autoscaling:groupName: !Ref AWS::StackName
-                - !Ref AWS::NoValue
               # The appended slashes keep the selections valid for an empty value.
               - !If
                 - HasSource
@@ -433,24 +422,27 @@ Resources:
                     --unique-id "$instance" --status "$1" --cli-connect-timeout 5 || true
             }
 
-            # The hook may not be waiting yet.
-            complete_launch_hook() {
+            # Usage: complete_hook NAME RESULT. The hook may not be waiting yet.
+            complete_hook() {
                 for _ in {1..60}; do
                     aws autoscaling complete-lifecycle-action --auto-scaling-group-name '${AWS::StackName}' \
-                        --lifecycle-hook-name chronik-launch --instance-id "$instance" --lifecycle-action-result "$1" && break
+                        --lifecycle-hook-name "$1" --instance-id "$instance" --lifecycle-action-result "$2" && break
                     sleep 5
                 done
             }
 
-            # etcd has never run here. The group retries at once, so each attempt would otherwise leave a volume behind.
+            # etcd has never run here. The group retries at once, so each attempt would otherwise leave a volume or a
+            # retained instance behind.
             abandon() {
                 if aws ec2 modify-instance-attribute --instance-id "$instance" \
                     --block-device-mappings 'DeviceName=/dev/xvda,Ebs={DeleteOnTermination=true}'; then
-                    complete_launch_hook ABANDON
+                    complete_hook chronik-launch ABANDON
                 fi
                 signal FAILURE
+                if ${AutoRecover}; then complete_hook chronik-terminate CONTINUE; fi
             }
-            trap abandon EXIT
+            # This script also runs on a volume that comes from another instance.
+            [[ -e /var/lib/etcd/member ]] || trap abandon EXIT
 
             # Usage: unpack URL SHA256 DIRECTORY
             unpack() {
@@ -593,7 +585,7 @@ Resources:
                 until $agent health --for caught-up || [[ $($agent status --format json) == *'"healthy"'*enough_voters* ]]; do
                     sleep 5
                 done
-                complete_launch_hook CONTINUE
+                complete_hook chronik-launch CONTINUE
             fi
 
             if [[ $stack == CREATE_IN_PROGRESS ]]; then
@@ -641,7 +633,13 @@ Resources:
         - LifecycleHookName: chronik-terminate
           LifecycleTransition: autoscaling:EC2_INSTANCE_TERMINATING
           HeartbeatTimeout: 900
-          DefaultResult: CONTINUE
+          DefaultResult: !If [RecoversAutomatically, ABANDON, CONTINUE]
+      # An instance whose agent does not complete the hook may be stopped, or be part of a majority that is cut off.
+      InstanceLifecyclePolicy: !If
+        - RecoversAutomatically
+        - RetentionTriggers:
+            TerminateHookAbandon: retain
+        - !Ref AWS::NoValue
       Tags:
         - Key: chronik
           Value: !Ref AWS::StackName

@@ -9,7 +9,6 @@ mod env_and_profile;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod instance_status;
 mod instances;
 mod lifecycle;
 mod metadata;
@@ -38,7 +37,8 @@ use self::{
     spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA, Service},
 };
 pub use self::{
-    auto_scaling::GroupInstance, instance_status::InstanceStatus, lifecycle::Ec2Lifecycle,
+    auto_scaling::{GroupInstance, GroupState},
+    lifecycle::Ec2Lifecycle,
     s3_access::S3Access,
 };
 use crate::{

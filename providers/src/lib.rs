@@ -50,7 +50,7 @@ mod validate_poll_results;
 pub use async_trait::async_trait;
 
 #[cfg(feature = "aws")]
-pub use crate::aws::{Ec2Lifecycle, GroupInstance, InstanceStatus, S3Access};
+pub use crate::aws::{Ec2Lifecycle, GroupInstance, GroupState, S3Access};
 #[cfg(feature = "k8s")]
 pub use crate::k8s::StatefulSet;
 pub use crate::{

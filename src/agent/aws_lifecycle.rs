@@ -1,11 +1,10 @@
 //! Works with this instance's Auto Scaling group. With `--aws-lifecycle-hook`, when EC2 announces the termination of the
 //! instance, the agent removes its server from the cluster, completes the lifecycle hook and stops.
 
+mod data_copy;
 mod group_health;
-mod hung_instances;
 mod launch_hook;
 mod report_rule;
-mod termination_rule;
 
 use std::{
     convert::Infallible,
@@ -16,6 +15,7 @@ use chronik_core::membership_rpc::{ChangeOperation, ChangeResponse, ChangeResult
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
 
+use self::data_copy::DataCopy;
 use crate::{
     config::Config,
     handle::{Handle, change_request, live_config::LiveConfig},
@@ -34,7 +34,6 @@ pub(super) async fn watch(handle: Handle, configuration: LiveConfig) {
     tokio::join!(
         launch_hook::watch(&handle, &configuration),
         group_health::watch(&handle, &configuration),
-        hung_instances::watch(&handle, &configuration),
         Box::pin(watch_termination(handle.clone(), configuration.clone())),
     );
 }
@@ -123,7 +122,7 @@ async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
     }
 }
 
-/// Takes the next step of the removal and describes it. Returns `None` once the server is not a member.
+/// Takes the next step of the removal and describes it. Returns `None` once the instance may be terminated.
 async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
     config.server.as_ref()?;
     let me = handle.snapshot().about.id;
@@ -136,16 +135,18 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
         }
         other => other,
     };
+    let snapshot = handle.snapshot();
+    let unique_data = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
     let Ok(ChangeResponse { verdict, text, .. }) = response else {
-        let founding = &handle.snapshot().founding;
+        let founding = &snapshot.founding;
         // Without a leader, a spare may have the best copy that is left.
         let has_data = founding.server.as_ref().is_some_and(|server| server.report.has_state);
         let is_needed =
             founding.cluster.as_ref().is_some_and(|it| it.established && (has_data || it.has_voter(me)));
-        return is_needed.then(|| "waiting for the leader's agent".to_owned());
+        return is_needed.then(|| "waiting for the leader's agent".to_owned()).or_else(unique_data);
     };
     if verdict == ChangeResultKind::Made {
         removal_record::write(config);
     }
-    (verdict != ChangeResultKind::Done).then_some(text)
+    (verdict != ChangeResultKind::Done).then_some(text).or_else(unique_data)
 }

@@ -42,8 +42,6 @@ class Member:
     zone: str
     state: str = "Pending:Wait"
     health: str = "Healthy"
-    # The result of EC2's own check. By default, it is the reason for the health.
-    status: str | None = None
 
 
 def require_aws(agent=AGENT):
@@ -91,8 +89,7 @@ class Aws:
         self.members = {}
         self.failed_zone = None
         self.suspended_processes = []
-        # Called with the id of each instance that a host terminates.
-        self.on_termination = lambda instance_id: None
+        self.has_zonal_shift = False
         # By operation: the number of further requests to throttle.
         self.throttled = Counter()
         # Called with the action of each host's S3 request, and the request. It may change it, or return a response.
@@ -130,11 +127,6 @@ class Aws:
                 return response
             if service == "autoscaling":
                 return self.auto_scaling(operation, parameters)
-            if operation == "DescribeInstanceStatus" and (member := self.members.get(parameters["InstanceId.1"])):
-                return instance_status(member)
-            if operation == "TerminateInstances":
-                with self.lock:
-                    self.on_termination(parameters["InstanceId.1"])
         elif "/s3/aws4_request" in request.headers.get("Authorization", "") and caller != ADDRESS:
             self.calls.append(Call(caller, s3_action(request), {"Path": request.path}))
             if response := self.s3_fault(s3_action(request), request):
@@ -190,6 +182,8 @@ class Aws:
             group = f"<DesiredCapacity>{len(members)}</DesiredCapacity><Instances>{''.join(members)}</Instances>"
             suspended = "".join(f"<member><ProcessName>{it}</ProcessName></member>" for it in self.suspended_processes)
             group += f"<SuspendedProcesses>{suspended}</SuspendedProcesses>"
+            policy = f"<ZonalShiftEnabled>{str(self.has_zonal_shift).lower()}</ZonalShiftEnabled>"
+            group += f"<AvailabilityZoneImpairmentPolicy>{policy}</AvailabilityZoneImpairmentPolicy>"
             result = f"<AutoScalingGroups><member>{group}</member></AutoScalingGroups>"
         elif operation == "SetInstanceHealth" and members:
             self.members[parameters["InstanceId"]].health = parameters["HealthStatus"]
@@ -220,12 +214,6 @@ class Aws:
 def xml(root, content, status):
     namespace = "http://autoscaling.amazonaws.com/doc/2011-01-01/"
     return Response(f'<{root} xmlns="{namespace}">{content}</{root}>', status, mimetype="text/xml")
-
-
-def instance_status(member):
-    status = member.status or {"Healthy": "ok", "Unhealthy": "impaired"}[member.health]
-    item = f"<instanceState><name>running</name></instanceState><systemStatus><status>{status}</status></systemStatus>"
-    return xml("DescribeInstanceStatusResponse", f"<instanceStatusSet><item>{item}</item></instanceStatusSet>", 200)
 
 
 def error(message, code="ValidationError"):
@@ -259,7 +247,6 @@ class Group:
         self.instance_ids = {}
         self.image = self.ec2.describe_images()["Images"][0]["ImageId"]
         self.agent_flags = ""
-        aws.on_termination = self.remove
 
     def launch(self, zone=None, keep_volume=False):
         """Adds a host with the agent's command from the guide, and its instance. Nothing is started."""
@@ -314,12 +301,9 @@ class Group:
         self.aws.metadata[host.ip]["spot/instance-action"] = json.dumps({"action": action, "time": time})
 
     def terminate(self, host):
-        self.remove(self.instance_ids[host])
+        host.destroy()
+        self.aws.members.pop(self.instance_ids[host], None)
         self.ec2.terminate_instances(InstanceIds=[self.instance_ids[host]])
-
-    def remove(self, instance_id):
-        next(host for host, known in self.instance_ids.items() if known == instance_id).destroy()
-        self.aws.members.pop(instance_id, None)
 
     def member(self, host):
         return self.aws.members[self.instance_ids[host]]
@@ -358,6 +342,5 @@ def etcd_group(new_cluster):
     """Creates an empty group. Afterwards, asserts that the template's role allows every call that its agents made."""
     cluster = new_cluster("etcd")
     with serve_aws() as aws:
-        yield (group := Group(aws, cluster))
-    optional = role_actions("RecoversAutomatically") if "--auto-recover" in group.agent_flags else set()
-    assert aws.actions() <= role_actions() | optional
+        yield Group(aws, cluster)
+    assert aws.actions() <= role_actions()

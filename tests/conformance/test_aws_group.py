@@ -3,7 +3,7 @@
 import pytest
 from aws_double import REGION, etcd_group
 from hosts import TIMEOUT, consistently, eventually
-from test_recovery import wait_until_recorded
+from test_recovery import RESTORE, record, wait_until_blocked, wait_until_recorded
 
 pytestmark = pytest.mark.nightly
 
@@ -119,46 +119,38 @@ def test_impaired_instance_is_replaced_early_only_once_the_group_gives_it_up(gro
     writer.verify()
 
 
-def test_hung_majority_is_terminated_only_once_ec2_and_the_group_give_it_up(group):
+def test_hung_majority_is_left_to_the_operator_and_keeps_its_volumes(group):
     group.aws.client("s3").create_bucket(Bucket="backups")
     group.agent_flags = "--backup s3://backups --auto-recover"
-    survivor, first, second = hosts = [group.wait_in_service(host) for host in group.bootstrap()]
+    survivor, *hung = hosts = [group.wait_in_service(host) for host in group.bootstrap()]
     wait_until_recorded(hosts, "volumes")
     eventually(lambda: group.cluster.kind.write(survivor, 7))
-    for host in (first, second):
+    for host in hung:
         host.network(up=False)
         host.kill()
+        group.member(host).health = "Unhealthy"
     group.agent_flags += " --join-only"
-    successors = [group.start(group.launch_successor(host)) for host in (first, second)]
+    successors = [group.start(group.launch_successor(host)) for host in hung]
+    wait_until_blocked(survivor, "is running")
+    eventually(lambda: "snapshot its volumes" in survivor.run("chronik-agent status").text)
+    consistently(lambda: {group.member(host).state for host in successors} == {"Pending:Wait"}, 30)
 
-    def assert_kept():
-        def rounds():
-            return sum(it[:2] == (survivor.ip, "autoscaling:DescribeAutoScalingGroups") for it in group.aws.calls)
-
-        before = rounds()
-        eventually(lambda: rounds() >= before + 2 or not first.alive, timeout=2 * TIMEOUT)
-        assert "ec2:TerminateInstances" not in group.aws.actions()
-        assert {group.member(host).state for host in successors} == {"Pending:Wait"}
-
-    # The second may be rebooting.
-    group.member(first).health = "Unhealthy"
-    group.member(second).status = "impaired"
-    assert_kept()
-    # It is only partitioned, and a rollout has reached it.
-    group.member(second).status = "ok"
-    group.begin_termination(second)
-    assert_kept()
-    group.aws.suspended_processes = ["Terminate"]
-    assert_kept()
-    group.member(second).status = "impaired"
-    assert_kept()
-
-    group.aws.suspended_processes = []
+    group.ec2.stop_instances(InstanceIds=[group.instance_ids[host] for host in hung])
+    wait_until_blocked(survivor, "is stopped")
+    assert not {"ec2:TerminateInstances", "autoscaling:SetInstanceHealth"} & group.aws.actions()
+    eventually(lambda: survivor.check(RESTORE), timeout=2 * TIMEOUT)
     for host in successors:
         group.wait_in_service(host)
-    assert group.cluster.hosts == [survivor, *successors]
-    group.cluster.wait_for_voters()
     assert group.cluster.kind.read(successors[0]) == {7}
+
+    # It is no member of the new cluster, but its data may be newer.
+    old = hung[0]
+    old.network(up=True)
+    old.start("agent")
+    eventually(lambda: len(record(old)["generations"]) == 2)
+    completed = group.begin_termination(old)
+    wait_for_log(group, "its data is not known to be this cluster's")
+    assert not completed.wait(10)
 
 
 def test_spare_with_the_last_copy_holds_its_termination_hook(group):
@@ -190,7 +182,14 @@ def test_broken_server_is_reported_but_its_successor_is_not(group):
     leader.check("chronik-agent maintenance off")
     wait_for_log(group, "the group is changing its instances")
     assert not reported(group)
+    group.aws.has_zonal_shift = True
     group.member(other).state = "InService"
+    wait_for_log(group, "the group has zonal shift enabled")
+    group.aws.suspended_processes = ["Terminate"]
+    group.aws.has_zonal_shift = False
+    wait_for_log(group, "the group has suspended")
+    assert not reported(group)
+    group.aws.suspended_processes = []
     eventually(lambda: reported(group) == [broken])
     new = launch(group, group.member(broken).zone)
     retire(group, broken)
@@ -198,6 +197,19 @@ def test_broken_server_is_reported_but_its_successor_is_not(group):
     writer.verify()
     new.kill("server")
     wait_for_log(group, "another server failed within a day")
+    assert not reported(group)
+
+
+def test_stopped_instance_is_not_reported(group):
+    group.agent_flags = "--replace-failed 20s"
+    for host in group.bootstrap():
+        group.wait_in_service(host)
+    stopped = group.cluster.leader_first()[2]
+    stopped.kill()
+    group.ec2.stop_instances(InstanceIds=[group.instance_ids[stopped]])
+    wait_for_log(group, "the instance may be stopped or only cut off")
+    group.start(stopped)
+    group.cluster.wait_for_voters()
     assert not reported(group)
 
 

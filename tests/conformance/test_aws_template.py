@@ -150,6 +150,15 @@ def test_volumes_outlive_their_instances_by_default():
     assert template()["Parameters"]["AutoRecover"]["Default"] == "false"
 
 
+def test_group_deletes_no_volume_without_the_consent_of_its_agent():
+    group = resources()["Group"]["Properties"]
+    (hook,) = (it for it in group["LifecycleHookSpecificationList"] if it["LifecycleHookName"] == HOOK)
+    assert hook["DefaultResult"]["Fn::If"][:2] == ["RecoversAutomatically", "ABANDON"]
+    retain = {"RetentionTriggers": {"TerminateHookAbandon": "retain"}}
+    assert group["InstanceLifecyclePolicy"]["Fn::If"][:2] == ["RecoversAutomatically", retain]
+    assert "HealthCheckType" not in group and "TerminateInstance" not in str(resources()["Role"])
+
+
 def test_seeds_depend_only_on_the_stacks_name():
     """The backup store recognises a deployment by them."""
     (seeds,) = re.findall("retry-join = .*", TEMPLATE.read_text())
@@ -183,14 +192,24 @@ def test_updated_stack_discards_history_and_instances_only_by_choice(new_cluster
     assert f"auto-defrag = {expected[2]}" in host.check("cat /etc/chronik-agent.toml")
 
 
-def test_user_data_rejects_a_wrong_checksum(new_cluster):
+ABANDONED = ["DeleteOnTermination=true", "ABANDON", "ABANDON", "FAILURE"]
+
+
+@pytest.mark.parametrize(
+    ("auto_recover", "has_data", "expected"),
+    [("false", False, ABANDONED), ("true", False, [*ABANDONED, HOOK]), ("true", True, [])],
+)
+def test_user_data_rejects_a_wrong_checksum(new_cluster, auto_recover, has_data, expected):
     cluster = new_cluster("etcd")
     host = cluster.add_host()
-    result = host.run(prepare(host, user_data(**tarballs(cluster) | {"AgentSha256": "0" * 64})))
+    if has_data:
+        host.check("mkdir -p /var/lib/etcd/member")
+    script = user_data(**tarballs(cluster) | {"AgentSha256": "0" * 64}, AutoRecover=auto_recover)
+    result = host.run(prepare(host, script))
     assert not result.ok and "FAILED" in result.text
     assert not host.check("find usr-upper -type f")
     calls = host.check("cat /var/log/calls").splitlines()
-    for call, text in zip(calls, ["DeleteOnTermination=true", "ABANDON", "ABANDON", "FAILURE"], strict=True):
+    for call, text in zip(calls, expected, strict=True):
         assert text in call
 
 

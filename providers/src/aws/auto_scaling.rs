@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aws_sdk_autoscaling::{
-    Client,
-    types::{AutoScalingGroup, Instance},
-};
+use aws_sdk_autoscaling::{Client, types::Instance};
 
 use super::{
     error::{AwsEndpointInfo, AwsPollError},
@@ -30,6 +27,20 @@ pub struct GroupInstance {
     pub state: String,
     /// True if the group has marked the instance for replacement.
     pub is_unhealthy: bool,
+}
+
+/// How a group would treat the report that one of its instances is unhealthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum GroupState {
+    /// It has its desired capacity, and all its instances are healthy and in service.
+    Settled,
+    /// It is replacing or missing instances, or does not contain that one.
+    Changing,
+    /// It would act on the report only when a suspended process is resumed.
+    Suspended,
+    /// Zonal shift is enabled. Only Application Recovery Controller's API shows whether a shift is active.
+    MayBeShifted,
 }
 
 /// An Auto Scaling client whose region and credentials have been resolved.
@@ -71,41 +82,31 @@ impl AutoScaling {
         Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
-    /// Returns true if `group` contains `instance` and is replacing nothing.
-    pub(super) async fn is_settled(&self, group: &str, instance: &str) -> Result<bool, AwsPollError> {
+    pub(super) async fn state(&self, group: &str, instance: &str) -> Result<GroupState, AwsPollError> {
+        let request = self.client.describe_auto_scaling_groups().auto_scaling_group_names(group);
+        let found = Box::pin(request.send()).await;
+        let found = found.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
+        let Some(group) = found.auto_scaling_groups().first() else { return Ok(GroupState::Changing) };
         let serves = |it: &Instance| {
             it.lifecycle_state().is_some_and(|state| state.as_str() == "InService")
                 && has_health(it.health_status(), "Healthy")
         };
-        Ok(self.describe(group).await?.is_some_and(|group| {
-            group.desired_capacity() == group.instances().len().try_into().ok()
-                && group.instances().iter().all(serves)
-                && group.instances().iter().any(|it| it.instance_id() == Some(instance))
-        }))
-    }
-
-    /// Returns, for each instance of `group`, whether the group means to terminate it.
-    pub(super) async fn given_up_by_instance(
-        &self,
-        group: &str,
-    ) -> Result<BTreeMap<String, bool>, AwsPollError> {
-        let Some(group) = self.describe(group).await? else { return Ok(BTreeMap::new()) };
+        let is_settled = group.desired_capacity() == group.instances().len().try_into().ok()
+            && group.instances().iter().all(serves)
+            && group.instances().iter().any(|it| it.instance_id() == Some(instance));
         let mut suspended = group.suspended_processes().iter().filter_map(|it| it.process_name());
-        let is_paused = suspended.any(|name| ["Terminate", "ReplaceUnhealthy"].contains(&name));
-        let is_given_up = |it: &Instance| {
-            let state = it.lifecycle_state().map_or("", |state| state.as_str());
-            ["Terminating", "Terminating:Wait"].contains(&state)
-                || state == "InService" && has_health(it.health_status(), "Unhealthy")
-        };
-        let entry = |it: &Instance| Some((it.instance_id()?.to_owned(), !is_paused && is_given_up(it)));
-        Ok(group.instances().iter().filter_map(entry).collect())
-    }
-
-    async fn describe(&self, group: &str) -> Result<Option<AutoScalingGroup>, AwsPollError> {
-        let request = self.client.describe_auto_scaling_groups().auto_scaling_group_names(group);
-        let found = Box::pin(request.send()).await;
-        let found = found.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
-        Ok(found.auto_scaling_groups.into_iter().flatten().next())
+        let zones = group.availability_zone_impairment_policy();
+        Ok(if zones.is_some_and(|policy| policy.zonal_shift_enabled() != Some(false)) {
+            GroupState::MayBeShifted
+        } else if suspended
+            .any(|name| ["Launch", "Terminate", "HealthCheck", "ReplaceUnhealthy"].contains(&name))
+        {
+            GroupState::Suspended
+        } else if is_settled {
+            GroupState::Settled
+        } else {
+            GroupState::Changing
+        })
     }
 
     pub(super) async fn set_unhealthy(&self, instance: &str) -> Result<(), AwsPollError> {

@@ -6,9 +6,8 @@ use aws_config::imds::{self, client::error::ImdsError};
 use serde_json::Value;
 
 use super::{
-    auto_scaling::{AutoScaling, GroupInstance},
+    auto_scaling::{AutoScaling, GroupInstance, GroupState},
     env_and_profile::Settings,
-    instance_status::{self, InstanceStatus},
     metadata,
     spec::Credentials,
 };
@@ -94,15 +93,14 @@ impl Ec2Lifecycle {
         client().await?.instances(Some(ids.to_vec())).await.map_err(|error| error.message)
     }
 
-    /// Returns true if this instance's group contains `instance`, has its desired capacity, and has only healthy
-    /// instances that are in service.
+    /// Returns how this instance's group would treat a report about `instance`.
     ///
     /// # Errors
     /// A request failed.
     #[doc(hidden)]
-    pub async fn shares_settled_group(&self, instance: &str) -> Result<bool, String> {
-        let Some(own) = self.in_group().await? else { return Ok(false) };
-        client().await?.is_settled(&own.group, instance).await.map_err(|error| error.message)
+    pub async fn group_state(&self, instance: &str) -> Result<GroupState, String> {
+        let Some(own) = self.in_group().await? else { return Ok(GroupState::Changing) };
+        client().await?.state(&own.group, instance).await.map_err(|error| error.message)
     }
 
     /// Marks `instance` as unhealthy, so that its group terminates and replaces it.
@@ -112,34 +110,6 @@ impl Ec2Lifecycle {
     #[doc(hidden)]
     pub async fn report_unhealthy(instance: &str) -> Result<(), String> {
         client().await?.set_unhealthy(instance).await.map_err(|error| error.message)
-    }
-
-    /// Returns, for each instance of this instance's group, whether the group means to terminate it.
-    ///
-    /// # Errors
-    /// A request failed.
-    #[doc(hidden)]
-    pub async fn given_up_by_instance(&self) -> Result<BTreeMap<String, bool>, String> {
-        let Some(own) = self.in_group().await? else { return Ok(BTreeMap::new()) };
-        client().await?.given_up_by_instance(&own.group).await.map_err(|error| error.message)
-    }
-
-    /// Returns the current result of EC2's own checks of `instance`.
-    ///
-    /// # Errors
-    /// A request failed.
-    #[doc(hidden)]
-    pub async fn status(instance: &str) -> Result<InstanceStatus, String> {
-        instance_status::read(instance).await.map_err(|error| error.message)
-    }
-
-    /// Terminates `instance` through EC2, which waits for neither a successor nor a lifecycle hook.
-    ///
-    /// # Errors
-    /// A request failed.
-    #[doc(hidden)]
-    pub async fn terminate(instance: &str) -> Result<(), String> {
-        instance_status::terminate(instance).await.map_err(|error| error.message)
     }
 
     async fn id(&self) -> Result<String, String> {

@@ -89,8 +89,6 @@ pub(crate) enum Service {
     Ec2,
     /// EC2 when asked for volumes, which needs another permission.
     Ec2Volumes,
-    /// EC2 when asked to check and terminate a hung instance.
-    Ec2Termination,
     /// ECS, which lists tasks.
     Ecs,
     /// Auto Scaling, which has the lifecycle hooks.
@@ -103,7 +101,7 @@ impl Service {
     /// Returns the service's name for use in messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Ec2 | Self::Ec2Volumes | Self::Ec2Termination => "EC2",
+            Self::Ec2 | Self::Ec2Volumes => "EC2",
             Self::Ecs => "ECS",
             Self::AutoScaling => "Auto Scaling",
             Self::S3 => "S3",
@@ -115,7 +113,6 @@ impl Service {
         match self {
             Self::Ec2 => "ec2:DescribeInstances",
             Self::Ec2Volumes => "ec2:DescribeVolumes",
-            Self::Ec2Termination => "ec2:DescribeInstanceStatus and ec2:TerminateInstances",
             Self::Ecs => "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters",
             Self::AutoScaling => "for this Auto Scaling action",
             Self::S3 => "access to the bucket",

@@ -14,15 +14,18 @@ use chronik_core::{
     node::NodeId,
     planner::{History, MemberState, Verdict, is_defragmenting},
 };
-use chronik_providers::Ec2Lifecycle;
+use chronik_providers::{Ec2Lifecycle, GroupState};
 use tokio::time::sleep;
 
-use super::report_rule::{Case, Consent};
+use super::{
+    data_copy::DataCopy,
+    report_rule::{Case, Consent},
+};
 use crate::{
     handle::{Handle, change_request, live_config::LiveConfig},
     os::clock::now,
     reconciler::observe::desired,
-    servers::launch::data_dir::unix_ms,
+    servers::{Kind, launch::data_dir::unix_ms},
 };
 
 /// Interval between checks. The group is asked only while a server is broken.
@@ -34,12 +37,14 @@ const MIN_REJOIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// The most instances that Auto Scaling describes in one request.
 const MAX_INSTANCES: usize = 50;
 
-/// A server that does not work. A voter that is removed counts as a new one, which gives it time to be rebuilt.
+/// A server that does not work. It counts as a new one once it is removed or its host returns, which gives it time to be
+/// rebuilt or to start.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct BrokenServer {
     is_voter: bool,
     node: NodeId,
     instance: String,
+    has_agent: bool,
 }
 
 struct GroupHealth<'a> {
@@ -88,7 +93,7 @@ impl GroupHealth<'_> {
                 tracing::warn!(
                     instance = server.instance,
                     reason,
-                    "not reporting a broken server to its group"
+                    "not reporting a broken server to its group; repair it, or snapshot its volumes and terminate it"
                 );
             }
         }
@@ -135,17 +140,17 @@ impl GroupHealth<'_> {
         if let Some(reason) = case.objection(None) {
             return Ok(Some(reason));
         }
-        let is_group_settled = Ec2Lifecycle::new().await?.shares_settled_group(&server.instance).await?;
+        let group = Ec2Lifecycle::new().await?.group_state(&server.instance).await?;
         let node = server.node.to_string();
         let dry_run =
             change_request::forward(self.handle, (ChangeOperation::Remove, ChangeTarget::new(&node)), None);
-        let guard_allows = is_group_settled
+        let guard_allows = group == GroupState::Settled
             && dry_run
                 .await
                 .is_ok_and(|it| matches!(it.verdict, ChangeResultKind::Plan | ChangeResultKind::Done));
         // The cluster may have changed during the requests.
         let Some(case) = self.case(server) else { return Ok(None) };
-        let objection = case.objection(Some(Consent { guard_allows, is_group_settled }));
+        let objection = case.objection(Some(Consent { guard_allows, group }));
         if objection.is_none() {
             Ec2Lifecycle::report_unhealthy(&server.instance).await?;
             tracing::warn!(
@@ -161,9 +166,9 @@ impl GroupHealth<'_> {
     /// Returns the current facts about `server`; `None` if it works, was shut down, or the planner has a repair.
     fn case(&mut self, server: &BrokenServer) -> Option<Case> {
         let verdict = self.observe().filter(|verdict| verdict.next.is_none())?;
-        let agents = &self.handle.snapshot().membership;
-        agents.members.get(&server.node).filter(|agent| agent.status != MemberStatus::Left)?;
-        let settings = desired(&self.configuration.now().config, self.handle);
+        let (snapshot, config) = (self.handle.snapshot(), self.configuration.now().config.clone());
+        let (agents, settings) = (&snapshot.membership, desired(&config, self.handle));
+        let agent = agents.members.get(&server.node).filter(|agent| agent.status != MemberStatus::Left)?;
         let others = verdict.members.iter().filter(|it| it.is_voter && it.node != Some(server.node));
         let current_voters = others.clone().filter(|it| it.state_now(agents) == MemberState::Current).count();
         let minimum = if server.is_voter { MIN_VOTER_TIMEOUT } else { MIN_REJOIN_TIMEOUT };
@@ -171,6 +176,9 @@ impl GroupHealth<'_> {
         Some(Case {
             broken_for: now() - *self.broken_since.get(server)?,
             timeout: settings.replace_failed.map(|timeout| timeout.max(minimum)),
+            responds: agent.status == MemberStatus::Alive,
+            is_fully_replicated: matches!(config.server.as_ref()?.kind(), Kind::Etcd | Kind::ZooKeeper),
+            copy: DataCopy::of(&snapshot, server.node),
             current_voters,
             desired_voters: settings.voters.map_or(0, VoterCount::get),
             is_only_fault: verdict.is_writable
@@ -198,5 +206,6 @@ fn broken(agent: &Member, verdict: &Verdict, history: &History) -> Option<Broken
         is_voter: member.is_some_and(|it| it.is_voter),
         node: agent.id,
         instance,
+        has_agent: agent.status.is_active(),
     })
 }

@@ -5,6 +5,10 @@ mod model_check;
 
 use std::time::Duration;
 
+use chronik_providers::GroupState;
+
+use super::data_copy::DataCopy;
+
 /// A server that fails within this time of another's removal suggests a common cause, which a new instance would share.
 const QUIET_TIME: Duration = Duration::from_secs(24 * 3600);
 
@@ -14,6 +18,11 @@ pub(super) struct Case {
     pub(super) broken_for: Duration,
     /// How long it must be broken; `None` in maintenance mode and with `--replace-failed never`.
     pub(super) timeout: Option<Duration>,
+    /// True if its agent responds. A silent instance may be stopped, or be accepting writes behind a partition.
+    pub(super) responds: bool,
+    /// True if this kind of server acknowledges only writes that a majority of the voters has.
+    pub(super) is_fully_replicated: bool,
+    pub(super) copy: DataCopy,
     /// The number of other voters that are current.
     pub(super) current_voters: usize,
     pub(super) desired_voters: usize,
@@ -28,8 +37,7 @@ pub(super) struct Case {
 pub(super) struct Consent {
     /// True if the planner's guard allows the server's removal, or it has been removed.
     pub(super) guard_allows: bool,
-    /// True if the group has its desired capacity, and all its instances are healthy and in service.
-    pub(super) is_group_settled: bool,
+    pub(super) group: GroupState,
 }
 
 impl Case {
@@ -41,16 +49,27 @@ impl Case {
     pub(super) fn objection(&self, consent: Option<Consent>) -> Option<&'static str> {
         if !self.is_due() {
             Some("its timeout has not passed")
+        } else if !self.is_fully_replicated {
+            Some("this kind of server can hold data that no other has")
+        } else if !self.responds {
+            Some("its agent does not respond, so the instance may be stopped or only cut off")
+        } else if let Some(reason) = self.copy.objection() {
+            Some(reason)
         } else if !self.is_only_fault || self.current_voters + 1 < self.desired_voters.max(3) {
             Some("the rest of the cluster is not complete and healthy")
         } else if self.since_other_failure.is_some_and(|age| age < self.broken_for + QUIET_TIME) {
             Some("another server failed within a day of it, which suggests a bad rollout")
-        } else if !consent?.is_group_settled {
-            Some("the group is changing its instances, or does not contain this one")
-        } else if !consent?.guard_allows {
-            Some("the planner does not allow its removal")
         } else {
-            None
+            match consent?.group {
+                GroupState::MayBeShifted => Some("the group has zonal shift enabled, and one may be active"),
+                GroupState::Suspended => Some("the group has suspended the replacement of instances"),
+                GroupState::Changing => {
+                    Some("the group is changing its instances, or does not contain this one")
+                }
+                GroupState::Settled => {
+                    (!consent?.guard_allows).then_some("the planner does not allow its removal")
+                }
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     bootstrap::Reason,
-    membership::{MemberStatus, datacenter},
+    membership::{MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
     shared_state::verdict::{Health, MemberState},
     survivors::{self, Refusal, Support},
@@ -21,6 +21,8 @@ use crate::{
 const BOOT_TIME: Duration = Duration::from_secs(20);
 const START_AGAIN: &str =
     "if you deleted the data on purpose, see \"Start again with an empty cluster\" in runbook.md";
+const BEFORE_STOPPING: &str = "before you stop an EC2 instance, snapshot its volumes and suspend its Auto Scaling group, \
+                               which would terminate it; see \"AWS\" in runbook.md";
 
 /// `of_voters` are the voters' own problems.
 pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem]) -> Vec<Problem> {
@@ -87,6 +89,9 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         && !awaits_disk
         && !situation.has_local_leader();
     let is_wiped = is_hopeless && situation.voters.iter().all(|it| it.server == ServerStatus::DataLost);
+    let is_on_ec2 =
+        me.and_then(|me| ReservedTag::Instance.of(&me.tags)).is_some_and(|it| it.starts_with("aws:"));
+    let caution = (is_hopeless && is_on_ec2 && !unseen.is_empty()).then_some(BEFORE_STOPPING);
     problem
         .with(other_key)
         .with((quorum.stale || situation.may_be_cut_off()).then_some(Advice::CheckOwnNetwork))
@@ -98,7 +103,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
             unseen,
             suspects,
         }))
-        .with(is_wiped.then(|| Advice::Text(START_AGAIN.to_owned())))
+        .with(is_wiped.then_some(START_AGAIN).or(caution).map(|text| Advice::Text(text.to_owned())))
 }
 
 /// Returns the way to rebuild the cluster from one copy that would be accepted now.

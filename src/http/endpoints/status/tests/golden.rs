@@ -222,6 +222,7 @@ fn cases() -> Vec<(&'static str, Case)> {
                 .failed(&[2, 3])
                 .store(|it| (it.can_restore, it.waiting) = (true, Some("(no proof)".to_owned()))),
         ),
+        ("two EC2 instances failed", new().failed(&[2, 3]).tag(1, "chronik.instance", "aws:i-1")),
         (
             "two hosts and the store failed",
             new().failed(&[2, 3]).store(|it| it.store_error = Some("(error)".to_owned())),

@@ -1,0 +1,38 @@
+//! Decides whether a host's volume has only what the cluster has too, so that the agent may let it be deleted.
+//!
+//! Not being a member proves nothing: neither is a host that a recovery has left behind.
+
+use chronik_core::{bootstrap::Attestation, node::NodeId, survivors::Position};
+
+use crate::snapshot::Snapshot;
+
+/// What gossip says about the data on one host.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DataCopy {
+    /// True if its server has no data, or last reported data of this agent's cluster.
+    pub(super) is_known: bool,
+    /// True if it or this agent is on the side that a recovery has left behind.
+    pub(super) has_diverged: bool,
+}
+
+impl DataCopy {
+    pub(super) fn of(snapshot: &Snapshot, node: NodeId) -> Self {
+        let agent = snapshot.membership.members.get(&node);
+        let is_known = agent.is_some_and(|agent| {
+            let is_holder = snapshot.founding.holders.values().any(|holder| *holder == node)
+                && agent.founding.cluster_id == snapshot.founding.cluster.as_ref().map(|it| it.id);
+            is_holder || agent.founding.attestation == Attestation::Blank
+        });
+        let mut positions = agent.into_iter().chain(snapshot.myself()).filter_map(Position::of);
+        Self { is_known, has_diverged: positions.any(Position::has_diverged) }
+    }
+
+    /// Returns the reason to keep the volume even if a working cluster can do without the server.
+    pub(super) fn objection(self) -> Option<&'static str> {
+        if self.has_diverged {
+            Some("its data may have writes that the other side of a recovery lacks")
+        } else {
+            (!self.is_known).then_some("its data is not known to be this cluster's")
+        }
+    }
+}
