@@ -16,7 +16,8 @@ from hosts import TIMEOUT, eventually, shell
 from stores import etcd_with_store
 from test_backup_speed import count_objects, fill, on_disk
 
-MEGABYTES = int(os.environ.get("LARGE_MB", "20"))
+# A much smaller one compresses to a single part, whose upload cannot be watched.
+MEGABYTES = int(os.environ.get("LARGE_MB", "100"))
 MBIT = float(os.environ.get("LARGE_MBIT", "10"))
 # The time for one copy over a link. The log and the database may both be sent.
 COPY_SECONDS = MEGABYTES * 8 / MBIT
