@@ -5,6 +5,7 @@ mod adoption;
 mod apply;
 pub(crate) mod data_loss;
 mod error_log;
+mod hashing;
 pub(crate) mod observe;
 mod operator_requests;
 mod pending_joins;

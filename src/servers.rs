@@ -33,7 +33,7 @@ pub(crate) use self::etcd::unused_data::is_unused as is_unused_etcd;
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
     etcd::{
-        enable_auth::enable_auth as enable_etcd_auth, offline_defrag::OfflineDefrag,
+        enable_auth::enable_auth as enable_etcd_auth, hashes::EtcdHashes, offline_defrag::OfflineDefrag,
         peer_scheme::StartingMember, shared_port::has_lost_plain_grpc, space::EtcdSpace,
     },
     health_check_results::ServerHealth,

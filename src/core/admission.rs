@@ -86,7 +86,7 @@ mod wait_reason;
 mod write_check;
 
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 #[cfg(test)]
 mod model_check;
 #[cfg(test)]

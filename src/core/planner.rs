@@ -8,7 +8,8 @@
 //! 1. Poll the local server. If that fails, pass an [`Update`] with only the host's facts to [`Replica::update`].
 //! 2. Call [`Planner::checks`], pass its update to the replica, probe the members and make the checks.
 //! 3. Call [`Planner::plan`] with the same poll, and with the gossip state, shared state and time as they are now.
-//! 4. Pass [`Plan::update`] to the replica, and publish [`Plan::shrink_target`] in the tag `chronik.voters`.
+//! 4. Pass [`Plan::update`] to the replica, publish [`Plan::shrink_target`] in the tag `chronik.voters`, and start
+//!    [`Plan::hashes`] in the background.
 //! 5. If there is a [`Plan::step`], survey the agents in [`PlannedChange::announce_to`], which gives them the record of
 //!    intent. Then ask the server to make the change, unless it has expired. If it does, pass the result of
 //!    [`Planner::applied`] to the replica and start again at once. A refused change is not retried; the next round
@@ -19,8 +20,10 @@
 //!
 //! Store the replica's [`History`] whenever it changes, and restore it with an update after a restart.
 
+mod comparison;
 mod coordination;
 mod data_findings;
+mod divergence;
 mod findings;
 mod inputs;
 mod intent;
@@ -42,7 +45,9 @@ use std::{
 };
 
 use self::{
+    comparison::Comparator,
     coordination::{Coordination, others_verdict},
+    divergence::Divergence,
     findings::Findings,
     observation::Observer,
     progress::Progress,
@@ -52,6 +57,7 @@ use self::{
     versions::Versions,
 };
 pub use self::{
+    comparison::{HashRequest, Hashes, MemberHash},
     inputs::{
         Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, Safeguard, ServerView, Takeover,
         WriteCheck,
@@ -61,6 +67,7 @@ pub use self::{
 };
 pub use crate::shared_state::{
     HostReport, LocalServer, Replica, SharedState, Update,
+    comparison::Comparison,
     history::{ChangeAction, ChangeRecord, History, SizeRecord},
     verdict::{Assessment, Finding, Health, MemberState, MemberVerdict, NextStep, Verdict},
 };
@@ -93,6 +100,7 @@ pub struct Planner {
     coordination: Coordination,
     list: ListWatch,
     turns: Turns,
+    comparator: Comparator,
     /// The last known agent of each member, which outlasts that agent's place in gossip.
     agents: BTreeMap<ServerId, NodeId>,
     /// The local server as of the last round.
@@ -129,6 +137,8 @@ pub struct Plan {
     pub hands_over_to: Option<ServerId>,
     /// True if this agent may clear a space alarm, because every member has room.
     pub clears_space_alarm: bool,
+    /// The pass to start, in order to compare the members' data.
+    pub hashes: Option<HashRequest>,
     /// The response to the request. If there is a step, it holds only once that has been made.
     pub response: Option<ChangeResult>,
     /// True if a removal waits only for the evidence of the next rounds.
@@ -217,21 +227,20 @@ impl Planner {
         let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
         let (before, inputs) = (inputs.shared, &Inputs { shared: &shared, ..*inputs });
         self.decider.facts = self.facts(inputs, evidence, &observation);
+        let (hashes, divergence) = self.compare(inputs, evidence, &observation);
         let mut schedule = self.decider.schedule(&observation, inputs.now);
         schedule.retain(|it| is_supported(&it.candidate.change, &server.abilities));
         let next = schedule.iter().find(|it| it.candidate.removes.is_some());
         let due = schedule.first().filter(|it| it.due <= inputs.now);
-        let leads =
-            inputs.is_leader() || self.coordination.takeover(inputs) == Some(Takeover::ThroughFollower);
-        let is_acting = is_fresh && leads && server.abilities.changes.is_some();
+        let is_acting = is_fresh && self.coordination.leads(inputs) && server.abilities.changes.is_some();
         let (intended, response, awaits_proof) = self.decide(inputs, &observation, due, is_acting);
         let mut update = self.update(inputs, shared.history.clone());
         let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
         let recorder = Recorder { inputs, observation: &observation, history: &mut update.history };
         let step = intended.map(|it| self.begin(it, waited, recorder));
         let observer = Observer { inputs, evidence, progress: &self.progress };
-        let is_change_due = step.is_some() || awaits_proof;
-        let guard = TurnGuard { observer, observation: &observation, is_change_due, next };
+        let (is_change_due, divergence) = (step.is_some() || awaits_proof, divergence.as_ref());
+        let guard = TurnGuard { observer, observation: &observation, is_change_due, next, divergence };
         let (decides, disabled) = (self.coordination.is_reporter && self.own.reaches_quorum, self.disabled);
         let round = turns::Round { guard, decides, is_placement_fresh: self.checks_placement, disabled };
         let (ledger, hands_over_to) = self.turns.advance(round);
@@ -240,6 +249,7 @@ impl Planner {
             awaits_proof || self.turns.is_busy() || is_acting && is_imminent(&schedule, inputs.now);
         let findings = Findings {
             of_turns: turn_findings::findings(&guard, &ledger),
+            divergence,
             observer,
             observation: &observation,
             decider: &self.decider,
@@ -250,9 +260,8 @@ impl Planner {
         self.coordination.note_news(before, &update, inputs.now);
         let waits = is_acting
             .then(|| self.decider.waits(step.as_ref().map(|it| it.step.clone()), &observation, inputs.now));
-        let unknown = server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
         Plan {
-            unknown: unknown.map(|id| (id.clone(), observer.probe_error(id))).collect(),
+            unknown: observer.unknown_members(),
             moves_leadership: has_work(inputs, &observation, &schedule)
                 && self.coordination.take_move(inputs),
             clears_space_alarm: self.coordination.is_reporter
@@ -267,6 +276,7 @@ impl Planner {
             update,
             is_acting,
             hands_over_to,
+            hashes,
             step,
             response,
             awaits_proof,
@@ -291,6 +301,7 @@ impl Planner {
         Update {
             host: plan.update.host.clone(),
             verdict: None,
+            comparison: None,
             history: History { changes, ..plan.update.history },
         }
     }
@@ -303,9 +314,11 @@ impl Planner {
         schedule: &[Scheduled],
         is_acting: bool,
     ) -> Duration {
-        let is_settling = |id| self.progress.state(id) == MemberState::Current && self.progress.has_index(id);
+        let is_settling =
+            |id| self.progress.state(id) == MemberState::Current && self.progress.index(id).is_some();
         let is_busy = self.coordination.has_news(inputs)
             || self.turns.is_busy()
+            || self.coordination.is_reporter && self.comparator.is_busy()
             || is_acting && is_imminent(schedule, inputs.now)
             || is_acting
                 && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
@@ -354,7 +367,7 @@ impl Planner {
         }
         let others = server.members.keys().filter(|id| **id != server.me);
         self.in_doubt = others
-            .filter(|id| !evidence.answering.contains(id) || !self.progress.has_index(id))
+            .filter(|id| !evidence.answering.contains(id) || self.progress.index(id).is_none())
             .cloned()
             .collect();
         let reported = others_verdict(inputs).and_then(|verdict| verdict.member(inputs.me));
@@ -365,6 +378,23 @@ impl Planner {
         self.own.data_groups = placement.is_pinned.then_some(placement.groups.len());
         self.own.has_unlisted_data = (placement.is_pinned && !placement.unlisted.is_empty()).then_some(true);
         self.coordination.observe(inputs, evidence, self.own);
+    }
+
+    /// Advances the comparison of the members' data if this agent reports, and restricts the changes if that data differs.
+    fn compare<'a>(
+        &mut self,
+        inputs: &Inputs<'_>,
+        evidence: &Evidence,
+        observation: &'a ClusterObservation,
+    ) -> (Option<HashRequest>, Option<Divergence<'a>>) {
+        let is_own = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
+        self.comparator.adopt(inputs.shared.comparison.as_ref().filter(|_| is_own));
+        let round = divergence::round(Observer { inputs, evidence, progress: &self.progress });
+        let commits = round.commits && self.coordination.is_reporter && inputs.server.abilities.has_hashes;
+        let request = self.comparator.advance(&comparison::Round { commits, ..round });
+        let divergence = self.comparator.result.as_ref().and_then(|it| Divergence::of(it, observation));
+        divergence.iter().for_each(|it| it.restrict(&mut self.decider.facts, inputs.server.leader.as_ref()));
+        (request, divergence)
     }
 
     /// Brings the history up to date with the member list, and returns the changes that this completes.
@@ -475,7 +505,12 @@ impl Planner {
     fn update(&self, inputs: &Inputs<'_>, history: History) -> Update {
         let running_version = inputs.server.software_version.as_deref().and_then(versions::sanitize);
         let host = HostReport { server: Some(self.own), running_version, ..inputs.host.clone() };
-        Update { host, verdict: None, history: History { cluster_id: Some(inputs.cluster.id), ..history } }
+        Update {
+            host,
+            verdict: None,
+            comparison: self.comparator.result.clone(),
+            history: History { cluster_id: Some(inputs.cluster.id), ..history },
+        }
     }
 
     fn facts(&self, inputs: &Inputs<'_>, evidence: &Evidence, observation: &ClusterObservation) -> Facts {

@@ -56,6 +56,8 @@ codes! {
         "Run `config reload` to see the error";
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";
+    DataDiffers = "data_differs", "The members of an etcd cluster hold different data, or a change waits because they do",
+        "Keep all data, and see [Voters with different data](../how-to/runbook.md#voters-with-different-data)";
     DataDiverged = "data_diverged", "A server's data may have writes that the recovered cluster lacks, so it is not moved aside",
         "Keep that data, and see [Split brain](../how-to/runbook.md#split-brain)";
     DataLost = "data_lost", "A voter's data directory is empty",

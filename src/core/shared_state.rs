@@ -1,6 +1,7 @@
 //! The state that the agents' planners share: the verdict on the cluster, the history of its membership, and each
 //! host's own report. It travels in optional fields of the survey messages, which earlier releases skip.
 
+pub(crate) mod comparison;
 pub(crate) mod history;
 pub(crate) mod verdict;
 
@@ -12,6 +13,7 @@ use std::{
 use minicbor::{Decode, Encode};
 
 use self::{
+    comparison::Comparison,
     history::History,
     verdict::{MemberState, Verdict},
 };
@@ -34,11 +36,19 @@ pub struct SharedState {
     pub latest: Option<(Verdict, Instant)>,
     /// The recent membership changes.
     pub history: History,
+    /// The last comparison of the members' data.
+    pub comparison: Option<Comparison>,
     /// The maintenance turns. They belong to the hosts, and so outlast a change of cluster.
     pub turns: turn::Ledger,
 }
 
 impl SharedState {
+    fn merge_comparison(&mut self, new: Option<&Comparison>) {
+        if new.is_some_and(|it| it.supersedes(self.comparison.as_ref())) {
+            self.comparison = new.cloned();
+        }
+    }
+
     /// Returns true if the other voters may have no quorum without `node`. Gossip shows a crash before a verdict does.
     pub fn depends_on(&self, node: NodeId, agents: &Membership) -> bool {
         self.latest.as_ref().is_none_or(|(verdict, _)| {
@@ -135,6 +145,8 @@ pub struct Update {
     pub verdict: Option<Verdict>,
     /// Records to merge.
     pub history: History,
+    /// The last comparison of the members' data that the planner knows.
+    pub comparison: Option<Comparison>,
 }
 
 /// The shared state in a survey request or response.
@@ -153,6 +165,8 @@ pub(crate) struct Attachment {
     /// Left out if the receiver is known to have the same.
     #[n(4)]
     history: Option<History>,
+    #[n(5)]
+    comparison: Option<Comparison>,
 }
 
 /// Keeps one agent's copy of the shared state in step with the others.
@@ -170,9 +184,10 @@ impl Replica {
     }
 
     /// Takes the local planner's results. Also restores a stored history.
-    pub fn update(&mut self, Update { host, verdict, history }: Update, now: Instant) {
+    pub fn update(&mut self, Update { host, verdict, history, comparison }: Update, now: Instant) {
         self.set_cluster(history.cluster_id);
         self.state.history.merge(history);
+        self.state.merge_comparison(comparison.as_ref());
         host.turn.iter().for_each(|it| self.state.turns.merge(&it.ledger));
         self.host = host;
         if let Some(verdict) = verdict {
@@ -189,6 +204,7 @@ impl Replica {
     pub(crate) fn set_cluster(&mut self, cluster_id: Option<ClusterId>) {
         if cluster_id.is_some() && cluster_id != self.state.history.cluster_id {
             (self.state.latest, self.state.history) = (None, History { cluster_id, ..History::default() });
+            self.state.comparison = None;
         }
     }
 
@@ -199,7 +215,7 @@ impl Replica {
     }
 
     pub(crate) fn attachment_for(&self, peer: NodeId, now: Instant) -> Box<Attachment> {
-        let SharedState { latest, history, .. } = &self.state;
+        let SharedState { latest, history, comparison, .. } = &self.state;
         let age = |at: &Instant| millis(now.saturating_duration_since(*at));
         let history_digest = history.digest();
         Box::new(Attachment {
@@ -210,6 +226,7 @@ impl Replica {
                 .filter(|(it, _)| it.author != peer)
                 .map(|(it, at)| (it.clone(), age(at))),
             history_digest,
+            comparison: comparison.clone(),
             history: (self.peer_digests.get(&peer) != Some(&history_digest)).then(|| history.clone()),
         })
     }
@@ -233,6 +250,7 @@ impl Replica {
             return;
         };
         self.state.history.merge(sent.history.clone().unwrap_or_default());
+        self.state.merge_comparison(sent.comparison.as_ref());
         sent.host.turn.iter().for_each(|it| self.state.turns.merge(&it.ledger));
         if let Some((verdict, age)) = &sent.verdict
             && let margin = if verdict.author == from { Duration::ZERO } else { RELAY_MARGIN }

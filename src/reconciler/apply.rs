@@ -20,6 +20,7 @@ use chronik_core::{
 };
 
 use super::{
+    hashing::Hashing,
     observe::{self, Poll},
     pending_joins::PendingJoins,
     planner_link::PlannerLink,
@@ -66,6 +67,7 @@ pub(super) struct ChangeApplier {
     refusals: RefusalTracker,
     replication: ReplicationMonitor,
     pending_joins: PendingJoins,
+    hashing: Hashing,
     /// The server that this agent has added to a single voter, until it runs.
     second_voter: Option<NodeId>,
     /// The time from the start of the last poll to the next.
@@ -92,6 +94,7 @@ impl ChangeApplier {
             refusals,
             replication,
             pending_joins,
+            hashing: Hashing::default(),
             second_voter: None,
             interval: POLL_INTERVAL,
         }
@@ -136,6 +139,7 @@ impl ChangeApplier {
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
             return self.skip_round().await.map(|()| ReconcileStatus::default());
         };
+        let hashes = self.hashing.take_result();
         let (checks, update) = self.with_inputs(&view, cluster, request, Planner::checks);
         let survey =
             self.link.survey(update, checks.survey.clone().unwrap_or_default(), checks.about.clone());
@@ -143,12 +147,20 @@ impl ChangeApplier {
         let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
         let reports = checks.survey.and(Some(reports?)).unwrap_or_default();
         let writes = space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
-        let evidence =
-            Evidence { writes, reports, placement: placement.map(|it| poll.server_id(it)), ..evidence };
+        let evidence = Evidence {
+            writes,
+            reports,
+            hashes,
+            placement: placement.map(|it| poll.server_id(it)),
+            ..evidence
+        };
         let plan =
             self.with_inputs(&view, cluster, request, |planner, inputs| planner.plan(inputs, &evidence));
         let mut status = status(&plan, poll, evidence.placement.pending);
         self.interval = plan.interval;
+        if let Some(request) = plan.hashes.clone() {
+            self.hashing.start(request, poll, &self.configuration.now().config);
+        }
         repair_log::record(&plan.confirmed, None, &self.handle);
         let announce_to = plan.step.as_ref().map(|it| it.announce_to.clone()).unwrap_or_default();
         self.link.survey(plan.update.clone(), announce_to, BTreeSet::new()).await?;

@@ -14,7 +14,7 @@ use crate::{
     handle::Handle,
     os::clock::now,
     repair_inputs::statefulset,
-    servers::{Driver, Identity, ServerMember, ServerPollResult, WriteCheck},
+    servers::{Driver, Identity, Kind, ServerMember, ServerPollResult, WriteCheck},
     snapshot::Snapshot,
 };
 
@@ -105,6 +105,7 @@ impl Poll<'_> {
                 can_move_voter: driver.can_move_voter(),
                 joins_itself: driver.joins_itself(),
                 can_hand_over: driver.hand_over(response, &response.identity.member).is_some(),
+                has_hashes: kind == Kind::Etcd,
                 takeover,
             },
             me: response.identity.server_id(kind)?,

@@ -10,6 +10,7 @@ pub(super) mod descriptor;
 pub(super) mod enable_auth;
 mod export;
 mod grpc;
+pub(super) mod hashes;
 mod installation;
 mod local_member;
 mod log_tail;

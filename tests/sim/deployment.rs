@@ -161,6 +161,7 @@ impl ServerKind {
             is_leader_optional: false,
             can_move_voter: true,
             can_hand_over: self == Self::Etcd,
+            has_hashes: false,
             takeover,
         }
     }

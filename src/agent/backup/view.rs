@@ -74,6 +74,7 @@ impl Observer {
             peers: disaster_recovery::peers(&snapshot.membership, |text| serde_json::from_str(text).ok()),
             server: server.or_else(|| self.config.server.as_ref().map(|_| ServerFacts::default())),
             is_writable: handle.state.get().verdict.current.as_ref().map(|(it, _)| it.is_writable),
+            odd_voters: handle.state.get().shared.latest.iter().flat_map(|(it, _)| it.odd_voters()).collect(),
             is_in_maintenance: handle.state.get().maintenance.until(now()).is_some(),
         }
     }

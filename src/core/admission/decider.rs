@@ -78,7 +78,7 @@ impl Decider {
             holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
         }
         for (node, hold) in self.facts.unfit.iter().filter(|(node, _)| {
-            observation.member_of(**node).is_none() || self.facts.version_hold(Some(**node)).is_some()
+            observation.member_of(**node).is_none() || self.facts.promotion_hold(Some(**node)).is_some()
         }) {
             holds.extend(outcome.waits.remove(node).map(|_| (*node, hold.clone())));
         }
@@ -171,7 +171,7 @@ impl Decider {
         let [if_up, if_down] =
             [&optimistic, observation].map(|it| RequestPlanner::new(self.policy(it, now)).evaluate(request));
         let added = if let OperatorRequest::Add(node) = request { Some(*node) } else { None };
-        let incompatible = self.facts.version_hold(added);
+        let incompatible = self.facts.promotion_hold(added);
         let hold = match (&if_up, &if_down) {
             // With two unknown members, the request could remove the one that is up and keep the one that is down.
             (_, Ok(RequestEvaluation::Does(_))) if safeguards.unknown.len() > 1 => {

@@ -33,7 +33,7 @@ pub(crate) struct Facts {
     pub(crate) rebuildable: BTreeSet<NodeId>,
     /// How often each agent's server has recently been added in vain.
     pub(crate) failed_joins: BTreeMap<NodeId, u32>,
-    /// The agents whose servers must not be added now. An incompatible version also prevents a promotion.
+    /// The agents whose servers must not be added now. An incompatible version or different data also prevents a promotion.
     pub(crate) unfit: BTreeMap<NodeId, Hold>,
     /// The times at which hosts will be terminated.
     pub(crate) deadlines: BTreeMap<NodeId, Instant>,
@@ -65,9 +65,9 @@ impl Facts {
         member.node.is_some_and(|node| self.turn == Some(node) || self.defragmenting.contains(&node))
     }
 
-    /// Returns the hold on an agent whose server has a version that the cluster does not accept.
-    pub(super) fn version_hold(&self, node: Option<NodeId>) -> Option<&Hold> {
-        self.unfit.get(&node?).filter(|it| matches!(it, Hold::IncompatibleVersion(_)))
+    /// Returns the hold on an agent whose server must not vote, because of its version or its data.
+    pub(super) fn promotion_hold(&self, node: Option<NodeId>) -> Option<&Hold> {
+        self.unfit.get(&node?).filter(|it| matches!(it, Hold::IncompatibleVersion(_) | Hold::DataDiffers))
     }
 }
 

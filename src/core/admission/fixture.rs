@@ -12,37 +12,37 @@ use crate::{
 };
 
 /// Capabilities of etcd: at most one learner, and no new learner while a voter is down.
-pub(super) const ETCD: ReconfigCapabilities =
+pub(crate) const ETCD: ReconfigCapabilities =
     ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
 /// Capabilities of ZooKeeper: unlimited learners, and atomic removal plus promotion.
-pub(super) const ZOOKEEPER: ReconfigCapabilities =
+pub(crate) const ZOOKEEPER: ReconfigCapabilities =
     ReconfigCapabilities { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
 /// Capabilities of Chronik: no learners.
-pub(super) const CHRONIK: ReconfigCapabilities =
+pub(crate) const CHRONIK: ReconfigCapabilities =
     ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
 
 /// Returns an arbitrary start time for a test.
 #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
-pub(super) fn start() -> Instant {
+pub(crate) fn start() -> Instant {
     Instant::now()
 }
 
-pub(super) fn id(server: usize) -> NodeId {
+pub(crate) fn id(server: usize) -> NodeId {
     let mut bytes = [7; 16];
     bytes[15] = u8::try_from(server).unwrap();
     bytes.try_into().unwrap()
 }
 
-pub(super) fn letter(server: usize) -> String {
+pub(crate) fn letter(server: usize) -> String {
     char::from(b'a' + u8::try_from(server).unwrap()).to_string()
 }
 
-pub(super) fn member(server: usize) -> ServerId {
+pub(crate) fn member(server: usize) -> ServerId {
     letter(server).try_into().unwrap()
 }
 
 /// Returns a live, authenticated agent whose local server is in the given state.
-pub(super) fn agent(server: usize, state: AgentServerState) -> Agent {
+pub(crate) fn agent(server: usize, state: AgentServerState) -> Agent {
     Agent {
         name: letter(server),
         life: AgentLiveness::Alive,
@@ -55,7 +55,7 @@ pub(super) fn agent(server: usize, state: AgentServerState) -> Agent {
 }
 
 /// Returns a member list entry that is linked to the agent with the same index.
-pub(super) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) -> ClusterMemberEntry {
+pub(crate) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) -> ClusterMemberEntry {
     ClusterMemberEntry {
         name: letter(server),
         node: Some(id(server)),
@@ -68,7 +68,7 @@ pub(super) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) 
 }
 
 /// Returns an observation of `voters` running voters and `joiners` waiting servers, with a gossip encryption key set.
-pub(super) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) -> ClusterObservation {
+pub(crate) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) -> ClusterObservation {
     let member_of = |server| (member(server), member_entry(server, true, ObservedHealth::CaughtUp));
     let state = |server| if server < voters { AgentServerState::Begun } else { AgentServerState::Waiting };
     ClusterObservation {
@@ -85,7 +85,7 @@ pub(super) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) ->
 }
 
 /// Marks a member as unreachable from the leader. If `is_gone`, all agents also see its agent as having left.
-pub(super) fn mark_down(observation: &mut ClusterObservation, server: usize, is_gone: bool) {
+pub(crate) fn mark_down(observation: &mut ClusterObservation, server: usize, is_gone: bool) {
     observation.list.members.get_mut(&member(server)).unwrap().seen = ObservedHealth::Down;
     if is_gone {
         observation.agents.get_mut(&id(server)).unwrap().life =

@@ -73,7 +73,7 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
         return Some(hold);
     }
     if let Change::Promote(learner) | Change::RemoveAndPromote { learner, .. } = change
-        && let Some(hold) = facts.version_hold(policy.observation.list.members[&learner.id].node)
+        && let Some(hold) = facts.promotion_hold(policy.observation.list.members[&learner.id].node)
     {
         return Some(hold.clone());
     }
@@ -82,7 +82,9 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
             return facts
                 .unfit
                 .get(&joiner.node)
-                .filter(|it| matches!(it, Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_)))
+                .filter(|it| {
+                    matches!(it, Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers)
+                })
                 .cloned();
         }
         Change::Promote(_) | Change::UpdateAddress { .. } => return None,
@@ -140,6 +142,9 @@ pub(super) fn interrupts_turn(policy: &PolicyEvaluator<'_>, candidate: &Candidat
 pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     if policy.facts.placement.is_pinned {
         return pinned::member_hold(policy, id);
+    }
+    if policy.facts.safeguards.disputed.contains(id) && !policy.facts.accepts_data_loss {
+        return Some(Hold::DataDiffers);
     }
     let members = &policy.observation.list.members;
     let state = |id: &ServerId| match members.get(id) {

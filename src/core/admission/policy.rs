@@ -10,6 +10,7 @@ use super::{
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
     mutants::{Rule, Rules},
     policy_input::{Agent, AgentLiveness, AgentServerState, ClusterObservation},
+    safeguards::Hold,
     wait_reason::MembershipWaitReason,
 };
 use crate::{
@@ -234,13 +235,13 @@ impl<'a> PolicyEvaluator<'a> {
         let is_eligible = |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
         let has_caught_up = learner.seen == ObservedHealth::CaughtUp || !self.rules.has(Rule::CaughtUp);
         has_caught_up
-            && self.facts.version_hold(learner.node).is_none()
+            && self.facts.promotion_hold(learner.node).is_none()
             && self.observation.agent_of(learner).is_some_and(is_eligible)
     }
 
     /// Returns true if a learner cannot be promoted even if it runs, because of its version or because its agent is gone.
     fn is_abandoned(&self, learner: &ClusterMemberEntry) -> bool {
-        self.facts.version_hold(learner.node).is_some()
+        matches!(self.facts.promotion_hold(learner.node), Some(Hold::IncompatibleVersion(_)))
             || learner.node.is_some_and(|node| self.facts.learners.absent.contains(&node))
                 && self
                     .observation

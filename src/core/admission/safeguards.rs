@@ -3,7 +3,10 @@
 //! - A change is made only if the rules allow it both when the unknown members are up and when they are down.
 //! - A voter that may be running is not removed until replication is complete.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use super::{member_list::ObservedHealth, membership_change::NamedMember, policy_input::ClusterObservation};
 use crate::{bootstrap::ServerId, server_version::Mismatch};
@@ -18,6 +21,8 @@ pub struct Safeguards {
     /// Describes why the servers' data is not known to be fully replicated: a replica is missing, or the check failed.
     /// `None` if replication is complete.
     pub replication_pending: Option<String>,
+    /// The members that must stay because the voters' data differs, and theirs may be the right copy.
+    pub(crate) disputed: BTreeSet<ServerId>,
 }
 
 /// The reason why a safeguard holds back a change.
@@ -75,6 +80,9 @@ pub enum Hold {
     /// The cluster does not accept the version of the joining server.
     #[doc(hidden)]
     IncompatibleVersion(Mismatch),
+    /// The members hold different data, and the change could favour the wrong copy.
+    #[doc(hidden)]
+    DataDiffers,
 }
 
 impl Safeguards {
@@ -106,6 +114,7 @@ impl Hold {
             Self::ReplicationPending(_) => "replication_pending",
             Self::NoDiskSpace { .. } => "no_disk_space",
             Self::IncompatibleVersion(_) => "incompatible_version",
+            Self::DataDiffers => "data_differs",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
             Self::OnlyCopy { .. } | Self::Takeover { .. } | Self::MayRun(_) => "only_copy",
@@ -137,6 +146,7 @@ impl Hold {
             }
             Self::MaintenanceTurn(name) => format!("{name} has the maintenance turn"),
             Self::IncompatibleVersion(mismatch) => format!("the joining server's {mismatch}"),
+            Self::DataDiffers => "the members hold different data".to_owned(),
             Self::BackingOff => {
                 "the joining server was added repeatedly, but did not start or catch up".to_owned()
             }
@@ -189,6 +199,7 @@ impl Hold {
             Self::NoDiskSpace { .. } => "free some space on its data volume, or enlarge the volume".to_owned(),
             Self::MaintenanceTurn(_) => "the change is made when that turn has ended".to_owned(),
             Self::IncompatibleVersion(_) => "install an accepted version on its host".to_owned(),
+            Self::DataDiffers => "see \"Voters with different data\" in runbook.md".to_owned(),
             Self::BackingOff => "fix the error in the server's log; it is added again within ten minutes".to_owned(),
         }
     }

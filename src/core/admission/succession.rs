@@ -28,7 +28,7 @@ pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Opti
     let may_succeed = |node: &NodeId| {
         observation.agents.get(node).is_some_and(|agent| agent.is_alive() && !agent.is_leaving)
             && !policy.facts.failed_joins.contains_key(node)
-            && policy.facts.version_hold(Some(*node)).is_none()
+            && policy.facts.promotion_hold(Some(*node)).is_none()
     };
     let learners = observation.learners().filter(|(id, _)| !policy.facts.learners.slow.contains(id));
     let learner = learners.filter_map(|(_, learner)| learner.node).find(may_succeed);

@@ -123,6 +123,22 @@ pub(super) mod server_id {
     pub(crate) fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<ServerId, minicbor::decode::Error> {
         d.str()?.to_owned().try_into().map_err(minicbor::decode::Error::custom)
     }
+
+    impl<C> minicbor::Encode<C> for ServerId {
+        fn encode<W: minicbor::encode::Write>(
+            &self,
+            e: &mut Encoder<W>,
+            context: &mut C,
+        ) -> Result<(), minicbor::encode::Error<W::Error>> {
+            encode(self, e, context)
+        }
+    }
+
+    impl<C> minicbor::Decode<'_, C> for ServerId {
+        fn decode(d: &mut Decoder<'_>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+            decode(d, context)
+        }
+    }
 }
 
 /// Encodes endpoints as a map from name to address.

@@ -139,6 +139,11 @@ impl Coordination {
         self.unmanaged = leader.filter(|_| !is_managed && own.reaches_quorum).map(|id| (id.clone(), since));
     }
 
+    /// Returns true if changes go through the local server.
+    pub(super) fn leads(&self, inputs: &Inputs<'_>) -> bool {
+        inputs.is_leader() || self.takeover(inputs) == Some(Takeover::ThroughFollower)
+    }
+
     /// Returns how this agent takes over from the leader's, if it is time to.
     pub(super) fn takeover(&self, inputs: &Inputs<'_>) -> Option<Takeover> {
         let (_, since) = self.unmanaged.as_ref().filter(|_| self.is_reporter)?;

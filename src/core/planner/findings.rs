@@ -1,6 +1,8 @@
 //! Puts the result of a round into words: the verdict, with each problem and its fix.
 
-use super::{data_findings::DataFindings, inputs::WriteCheck, intent, observation::Observer};
+use super::{
+    data_findings::DataFindings, divergence::Divergence, inputs::WriteCheck, intent, observation::Observer,
+};
 use crate::{
     admission::{
         AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, MembershipWaitReason,
@@ -24,6 +26,7 @@ pub(super) struct Findings<'a> {
     /// True if no agent can make changes, because the leader has none.
     pub(super) is_stuck: bool,
     pub(super) of_turns: Vec<Finding>,
+    pub(super) divergence: Option<&'a Divergence<'a>>,
 }
 
 fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
@@ -67,9 +70,12 @@ impl Findings<'_> {
             Finding::problem(&Code::SharedHost, None, message, Some("run each voter on a host of its own"))
                 .into_remark()
         });
-        verdict
-            .findings
-            .extend(outage.into_iter().chain(members.iter().filter_map(|(id, it)| self.member(id, it))));
+        let differences = self
+            .divergence
+            .iter()
+            .flat_map(|it| it.findings(|id| progress.state(id) == MemberState::Current));
+        verdict.findings.extend(outage.into_iter().chain(differences));
+        verdict.findings.extend(members.iter().filter_map(|(id, it)| self.member(id, it)));
         verdict.findings.extend(
             [
                 self.unmanaged_leader(),

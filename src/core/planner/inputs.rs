@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::comparison::Hashes;
 pub use crate::admission::WriteCheck;
 use crate::{
     admission::{Placement, ReconfigCapabilities, VoterCount},
@@ -100,6 +101,8 @@ pub struct Abilities {
     pub joins_itself: bool,
     /// True if the leader can transfer its leadership.
     pub can_hand_over: bool,
+    /// True if the members can hash their data.
+    pub has_hashes: bool,
     /// How another agent takes over from the leader's.
     pub takeover: Takeover,
 }
@@ -176,6 +179,8 @@ pub struct Evidence {
     pub cluster_version: Option<MinorVersion>,
     /// Where the data is. It may be older than the poll, unless [`Checks::placement`] was set.
     pub placement: Placement<ServerId>,
+    /// The result of [`Plan::hashes`](super::Plan::hashes), if that pass has ended since the last round's checks began.
+    pub hashes: Option<Hashes>,
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
 }

@@ -113,6 +113,7 @@ impl Observer<'_> {
             safeguards: Safeguards {
                 unknown: unknown.collect(),
                 replication_pending: self.evidence.placement.pending.clone(),
+                disputed: BTreeSet::new(),
             },
             placement: self.evidence.placement.clone(),
             accepts_data_loss: self.inputs.request.is_some_and(|request| request.accepts_data_loss),
@@ -218,8 +219,15 @@ impl Observer<'_> {
         if node == self.inputs.me { Some(self.inputs.host) } else { self.evidence.reports.get(&node)?.host() }
     }
 
+    /// Returns the members that could not be checked, each with the error.
+    pub(super) fn unknown_members(&self) -> BTreeMap<ServerId, String> {
+        let unknown =
+            self.inputs.server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
+        unknown.map(|id| (id.clone(), self.probe_error(id))).collect()
+    }
+
     /// Returns why the state of a member is unknown.
-    pub(super) fn probe_error(&self, id: &ServerId) -> String {
+    fn probe_error(&self, id: &ServerId) -> String {
         self.evidence.unknown.get(id).map_or("its agent cannot query it", String::as_str).to_owned()
     }
 

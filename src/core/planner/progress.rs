@@ -142,9 +142,9 @@ impl Progress {
         self.members.get(id)?.stuck_since
     }
 
-    /// Returns true if the member's agent reports its index.
-    pub(super) fn has_index(&self, id: &ServerId) -> bool {
-        self.members.get(id).is_some_and(|member| member.applied.is_some())
+    /// Returns the member's applied index, if its agent reports it.
+    pub(super) fn index(&self, id: &ServerId) -> Option<u64> {
+        Some(self.members.get(id)?.applied?.0)
     }
 
     /// Returns true once a majority of the other voters has applied an entry from after the decision to remove `voter`.

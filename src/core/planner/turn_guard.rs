@@ -1,6 +1,8 @@
 //! Decides whether the cluster can do without a host, and whether a host is back in service.
 
-use super::{inputs::WriteCheck, intent, observation::Observer, space::is_defragmenting};
+use super::{
+    divergence::Divergence, inputs::WriteCheck, intent, observation::Observer, space::is_defragmenting,
+};
 use crate::{
     admission::{ClusterMemberEntry, ClusterObservation, ReplicaGroup, Scheduled, VoterCount, summarize},
     bootstrap::ServerId,
@@ -28,6 +30,8 @@ pub(super) enum Obstacle {
     ChangeDue,
     #[error("the quorum would depend on {0}, whose server or agent is not known to work")]
     VotersNeeded(String),
+    #[error("the quorum would depend on {0}, whose data differs")]
+    DataDiffers(String),
     #[error("too few other replicas of {0} are current")]
     ReplicasNeeded(String),
     #[error("replication is not complete: {0}")]
@@ -41,6 +45,7 @@ pub(super) struct TurnGuard<'a> {
     pub(super) is_change_due: bool,
     /// The removal or replacement that is planned next.
     pub(super) next: Option<&'a Scheduled>,
+    pub(super) divergence: Option<&'a Divergence<'a>>,
 }
 
 impl TurnGuard<'_> {
@@ -93,6 +98,13 @@ impl TurnGuard<'_> {
         if working.len() <= voters / 2 {
             let names = summarize(failing.iter().map(|(_, it)| it.name.as_str()));
             return Err(Obstacle::VotersNeeded(names.unwrap_or_default()));
+        }
+        // As the leader, such a voter could overwrite the returning host's data with a snapshot.
+        let (doubtful, working): (Vec<_>, Vec<_>) =
+            working.into_iter().partition(|(id, _)| self.divergence.is_some_and(|it| it.is_in_doubt(id)));
+        if working.len() <= voters / 2 {
+            let names = summarize(doubtful.iter().map(|(_, it)| it.name.as_str()));
+            return Err(Obstacle::DataDiffers(names.unwrap_or_default()));
         }
         let working: Vec<_> = working.into_iter().filter_map(|(id, it)| Some((id, it.node?))).collect();
         self.check_replicas(|id| self.observation.list.members.get(id).is_some_and(stops), &working)?;

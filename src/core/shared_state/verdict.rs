@@ -201,6 +201,14 @@ impl Verdict {
         self.findings.iter().any(|it| it.node.is_none() && it.code == Code::UnreplicatedData.as_str())
     }
 
+    /// Returns the agents of the voters whose data differs from that of a majority.
+    pub fn odd_voters(&self) -> BTreeSet<NodeId> {
+        let findings = self.findings.iter().filter(|it| it.degrades && it.code == Code::DataDiffers.as_str());
+        let odd =
+            self.voters().filter(|voter| findings.clone().any(|it| it.node.as_ref() == Some(&voter.name)));
+        odd.filter_map(|voter| voter.node).collect()
+    }
+
     /// Returns the health and the failure tolerance, given the reader's view of the agents.
     pub fn assess(&self, agents: &Membership) -> Assessment {
         let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();

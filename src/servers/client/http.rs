@@ -118,7 +118,18 @@ impl Client {
         body: Option<Bytes>,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        self.send_with_timeout(path, body, BodyReadMode::Whole, within).await
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        self.send_with_timeout(path, (method, body.unwrap_or_default()), BodyReadMode::Whole, within).await
+    }
+
+    /// Like [`Self::send`], for a `GET` request that has a body.
+    pub(crate) async fn get_with_body(
+        &self,
+        path: &str,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Reply, ServerRequestError> {
+        self.send_with_timeout(path, (Method::GET, body), BodyReadMode::Whole, within).await
     }
 
     /// GETs `path` and returns only the start of the body. For responses of unbounded length whose useful part comes
@@ -134,17 +145,19 @@ impl Client {
         limit: usize,
         within: Duration,
     ) -> Result<Bytes, ServerRequestError> {
-        self.send_with_timeout(path, None, BodyReadMode::Prefix(limit), within).await.map(|reply| reply.body)
+        self.send_with_timeout(path, (Method::GET, Bytes::new()), BodyReadMode::Prefix(limit), within)
+            .await
+            .map(|reply| reply.body)
     }
 
     async fn send_with_timeout(
         &self,
         path: &str,
-        body: Option<Bytes>,
+        content: (Method, Bytes),
         read_mode: BodyReadMode,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        let result = tokio::time::timeout(within, self.send_request(path, body, read_mode)).await;
+        let result = tokio::time::timeout(within, self.send_request(path, content, read_mode)).await;
         let fault = match result {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(fault)) => tls::diagnose(&self.url, &self.tls, fault).await,
@@ -156,11 +169,11 @@ impl Client {
     async fn send_request(
         &self,
         path: &str,
-        body: Option<Bytes>,
+        content: (Method, Bytes),
         read_mode: BodyReadMode,
     ) -> Result<Reply, Fault> {
         let Self { url, tls, credential } = self;
-        let mut request = request(url, path, body);
+        let mut request = request(url, path, content);
         let auth_header = match credential {
             RequestCredential::Anonymous => None,
             RequestCredential::Secret(header) => match self.secret()? {
@@ -199,14 +212,13 @@ fn mentions_header(message: &str, header: &str) -> bool {
     message.to_ascii_lowercase().contains(header)
 }
 
-fn request(url: &Url, path: &str, body: Option<Bytes>) -> Request<Full<Bytes>> {
-    let method = if body.is_some() { Method::POST } else { Method::GET };
+fn request(url: &Url, path: &str, (method, body): (Method, Bytes)) -> Request<Full<Bytes>> {
     Request::builder()
         .method(method)
         .uri(path)
         .header(HOST, url.authority())
         .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(body.unwrap_or_default()))
+        .body(Full::new(body))
         .expect("callers pass constant paths, and HOST:PORT is a valid header value")
 }
 

@@ -4,6 +4,8 @@
 //! Every member applies a request that goes through the log, and panics if it does not know it. So use no method that
 //! 3.4 lacks, such as `AuthStatus`.
 
+use std::{num::ParseIntError, str::FromStr};
+
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,9 @@ pub(super) const DEFRAGMENT: Method =
     method("/etcdserverpb.Maintenance/Defragment", "/v3/maintenance/defragment");
 pub(super) const MOVE_LEADER: Method =
     method("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership");
+/// The gateway has this path from 3.5.10 on.
+pub(super) const HASH: Method = method("/etcdserverpb.Maintenance/HashKV", "/v3/maintenance/hashkv");
+pub(super) const RANGE: Method = method("/etcdserverpb.KV/Range", "/v3/kv/range");
 pub(super) const LIST: Method = method("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list");
 pub(super) const ADD: Method = method("/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add");
 pub(super) const PROMOTE: Method =
@@ -140,6 +145,57 @@ pub(super) struct Alarm {
     pub(super) member: u64,
 }
 
+#[derive(Message, Serialize)]
+pub(super) struct HashRequest {
+    /// 0 for the latest.
+    #[prost(uint64, tag = "1")]
+    pub(super) revision: u64,
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct Hash {
+    /// The peer port sets only the revision.
+    #[prost(message, required, tag = "1")]
+    pub(super) header: Header,
+    #[prost(uint32, tag = "2")]
+    #[serde(default)]
+    pub(super) hash: u32,
+    /// -1 before the first compaction.
+    #[prost(int64, tag = "3")]
+    #[serde(default, deserialize_with = "number")]
+    pub(super) compact_revision: i64,
+}
+
+/// A `RangeRequest` that counts all keys.
+#[derive(Message, Serialize)]
+pub(super) struct CountRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(serialize_with = "zero_key")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    #[serde(serialize_with = "zero_key")]
+    range_end: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    revision: u64,
+    #[prost(bool, tag = "9")]
+    count_only: bool,
+}
+
+impl CountRequest {
+    pub(super) fn all(revision: u64) -> Self {
+        Self { key: vec![0], range_end: vec![0], revision, count_only: true }
+    }
+}
+
+#[derive(Message, Deserialize)]
+pub(super) struct Count {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: Header,
+    #[prost(uint64, tag = "4")]
+    #[serde(default, deserialize_with = "number")]
+    pub(super) count: u64,
+}
+
 /// The response to `GET /version`.
 #[derive(Deserialize)]
 pub(super) struct Versions {
@@ -160,10 +216,10 @@ pub(super) struct SnapshotPart {
 #[derive(Message, Deserialize)]
 pub(super) struct Header {
     #[prost(uint64, tag = "1")]
-    #[serde(deserialize_with = "number")]
+    #[serde(default, deserialize_with = "number")]
     cluster_id: u64,
     #[prost(uint64, tag = "2")]
-    #[serde(deserialize_with = "number")]
+    #[serde(default, deserialize_with = "number")]
     member_id: u64,
     #[prost(uint64, tag = "3")]
     #[serde(default, deserialize_with = "number")]
@@ -248,13 +304,22 @@ impl From<Member> for ServerMember {
     }
 }
 
+/// Writes the key of one zero byte in base64, for the gateway.
+fn zero_key<S: serde::Serializer>(_: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str("AA==")
+}
+
 /// Reads a 64-bit number, which is a string from the gateway and a number from the peer port.
-fn number<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+fn number<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: Deserialize<'de> + FromStr<Err = ParseIntError>,
+{
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Written {
+    enum Written<T> {
         Text(String),
-        Number(u64),
+        Number(T),
     }
     match Written::deserialize(deserializer)? {
         Written::Text(text) => text.parse().map_err(serde::de::Error::custom),

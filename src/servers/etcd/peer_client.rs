@@ -12,7 +12,10 @@ use super::messages::{Member, Versions, hex};
 use crate::{
     os::clock::now,
     servers::{
-        client::{http::Client, url::Url},
+        client::{
+            http::{Client, Reply},
+            url::Url,
+        },
         driver::{Fault, PROBE_TIMEOUT, ServerMember, ServerPollResult, ServerRequestError},
         health_check_results::MemberHealth,
     },
@@ -133,14 +136,15 @@ impl EtcdPeerClient {
         let client = Client::new(url, self.client.tls().clone());
         let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
         let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));
-        let cluster = reply
-            .headers
-            .get("x-etcd-cluster-id")
-            .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
-        let cluster = cluster.ok_or_else(|| invalid("the response has no cluster id"))?;
+        let cluster = cluster_of(&reply).ok_or_else(|| invalid("the response has no cluster id"))?;
         let members = serde_json::from_slice(&reply.body).map_err(|error| invalid(&error.to_string()))?;
-        Ok((hex(cluster), members))
+        Ok((cluster, members))
     }
+}
+
+/// Returns the cluster id in a peer port's response.
+pub(super) fn cluster_of(reply: &Reply) -> Option<String> {
+    u64::from_str_radix(reply.headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16).ok().map(hex)
 }
 
 pub(super) fn other_members(poll: &ServerPollResult) -> Vec<&ServerMember> {

@@ -135,6 +135,7 @@ impl Deployment {
             server: Some(self.server_facts(host)),
             is_writable,
             is_in_maintenance: self.suffers(host, &[FaultKind::Maintenance]),
+            odd_voters: Default::default(),
         };
         events.into_iter().for_each(|event| controller.handle(event, &view));
         let actions = controller.poll(&view);

@@ -115,7 +115,7 @@ fn dead_voter_is_replaced_if_unknown_member_makes_no_difference() {
     let mut observation = fixture::look(CHRONIK, 5, 1);
     observation.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
     [3, 4].into_iter().for_each(|server| fixture::mark_down(&mut observation, server, true));
-    let safeguards = Safeguards { unknown: [(member(3), String::new())].into(), replication_pending: None };
+    let safeguards = Safeguards { unknown: [(member(3), String::new())].into(), ..Safeguards::default() };
     let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
     let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
     assert!(matches!(outcome.step.unwrap().change, Change::Remove(voter, _) if voter.id == member(4)));

@@ -65,6 +65,8 @@ pub struct View<'a> {
     pub server: Option<ServerFacts>,
     /// The planners' verdict, unless it is outdated.
     pub is_writable: Option<bool>,
+    /// The agents whose voters hold other data than the majority. They take no scheduled backups.
+    pub odd_voters: BTreeSet<NodeId>,
     pub is_in_maintenance: bool,
 }
 
@@ -161,7 +163,10 @@ impl View<'_> {
             let may_vote = cluster.voters.is_empty()
                 || cluster.voters.iter().any(|it| it.is(member.id, &member.endpoints));
             let has_store = member.id == self.me || ReservedTag::Recovery.of(&member.tags).is_some();
-            may_vote && has_store && member.founding.server_up != Some(false)
+            may_vote
+                && has_store
+                && member.founding.server_up != Some(false)
+                && !self.odd_voters.contains(&member.id)
         };
         let mut line: Vec<_> = self.membership.active().filter(is_able).map(|member| member.id).collect();
         line.sort_by_key(|id| Some(*id) != leader);

@@ -1,0 +1,145 @@
+//! Reads the hashes of the members' key-value histories.
+//!
+//! etcd's own checks compare the same hashes, but the periodic ones raise an alarm that stops all writes, and the initial
+//! one keeps a member from starting even if that member is right.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use chronik_core::{
+    bootstrap::ServerId,
+    planner::{Hashes, MemberHash},
+};
+
+use super::{
+    authenticated_client::{Session, is_refusal},
+    local_member::READ_TIMEOUT,
+    messages::{
+        Count, CountRequest, Empty, EtcdMemberListResponse, HASH, Hash, HashRequest, LIST, Member, RANGE, hex,
+    },
+    peer_client::cluster_of,
+    takeover::api_urls,
+};
+use crate::servers::{
+    client::{http::Client, tls::TlsFiles, url::Url},
+    driver::{Fault, Identity, ServerRequestError},
+    kind::Kind,
+};
+
+const PEER_HASH: &str = "/members/hashkv";
+/// etcd shows no progress of a hash, so the timeout grows with the data. A disk reads a hundred times as fast.
+const MIN_TIMEOUT: Duration = Duration::from_secs(30);
+const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// One pass over the members.
+#[derive(Debug)]
+pub(crate) struct EtcdHashes {
+    session: Session,
+    local: Identity,
+    timeout: Duration,
+}
+
+impl EtcdHashes {
+    pub(crate) fn new(url: Url, tls: TlsFiles, local: Identity, data_bytes: u64) -> Self {
+        let timeout = MIN_TIMEOUT + Duration::from_secs(data_bytes / MIN_BYTES_PER_SECOND);
+        Self { session: Session::new(Client::new(url, tls)), local, timeout }
+    }
+
+    /// Hashes the local member, and then those `others` that respond. A member applies no write while it hashes, so
+    /// they take turns.
+    pub(crate) async fn read(
+        &self,
+        others: &[ServerId],
+        revision: Option<u64>,
+    ) -> Result<Hashes, ServerRequestError> {
+        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
+        let id_of = |member: &Member| self.identity(member).server_id(Kind::Etcd);
+        let me = list.members.iter().find(|it| self.identity(it) == self.local);
+        let (me, id) = me.and_then(|it| Some((it, id_of(it)?))).ok_or_else(|| self.other_server())?;
+        let own = self.hash_or_latest(me, revision).await?;
+        let mut members = BTreeMap::from([(id, own)]);
+        // For the revision of its last compaction, 3.4 returns an error, and 3.5 may return a hash from before it.
+        let asked = Some(own.revision).filter(|it| *it != own.compacted);
+        for member in &list.members {
+            let Some(id) = id_of(member).filter(|id| others.contains(id)) else { continue };
+            match self.hash_or_latest(member, asked).await {
+                Ok(hash) => members.extend([(id, hash)]),
+                Err(error) => tracing::info!(member = member.name, %error, "cannot compare a member's data"),
+            }
+        }
+        let keys: Count = self.session.call(RANGE, &CountRequest::all(own.revision), self.timeout).await?;
+        let is_quiet = keys.header.revision == own.revision;
+        Ok(Hashes { revision: own.revision, is_quiet, has_keys: keys.count > 0, members })
+    }
+
+    async fn hash_or_latest(
+        &self,
+        member: &Member,
+        revision: Option<u64>,
+    ) -> Result<MemberHash, ServerRequestError> {
+        match self.hash(member, revision).await {
+            Err(error) if lacks_revision(&error) => self.hash(member, None).await,
+            result => result,
+        }
+    }
+
+    async fn hash(&self, member: &Member, revision: Option<u64>) -> Result<MemberHash, ServerRequestError> {
+        let request = HashRequest { revision: revision.unwrap_or(0) };
+        let Hash { header, hash, compact_revision } = self.ask(member, &request).await?;
+        let (compacted, latest) = (compact_revision.try_into().unwrap_or(0), header.revision);
+        Ok(MemberHash { value: hash, compacted, revision: revision.unwrap_or(latest), latest })
+    }
+
+    /// Asks the peer port, which needs no login and also serves a learner, and then the API.
+    async fn ask(&self, member: &Member, request: &HashRequest) -> Result<Hash, ServerRequestError> {
+        let is_final = |result: &Result<Hash, ServerRequestError>| {
+            result.as_ref().err().is_none_or(|it| lacks_revision(it) || matches!(it.fault, Fault::Silent(_)))
+        };
+        let identity = self.identity(member);
+        let verify = |hash: Hash| {
+            (hash.header.identity().as_ref() == Some(&identity))
+                .then_some(hash)
+                .ok_or_else(|| self.other_server())
+        };
+        if identity == self.local {
+            return self.session.call(HASH, request, self.timeout).await.and_then(verify);
+        }
+        let mut result = self.ask_peer_port(member, request).await;
+        for url in api_urls(member) {
+            if !is_final(&result) {
+                let next = self.session.call_at(url, HASH, request, self.timeout).await.and_then(verify);
+                result = if is_final(&next) { next } else { result };
+            }
+        }
+        result
+    }
+
+    async fn ask_peer_port(
+        &self,
+        member: &Member,
+        request: &HashRequest,
+    ) -> Result<Hash, ServerRequestError> {
+        let url =
+            member.peer_urls.iter().find_map(|url| url.parse().ok()).ok_or_else(|| self.other_server())?;
+        let client = Client::new(url, self.session.client.tls().clone());
+        let invalid = |error: serde_json::Error| client.fault(PEER_HASH, Fault::not_understood(error));
+        let body = serde_json::to_vec(request).map_err(invalid)?;
+        let reply = Box::pin(client.get_with_body(PEER_HASH, body.into(), self.timeout)).await?;
+        if cluster_of(&reply).as_ref() != Some(&self.local.group) {
+            return Err(self.other_server());
+        }
+        serde_json::from_slice(&reply.body).map_err(invalid)
+    }
+
+    fn identity(&self, member: &Member) -> Identity {
+        Identity { group: self.local.group.clone(), member: hex(member.id) }
+    }
+
+    fn other_server(&self) -> ServerRequestError {
+        self.session.client.fault(HASH.grpc, Fault::not_understood("the member is not at its listed address"))
+    }
+}
+
+/// Returns true if the revision is compacted, or in the member's future.
+fn lacks_revision(error: &ServerRequestError) -> bool {
+    is_refusal(error, "required revision")
+}
