@@ -26,10 +26,15 @@ pub(crate) fn request_agent(socket: &Path, method: &str, path: &str, body: &str)
 
 /// Asks etcd's JSON gateway.
 pub(crate) fn request_etcd(addr: SocketAddr, path: &str, body: &str) -> HttpOutcome {
+    request(addr, "POST", path, body)
+}
+
+/// Asks any port of etcd.
+pub(crate) fn request(addr: SocketAddr, method: &str, path: &str, body: &str) -> HttpOutcome {
     let limit = Duration::from_secs(2);
     let stream = TcpStream::connect_timeout(&addr, limit).map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(limit)).map_err(|error| error.to_string())?;
-    exchange(stream, "POST", path, body)
+    exchange(stream, method, path, body)
 }
 
 /// Sends a request and reads the response, using HTTP/1.0 to avoid chunked encoding.

@@ -114,6 +114,7 @@ impl<'a> NemesisRun<'a> {
     ) {
         findings.extend(self.record().violations());
         findings.extend(self.panics());
+        findings.extend(crate::writes::find_divergence(self.nodes.len()));
         let summary = format!(
             "seed {}: {}, {details}, {writes} writes, {} findings, {} s",
             self.schedule.seed,

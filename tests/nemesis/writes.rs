@@ -1,14 +1,19 @@
 //! Writes continuously through each server, and reads back the keys to check acknowledged writes.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::mpsc::{Receiver, RecvTimeoutError},
     time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
 
-use crate::{history::millis_since, host::NemesisHost, http::request_etcd};
+use crate::{
+    history::millis_since,
+    host::NemesisHost,
+    http::{request, request_etcd},
+    support::wait::now,
+};
 
 const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
@@ -69,6 +74,40 @@ pub(crate) fn find_lost(
     Some(format!("host {host} lacks {lost} of {all} acknowledged writes, the first of them {first:?}"))
 }
 
+/// Describes the voters of one cluster that hold different data, if any. Call it once the writers have stopped.
+pub(crate) fn find_divergence(hosts: usize) -> Option<String> {
+    // A write that timed out may still be applied between two reads.
+    let begin = now();
+    loop {
+        let copies = Vec::from_iter((0..hosts).filter_map(|host| Some((host, fingerprint(host)?))));
+        let finding = describe_divergence(&copies);
+        if finding.is_none() || begin.elapsed() > Duration::from_secs(15) {
+            return finding;
+        }
+    }
+}
+
+/// Returns a server's cluster and leader, and the revision and hash of its data, if it is a voter that has caught up.
+fn fingerprint(host: usize) -> Option<(String, String)> {
+    let (cluster, _) = read(host).ok()?;
+    let client = NemesisHost::client_addr(host);
+    let (_, status) = request_etcd(client, "/v3/maintenance/status", "{}").ok()?;
+    // The gateway of 3.4 has no route for this hash.
+    let (code, hash) = request((client.ip(), 2380).into(), "GET", "/members/hashkv", "{}").ok()?;
+    assert_eq!(code, 200, "the etcd of host {host} gives no hash: {hash}");
+    let data = format!("revision {}, hash {}", hash["header"]["revision"], hash["hash"]);
+    Some((format!("{cluster} under {}", status["leader"]), data))
+}
+
+fn describe_divergence(copies: &[(usize, (String, String))]) -> Option<String> {
+    let mut clusters = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+    for (host, (cluster, data)) in copies {
+        clusters.entry(cluster).or_default().entry(data).or_default().push(host);
+    }
+    let (cluster, hosts) = clusters.into_iter().find(|(_, versions)| versions.len() > 1)?;
+    Some(format!("the voters of cluster {cluster} hold different data: {hosts:?}"))
+}
+
 fn base64(text: &str) -> String {
     let mut out = String::new();
     for three in text.as_bytes().chunks(3) {
@@ -110,6 +149,15 @@ mod tests {
             find_lost(2, &[write("a"), write("b")], "1", &keys).unwrap().starts_with("host 2 lacks 1 of 2 ")
         );
         assert!(find_lost(2, &[write("a")], "2", &keys).unwrap().starts_with("host 2 lacks 1 of 1 "));
+    }
+
+    #[test]
+    fn finds_different_data_only_within_a_cluster() {
+        let copy = |host, cluster: &str, data: &str| (host, (cluster.to_owned(), data.to_owned()));
+        let copies = [copy(0, "1", "a"), copy(1, "2", "b"), copy(2, "1", "a"), copy(3, "1", "b")];
+        assert_eq!(describe_divergence(&copies[..3]), None);
+        let expected = r#"the voters of cluster 1 hold different data: {"a": [0, 2], "b": [3]}"#;
+        assert_eq!(describe_divergence(&copies).unwrap(), expected);
     }
 
     #[test]
