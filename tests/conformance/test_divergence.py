@@ -158,7 +158,7 @@ def test_mixed_versions_agree_after_a_compaction_and_a_restore(new_cluster):
     compare_again(cluster)
     assert_equal_at_latest_revision()
     printed = eventually(lambda: cluster.leader().check("chronik-agent backup now"))
-    backup = re.search(r"[0-9a-f-]{36}\.\d+-[0-9a-f]+", printed)[0]
+    backup = re.search(r"\b\d+-[0-9a-f]{8}\b", printed)[0]
     old.check(f"chronik-agent backup restore {backup} --yes --i-will-lose-data")
     cluster.wait_for_voters()
     assert json.loads(cluster.kind.etcdctl(old, "get probe -w json"))["header"]["revision"] > revision

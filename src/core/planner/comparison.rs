@@ -98,8 +98,8 @@ enum Rule {
 #[derive(Debug, Default)]
 pub(super) struct Comparator {
     pub(super) result: Option<Comparison>,
-    /// The members of the last pass, and whether each was a voter.
-    tried: BTreeMap<ServerId, bool>,
+    /// The cluster's members at the start of the last pass, and whether each was a voter.
+    listed: BTreeMap<ServerId, bool>,
     /// Set during a pass, to the members that are known to have applied all that the suspect pass saw.
     running: Option<BTreeSet<ServerId>>,
     suspect: Option<Suspect>,
@@ -130,13 +130,13 @@ impl Comparator {
             return None;
         }
         // A member that has been removed may never respond.
-        self.running.take_if(|_| self.tried.keys().any(|id| !round.members.contains_key(id)));
+        self.running.take_if(|_| self.listed.keys().any(|id| !round.members.contains_key(id)));
         let ready = || round.members.iter().filter(|(_, it)| it.is_ready);
         let own = round.members.get(round.me).filter(|it| it.is_ready && round.commits)?;
         if self.running.is_some() || ready().count() < 2 {
             return None;
         }
-        if ready().any(|(id, it)| self.tried.get(*id) != Some(&it.is_voter)) {
+        if round.members.iter().any(|(id, it)| self.listed.get(*id) != Some(&it.is_voter)) {
             (self.passes, self.retry_at) = (0, None);
         }
         if self.retry_at.is_some_and(|at| round.now < at) || !self.is_due(round) {
@@ -147,12 +147,12 @@ impl Comparator {
         if ready().any(|(_, it)| it.applied.is_some() && it.applied < index) {
             return None;
         }
-        self.tried = ready().map(|(id, it)| ((*id).clone(), it.is_voter)).collect();
+        self.listed = round.members.iter().map(|(id, it)| ((*id).clone(), it.is_voter)).collect();
         self.running =
             Some(ready().filter(|(_, it)| it.applied >= index).map(|it| (*it.0).clone()).collect());
         let busy = self.suspect.as_ref().filter(|it| !it.hashes.is_quiet && self.has(Rule::CommonRevision));
         Some(HashRequest {
-            others: self.tried.keys().filter(|id| *id != round.me).cloned().collect(),
+            others: ready().map(|(id, _)| *id).filter(|id| *id != round.me).cloned().collect(),
             revision: busy.and_then(|it| it.hashes.members.values().map(|it| it.revision).min()),
         })
     }
@@ -202,7 +202,7 @@ impl Comparator {
             self.suspect = Some(Suspect { hashes: hashes.clone(), groups, is_repeat, index: None });
             return;
         }
-        let learners = self.tried.iter().filter(|(_, is_voter)| !**is_voter).map(|(id, _)| id.clone());
+        let learners = self.listed.iter().filter(|(_, is_voter)| !**is_voter).map(|(id, _)| id.clone());
         let serial = self.result.as_ref().map_or(0, |it| it.serial.saturating_add(1));
         let new = Comparison { groups, learners: learners.collect(), unix_ms: round.unix_ms, serial };
         // A known difference does not end because a member could not be hashed.
@@ -211,7 +211,7 @@ impl Comparator {
         if new.groups.iter().flatten().count() < 2 || hides && self.has(Rule::KeptDifference) {
             return;
         }
-        if self.tried.keys().all(|id| new.covers(id)) {
+        if self.listed.keys().all(|id| new.covers(id)) {
             (self.passes, self.retry_at) = (0, None);
         }
         let (members, versions) = (new.groups.iter().flatten().count(), new.groups.len());
