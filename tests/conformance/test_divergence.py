@@ -7,7 +7,7 @@ import pytest
 from hosts import consistently, eventually
 from packages import SYSTEM
 from stores import Directory, require_backup
-from test_versions import install
+from test_versions import install, restart_with
 
 NIGHTLY = pytest.mark.nightly
 VALUE = "the-original-value"
@@ -157,6 +157,10 @@ def test_mixed_versions_agree_after_a_compaction_and_a_restore(new_cluster):
     cluster.kind.etcdctl(old, f"compact --physical {revision}")
     compare_again(cluster)
     assert_equal_at_latest_revision()
+
+    # Only the later version advances the revision in a restore, and marks it as compacted.
+    restart_with(old, cluster.version)
+    cluster.wait_for_voters()
     printed = eventually(lambda: cluster.leader().check("chronik-agent backup now"))
     backup = re.search(r"\b\d+-[0-9a-f]{8}\b", printed)[0]
     old.check(f"chronik-agent backup restore {backup} --yes --i-will-lose-data")
