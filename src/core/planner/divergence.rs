@@ -102,8 +102,8 @@ impl<'a> Divergence<'a> {
             let message = format!("the data of {name} differs from that of the majority ({})", self.names(voters()));
             let fix = if can_stop {
                 format!(
-                    "stop the server on {name}, move its data directory aside and start it again; keep that directory, \
-                     which may have writes that the others lack; {MANUAL}"
+                    "{name} may have writes that the others lack, so first {MANUAL}; to keep the majority's data, stop \
+                     the server on {name}, move its data directory aside and start it again"
                 )
             } else {
                 let absent = self.names(voters().filter(|id| !is_current(id)));

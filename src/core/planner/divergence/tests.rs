@@ -94,7 +94,7 @@ fn odd_voter_is_to_be_stopped_only_beside_a_working_majority() {
         assert!(findings.len() == 1 && findings[0].degrades);
         findings[0].fix.clone().unwrap()
     };
-    assert!(fix(&[0, 1, 0], 1).starts_with("stop the server on b, move its data directory aside"));
+    assert!(fix(&[0, 1, 0], 1).contains("stop the server on b, move its data directory aside"));
     assert!(fix(&[0, 1, 0], 2).starts_with("first bring back c, and keep b running"));
     assert!(fix(&[0, 1, 2], 9).starts_with("keep the data of every host"));
     assert!(fix(&[0, 1, UNKNOWN], 9).starts_with("keep the data of every host"));
