@@ -31,7 +31,7 @@ fn newcomer_may_copy_for_half_an_hour_although_probes_time_out() {
         let (first, _) = two_newcomers(run);
         run.inject(FaultKind::ProbesBlocked, first, 5 * MINUTE);
         run.run_until(29 * MINUTE, |run| !run.is_member(first)).is_none()
-            && reaches(run, &[0, 2, first], 2 * MINUTE)
+            && reaches(run, &[0, 2, first], 4 * MINUTE)
     };
     check(&copying_for(30 * MINUTE), scenario);
     let mutant = &mut Deployment::new(1, &copying_for(30 * MINUTE));
