@@ -247,8 +247,11 @@ def test_recovery_after_a_crash_gives_every_voter_every_write(new_cluster, versi
     survivor.kill()
     survivor.start("agent")
     survivor.request_recovery()
-    for host in (survivor, cluster.add_host(commands), cluster.add_host(commands)):
-        host.start()
+    survivor.start()
+    for _ in range(2):
+        host = cluster.add_host(commands).start()
+        if not has_key:
+            eventually(lambda host=host: survivor.check(f"chronik-agent voters add {host} --yes"))
     cluster.wait_for_voters()
     assert [cluster.kind.read(host) for host in cluster.hosts] == [set(range(5))] * 3
     assert (cluster_id(survivor) != before) == has_key == bool(survivor.old_data())
