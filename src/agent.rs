@@ -71,7 +71,7 @@ use self::{
 pub use self::{error::AgentError, event_loop::AgentExit};
 use crate::{
     config::{Config, sources::Sources},
-    handle::{Command, Handle, backup_link::LauncherQuery, live_config::LiveConfig},
+    handle::{Command, Handle, live_config::LiveConfig},
     http,
     net::{
         advertise::{self, Advertised},
@@ -253,10 +253,9 @@ impl Agent {
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let (link, planner) = mpsc::channel(1);
         let (backup, host_updated) = BackupTask::connect(&config, &mut machine, quarantine.is_some());
-        let (launcher, queries) = mpsc::channel(1);
         let inputs = EventLoopInputs {
-            launcher: queries,
             backup: host_updated,
+            launcher: mpsc::channel(1),
             datagrams,
             commands: queued,
             planner,
@@ -270,13 +269,7 @@ impl Agent {
         let (mut event_loop, snapshots) =
             EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
         Ok(Self {
-            handle: connect_handle(
-                &mut event_loop,
-                snapshots,
-                (commands, launcher),
-                server.as_ref(),
-                backup.as_ref(),
-            ),
+            handle: connect_handle(&mut event_loop, snapshots, commands, server.as_ref(), backup.as_ref()),
             configuration,
             event_loop: Box::new(event_loop),
             pollers: (sources, rng),
@@ -545,14 +538,13 @@ async fn watch_environment(
 fn connect_handle(
     event_loop: &mut EventLoop,
     snapshots: watch::Receiver<Arc<Snapshot>>,
-    (commands, launcher): (mpsc::Sender<Command>, mpsc::Sender<LauncherQuery>),
+    commands: mpsc::Sender<Command>,
     server: Option<&LocalServer>,
     backup: Option<&BackupTask>,
 ) -> Handle {
     let mut handle = Handle::new(snapshots, commands);
     handle.status_link = server.and_then(|server| server.link.clone());
     handle.links.backup = backup.map(|tasks| tasks.link.clone());
-    handle.links.launcher = Some(launcher);
     event_loop.connect(&mut handle);
     handle
 }

@@ -87,7 +87,8 @@ pub(super) struct EventLoopInputs {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
     pub(super) backup: mpsc::Receiver<PendingUpdate>,
-    pub(super) launcher: mpsc::Receiver<LauncherQuery>,
+    /// The handle gets a clone of the sender.
+    pub(super) launcher: (mpsc::Sender<LauncherQuery>, mpsc::Receiver<LauncherQuery>),
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
     /// `None` if a driver watches the server.
@@ -249,7 +250,7 @@ impl EventLoop {
                 Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
                 Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
                 Some(update) = self.inputs.backup.recv() => WakeReason::Backup(Box::new(update)),
-                Some(query) = self.inputs.launcher.recv() => WakeReason::Launcher(query),
+                Some(query) = self.inputs.launcher.1.recv() => WakeReason::Launcher(query),
                 Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
                 Some(()) = self.publisher.servers.probes.changed() => WakeReason::ProbeEnded,
                 () = self.timer.wait(due, now()) => WakeReason::Timer,
@@ -405,7 +406,7 @@ impl EventLoop {
         if let Ok(update) = self.inputs.backup.try_recv() {
             self.handle_wake(WakeReason::Backup(Box::new(update)), now);
         }
-        if let Ok(query) = self.inputs.launcher.try_recv() {
+        if let Ok(query) = self.inputs.launcher.1.try_recv() {
             self.handle_wake(WakeReason::Launcher(query), now);
         }
         if let Ok(update) = self.inputs.provider_updates.try_recv() {

@@ -25,6 +25,7 @@ impl EventLoop {
     /// Gives the status access to the backups, and `handle` the state that the agent's tasks share.
     pub(crate) fn connect(&mut self, handle: &mut Handle) {
         self.publisher.backup = handle.links.backup.clone();
+        handle.links.launcher = Some(self.inputs.launcher.0.clone());
         handle.state = self.publisher.state.clone();
         handle.links.seed_poll_requested = self.publisher.seed_poll_requested.clone();
     }

@@ -33,7 +33,7 @@ pub struct HostReport {
     /// True if the host answers a [`Question`], which release 0.3.0 does not.
     #[serde(default)]
     pub can_prepare: bool,
-    /// True if `exec` can back up the stopped server, and has not tried that yet. Agents up to release 0.5.0 send
+    /// True if `exec` can back up the stopped server, and has not tried that yet. Agents up to release 0.4.0 send
     /// nothing, and neither renew an order nor wait for such a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can_export: Option<bool>,

@@ -247,17 +247,8 @@ impl Launcher<'_, '_, '_> {
             }
             (Check::Permission, Some(found), _) => {
                 let decision = round.decision.insert(Decision::request(client, found, false, waiting).await?);
-                let is_held = decision.allows_start() && !opened.is_condition_met;
-                facts.permission = Some(match decision.permission() {
-                    _ if is_held => Permission::Withheld,
-                    Permission::Withheld if round.verdict.is_replaced && found.has_state => {
-                        Permission::DataIsOld
-                    }
-                    permission @ (Permission::Start
-                    | Permission::Resume
-                    | Permission::DataIsOld
-                    | Permission::Withheld) => permission,
-                });
+                let is_replaced = round.verdict.is_replaced && found.has_state;
+                facts.permission = Some(permission(decision, opened.is_condition_met, is_replaced));
                 if !found.has_state || facts.permission != Some(Permission::DataIsOld) {
                     opened.old_data = OldDataCheck::default();
                 }
@@ -401,6 +392,17 @@ impl Launcher<'_, '_, '_> {
         let supervised = (restorer.is_some() || verdict.can_defragment || tls.is_some())
             .then(|| Supervised { server: server.clone(), restorer: restorer.map(Box::new), tls });
         Ok(Next::End(End::Start(prepared.command, supervised)))
+    }
+}
+
+/// Combines the decision with the condition of `--for`, and with whether a recovery has replaced the data's cluster.
+fn permission(decision: &Decision, is_condition_met: bool, is_replaced: bool) -> Permission {
+    if decision.allows_start() && !is_condition_met {
+        Permission::Withheld
+    } else if decision.permission() == Permission::Withheld && is_replaced {
+        Permission::DataIsOld
+    } else {
+        decision.permission()
     }
 }
 
