@@ -625,9 +625,10 @@ Resources:
       DefaultInstanceWarmup: 0
       # Both timeouts exceed the ten minutes for which a voter that is down, but not terminated, blocks other changes.
       LifecycleHookSpecificationList:
+        # The longest timeout that AWS allows, because a new member must first copy the data.
         - LifecycleHookName: chronik-launch
           LifecycleTransition: autoscaling:EC2_INSTANCE_LAUNCHING
-          HeartbeatTimeout: 1800
+          HeartbeatTimeout: 7200
           DefaultResult: ABANDON
         # The last voter never leaves, so deleting the stack waits for this timeout.
         - LifecycleHookName: chronik-terminate
