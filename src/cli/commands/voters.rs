@@ -4,7 +4,7 @@ mod list;
 
 use std::time::{Duration, Instant};
 
-use chronik_core::{escape::shown, node::NodeId};
+use chronik_core::{bootstrap::ClusterId, escape::shown, node::NodeId};
 use clap::{Args, Subcommand};
 
 use crate::{
@@ -212,8 +212,7 @@ fn recovery_method(voters: &Voters) -> Option<Recovery> {
     server.kind().facts().recovery
 }
 
-/// Warns about data loss, asks for confirmation, starts quorum recovery, and waits until the kept server is the leader
-/// and only member.
+/// Warns about data loss, asks for confirmation, starts quorum recovery, and waits for it.
 async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     if !args.i_will_lose_data {
@@ -234,12 +233,17 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
          two clusters would then accept writes.",
         args.keep
     )?;
+    let before = status(&client).await;
+    if before.iter().flat_map(|it| &it.problems).any(|it| it.code == "cluster_given_up") {
+        writeln!(
+            output.err,
+            "Warning: this data is from before the last recovery. The later cluster stops, and its writes are not carried over."
+        )?;
+    }
+    let old = before.and_then(|it| it.cluster_id);
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    // An agent of an earlier release may have no status.
-    let status = async || client.get_json::<ClusterStatus>("/v1/status").await.ok();
-    let old = status().await.and_then(|it| it.cluster_id);
     let request = RecoverRequest { keep: args.keep.clone(), i_will_lose_data: true };
     match client.post_slow::<Voters>("/v1/voters/recover", &request).await {
         Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
@@ -250,9 +254,24 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         )?,
         Err(error) => return report_refusal(error, output),
     }
-    let (until, mut was_closed) = (now() + args.timeout, false);
+    wait_for_recovery(&client, old, args.timeout, output).await
+}
+
+/// Returns `None` from an agent of an earlier release, which has no status.
+async fn status(client: &Client) -> Option<ClusterStatus> {
+    client.get_json("/v1/status").await.ok()
+}
+
+/// Waits until the successor of the cluster `old` accepts writes, or the kept server leads that cluster alone.
+async fn wait_for_recovery(
+    client: &Client,
+    old: Option<ClusterId>,
+    timeout: Duration,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let (until, mut was_closed) = (now() + timeout, false);
     while now() < until {
-        let (voters, status): (Voters, _) = (client.get_json("/v1/voters").await?, status().await);
+        let (voters, status): (Voters, _) = (client.get_json("/v1/voters").await?, status(client).await);
         let is_new = status.as_ref().is_some_and(|it| it.cluster_id != old && it.writable == Some(true));
         let store = status.and_then(|it| it.backup);
         if is_new || voters.leader.is_some() && voters.members.len() == 1 {
@@ -272,7 +291,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         was_closed |= store.is_some_and(|it| it.recovering);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let timeout = humantime::format_duration(args.timeout);
+    let timeout = humantime::format_duration(timeout);
     writeln!(
         output.err,
         "timed out after {timeout}: the recovery continues; `chronik-agent status` says what it waits for"
