@@ -215,8 +215,7 @@ impl Agent {
 
     async fn bind_with(configuration: LiveConfig) -> Result<Self, AgentError> {
         let config = configuration.now().config.clone();
-        let state = StateDir::open(&config.state_dir)?;
-        let listeners = bind_listeners(&config).await?;
+        let (state, listeners) = (StateDir::open(&config.state_dir)?, bind_listeners(&config).await?);
         let (Sockets { datagrams, tcp, addr }, advertised, clearance) = bind_gossip(&config, &state).await?;
         let (quarantine, started) = (clearance.quarantine(), clock());
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());

@@ -126,7 +126,7 @@ fn describe_source(backup: Option<&(String, u64)>, host: &str, index: Option<u64
 }
 
 pub(crate) fn describe_recovery(
-    Recovered { unix_ms, requested_at, host, backup, index, undo_backup }: &Recovered,
+    Recovered { unix_ms, requested_at, host, backup, index, undo_backup, .. }: &Recovered,
 ) -> String {
     let how = requested_at
         .as_ref()

@@ -24,7 +24,9 @@ mod tests {
     #[test]
     fn version_1_loads_and_is_written_back_unchanged() {
         assert_eq!(STORE_RECORD.version(), ClusterRecord::VERSION);
-        for (fixture, has_owner) in [("recovery-1", false), ("recovery-1-owned", true)] {
+        for (fixture, has_owner) in
+            [("recovery-1", false), ("recovery-1-owned", true), ("recovery-1-extended", true)]
+        {
             let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(fixture);
             let (record, temp) = (read(&golden).unwrap(), tempfile::tempdir().unwrap());
             assert!(

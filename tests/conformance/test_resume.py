@@ -283,6 +283,22 @@ def test_gossip_alone_stops_the_old_majority(new_cluster, has_key):
     assert "data_diverged" in lone.problems()
 
 
+@pytest.mark.nightly
+def test_recovery_that_cannot_be_staged_is_made_in_place(new_cluster):
+    cluster = new_cluster("etcd", "system")
+    cluster.bootstrap()
+    survivor, *lost = cluster.leader_first()
+    before = cluster_id(survivor)
+    eventually(lambda: cluster.kind.write(survivor, 1))
+    for host in lost:
+        host.destroy()
+    survivor.check("touch /var/lib/etcd/.chronik-old-data")
+    survivor.request_recovery()
+    cluster.wait_for_voters()
+    assert cluster.kind.read(survivor) == {1} and cluster_id(survivor) == before
+    assert "cannot restore the data" in survivor.log("server")
+
+
 def restore(cluster, hosts, token="etcd-cluster"):
     """Replaces the data of `hosts` with a snapshot of the running cluster, and starts them through `exec`."""
     snapshot = cluster.dir / "snapshot"

@@ -252,6 +252,10 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
             "unless `exec` restarts the server of {} by itself, stop it and start it through `chronik-agent exec` now",
             args.keep
         )?,
+        Err(ClientError::Refused { status: 503, detail, .. }) => {
+            writeln!(output.err, "{}; the recovery may begin once this is corrected", shown(&detail))?;
+            return Ok(Outcome::Failed);
+        }
         Err(error) => return report_refusal(error, output),
     }
     wait_for_recovery(&client, old, args.timeout, output).await

@@ -368,13 +368,13 @@ impl Bootstrap {
         self.inputs.recovery().map(|pending| pending.request)
     }
 
-    /// Returns a number that identifies the pending recovery, and whether it is held back after a restart. Returns `None` if
+    /// Returns a number that identifies the pending recovery, and whether it is unsaved or held back after a restart. Returns `None` if
     /// the cluster must keep its id: `--cluster-id` names it, or no gossip key makes the other agents trust a new one.
     pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
         let may_change =
             self.config().words == DirectiveScope::Everywhere && self.inputs.pinned_cluster().is_none();
         let pending = self.inputs.recovery().filter(|_| may_change)?;
-        Some((pending.request.report_number, pending.held_until.is_some()))
+        Some((pending.request.report_number, pending.held_until.is_some() || self.inputs.fault().is_some()))
     }
 
     /// Returns the cluster that a server's data names.

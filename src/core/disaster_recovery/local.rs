@@ -131,6 +131,12 @@ impl LocalHost {
             Some(order) if report.is_serving(record) && !order.overrules(self.node) => Duty::default(),
             Some(_) if is_involved => held(Hold::Recovering, stop),
             _ if report.generation(record).is_some() && !report.has_current_data(record) => {
+                // That data may have later writes. The rule for old data knows, and bootstrap holds the server back.
+                if record.last_recovery.as_ref().is_some_and(|it| it.is_local)
+                    && self.cluster_id.is_some_and(|id| record.is_current(id))
+                {
+                    return Duty { task: stop, ..Duty::default() };
+                }
                 let may_move = report.server == ServerState::Stopped && self.is_record_served;
                 held(Hold::Replaced, stop.or(may_move.then_some(Task::MoveAside)))
             }

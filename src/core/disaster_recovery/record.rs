@@ -131,6 +131,9 @@ pub struct Recovered {
     /// The id of the backup that was taken of the stopped cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo_backup: Option<String>,
+    /// True if it was made without the store, so that a working majority could not cancel it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_local: bool,
 }
 
 /// Returns the id under which snapshots from elsewhere are stored. No cluster has it.

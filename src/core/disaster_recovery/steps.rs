@@ -204,6 +204,7 @@ impl Evidence {
             backup: source.backup.map(|backup| (backup.id.clone(), backup.unix_ms)),
             index: source.index,
             undo_backup,
+            is_local: false,
         });
         let me = RecordedMember {
             node: Some(self.me),

@@ -387,8 +387,9 @@ impl Launcher<'_, '_, '_> {
             Some(restorer) if found.has_state => restorer.discard_unused(),
             _ => {}
         }
-        let restorer =
+        let mut restorer =
             Restorer::new(server.clone(), verdict.can_recover).filter(|_| verdict.has_recovery_tasks());
+        restorer.iter_mut().for_each(|it| it.is_in_place = last.response.recover);
         let supervised = (restorer.is_some() || verdict.can_defragment || tls.is_some())
             .then(|| Supervised { server: server.clone(), restorer: restorer.map(Box::new), tls });
         Ok(Next::End(End::Start(prepared.command, supervised)))

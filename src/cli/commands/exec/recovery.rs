@@ -52,6 +52,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which a new attempt to stage counts as progress, and the number of such attempts that may fail.
 const LONG_ATTEMPT: Duration = Duration::from_secs(20);
 const MAX_LONG_ATTEMPTS: u32 = 3;
+/// The number of failures after which a recovery without the store, which nothing would cancel, is made in place.
+const MAX_LOCAL_ATTEMPTS: u32 = 3;
 /// How long an export may neither change the data's volume nor upload anything.
 const EXPORT_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// What each generation adds to the revision. It exceeds a week of 1,500 writes a second.
@@ -68,6 +70,9 @@ pub(super) struct Restorer {
     is_urgent: Option<bool>,
     has_exported: bool,
     long_attempts: u32,
+    failed_attempts: u32,
+    /// True while the running server is carrying out a recovery itself.
+    pub(super) is_in_place: bool,
 }
 
 /// The last task that has failed.
@@ -108,6 +113,8 @@ impl Restorer {
             is_urgent: None,
             has_exported: false,
             long_attempts: 0,
+            failed_attempts: 0,
+            is_in_place: false,
         })
     }
 
@@ -148,7 +155,7 @@ impl Restorer {
         let is_installed = journal.as_ref().is_some_and(|it| it.staged.is_installed);
         let order = if let Some(Task::Stage(wanted)) = &task { Some(wanted.order) } else { None };
         let result = match (task, journal) {
-            (Some(Task::Stage(_)), _) if is_local && !self.has_tools() => return Ok(None),
+            (Some(Task::Stage(_)), _) if is_local && !self.can_stage() => return Ok(None),
             _ if self.failure.as_ref().is_some_and(|it| waiting.elapsed() < it.retry_at) => None,
             (Some(Task::Stage(wanted)), journal)
                 if journal.as_ref().is_none_or(|it| it.staged.restoration != wanted) =>
@@ -172,10 +179,15 @@ impl Restorer {
             Some(Ok(message)) => {
                 waiting.note(&message);
                 self.failure = None;
+                if is_local {
+                    // The agent would otherwise first take installed data for another cluster's.
+                    send(client, &self.describe_stopped()).await;
+                }
                 return Ok(Some(Ok(())));
             }
             // With a store, the error is printed with the agent's reason to wait.
             Some(Err(error)) => {
+                self.failed_attempts += u32::from(is_local);
                 let retry_at = waiting.elapsed() + RETRY_INTERVAL;
                 self.failure = Some(Failure { error: error.to_string(), order, retry_at });
             }
@@ -192,18 +204,19 @@ impl Restorer {
                 "the agent does not accept the restored data, because its state directory is unusable or the recovery \
                  was cancelled; if the old cluster has a leader again, move this data aside",
             ),
-            None => ObstacleKind::Delayed.because("the other agents are being asked whether the cluster has a leader"),
+            None => ObstacleKind::Delayed.because("the agent is saving the request, or asking the others whether the cluster has a leader"),
         }
     }
 
     /// Readies the data for a recovery that keeps the cluster id, which the server carries out at its start.
     pub(super) fn prepare_in_place(&self, waiting: &mut WaitProgress<'_, '_>) -> Result<(), ExecError> {
-        waiting.note("recovering under the same cluster id; a new one needs a gossip key, the server's restore tool, and no --cluster-id");
+        waiting.note("recovering under the same cluster id; a new one needs a gossip key, the server's restore tool, space for a copy, and no --cluster-id");
         self.snapshots.commit_log(&self.server.dirs).map_err(|error| self.file_error(error))
     }
 
-    fn has_tools(&self) -> bool {
-        self.snapshots.check_tools(&self.server.command).is_ok()
+    /// Returns false if a recovery without the store must be made in place, which needs no tool and no space.
+    fn can_stage(&self) -> bool {
+        self.failed_attempts < MAX_LOCAL_ATTEMPTS && self.snapshots.check_tools(&self.server.command).is_ok()
     }
 
     /// Reports the running server, and stages a backup beside it if asked to. Returns true if the server must stop.
@@ -211,9 +224,12 @@ impl Restorer {
         let report = self.describe();
         let instruction = send(client, &report).await;
         self.is_urgent = Some(instruction.as_ref().is_some_and(|it| it.is_urgent));
+        self.is_in_place &= instruction.as_ref().is_none_or(|it| it.task.is_some());
         match instruction.map(|it| (it.task, it.is_urgent)) {
             Some((Some(Task::Stop), _)) => return true,
-            Some((Some(Task::Stage(wanted)), _)) if wanted.is_local() => return self.has_tools(),
+            Some((Some(Task::Stage(wanted)), _)) if wanted.is_local() => {
+                return !self.is_in_place && self.can_stage();
+            }
             Some((Some(Task::Stage(wanted)), _))
                 if wanted.backup.is_some()
                     && report.failed_order != Some(wanted.order)

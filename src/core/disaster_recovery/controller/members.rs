@@ -143,6 +143,7 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
         backup: None,
         index: None,
         undo_backup: None,
+        is_local: true,
     };
     Some(ClusterRecord {
         cluster_id,

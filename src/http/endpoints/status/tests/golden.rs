@@ -166,6 +166,7 @@ fn cases() -> Vec<(&'static str, Case)> {
         nodes.iter().fold(case, |case, node| case.tag(*node, "chronik.condition", text))
     };
     let recovered = Recovered {
+        is_local: false,
         unix_ms: 1_795_360_000_000,
         requested_at: None,
         host: "node-1".to_owned(),
