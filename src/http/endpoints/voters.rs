@@ -165,7 +165,7 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
                 leader.map_or("another server", NodeName::as_str)
             )
         }
-        Refusal::NoData => "this server has no usable data of the cluster: keep another one".to_owned(),
+        Refusal::NoData => "this server has no usable data of the cluster: keep another one, or see \"Old data\" in runbook.md".to_owned(),
         Refusal::Unchecked(_) => {
             let problem = seen.and_then(|seen| describe_unknown_state(api, seen));
             format!("cannot tell whether the quorum is lost: {}", problem.as_deref().unwrap_or("retry"))
