@@ -328,6 +328,8 @@ class Host:
     def hung_disk(self):
         """Blocks every fdatasync of the running server."""
         (pid,) = children(self.services["server"].process.pid)
+        # `exec` may supervise the server.
+        pid = next(iter(children(pid)), pid)
         command = f"strace -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=900s -p {pid}"
         with subprocess.Popen(command.split()) as tracer:
             try:
