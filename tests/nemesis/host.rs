@@ -254,7 +254,8 @@ impl NemesisHost {
         let mut command = Command::new(&self.command_prefix[0]);
         command.args(&self.command_prefix[1..]).args(["strace", "-f", "-qq", "-o", "/dev/null"]);
         command.args(["-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1500s"]);
-        self.tracer.child = Some(command.args(["-p", &server.id().to_string()]).spawn().unwrap());
+        let pid = children(server).pop().unwrap_or_else(|| Pid::from_child(server));
+        self.tracer.child = Some(command.args(["-p", &pid.as_raw_nonzero().to_string()]).spawn().unwrap());
     }
 
     /// The end of both logs, for a program that failed.
@@ -330,6 +331,7 @@ impl SupervisedProcess {
     fn kill(&mut self) {
         self.terminated = None;
         if let Some(mut child) = self.child.take() {
+            children(&child).into_iter().for_each(|server| _ = kill_process(server, Signal::KILL));
             child.kill().ok();
             child.wait().unwrap();
         }
@@ -338,8 +340,18 @@ impl SupervisedProcess {
     fn signal(&self, signal: Signal) {
         if let Some(child) = &self.child {
             kill_process(Pid::from_child(child), signal).ok();
+            // `exec` passes SIGTERM on itself.
+            for server in children(child).into_iter().filter(|_| signal != Signal::TERM) {
+                kill_process(server, signal).ok();
+            }
         }
     }
+}
+
+/// Returns the server that `exec` supervises, if any.
+fn children(parent: &Child) -> Vec<Pid> {
+    let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", parent.id())).unwrap_or_default();
+    listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
 impl Drop for SupervisedProcess {
