@@ -179,7 +179,9 @@ impl LifecycleCluster<'_> {
         let writes = threads.stop();
         self.run.supervise();
         // Writes held only by the abandoned majority are lost.
-        if phase.change != LifecycleChange::LoseMajority {
+        if phase.change == LifecycleChange::LoseMajority {
+            writes::carry_over(&mut self.writes, u64::MAX, &self.live_hosts);
+        } else {
             self.writes.extend(writes);
         }
         if wrong.is_empty() {

@@ -75,6 +75,7 @@ pub(crate) fn run_scenario(seed: u64, place: &Path) {
     });
     let mut writes = threads.stop();
     writes.retain(|write| !excused.contains(&write.at));
+    crate::writes::carry_over(&mut writes, excused.start, &cluster.live_hosts);
     let findings = outcome.map_or_else(|finding| vec![finding], |()| cluster.check_writes(&writes));
     let commands = cluster.operator.map_or(0, |operator| operator.commands);
     cluster.run.finish(&plan, &format!("{commands} commands"), writes.len(), findings);

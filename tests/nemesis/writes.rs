@@ -61,6 +61,19 @@ pub(crate) fn read(host: usize) -> Result<(String, BTreeSet<String>), String> {
     Ok((answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned(), keys))
 }
 
+/// Expects the writes up to the time `lost_at` in the cluster that a recovery has since made on `hosts`.
+pub(crate) fn carry_over(writes: &mut [AcknowledgedWrite], lost_at: u64, hosts: &BTreeSet<usize>) {
+    let begin = now();
+    while begin.elapsed() < Duration::from_secs(10) {
+        if let Some((cluster, _)) = hosts.iter().find_map(|host| read(*host).ok()) {
+            return writes
+                .iter_mut()
+                .filter(|it| it.at < lost_at)
+                .for_each(|it| it.cluster.clone_from(&cluster));
+        }
+    }
+}
+
 /// Describes the acknowledged writes that a host lacks, if any. `cluster` and `keys` were read from that host.
 pub(crate) fn find_lost(
     host: usize,
