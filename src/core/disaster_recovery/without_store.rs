@@ -21,7 +21,7 @@ impl Restoration {
 
 /// Returns the launcher's task. Once it has installed the new cluster, makes that replace the old one.
 ///
-/// A launcher that must stage its own data stops its server first. One that is told to stop starts none.
+/// A launcher that must stage its own data stops its server first. After a stop task, it must not start the server.
 pub fn direct_launcher(
     machine: &mut Machine,
     launcher: &Launcher,
