@@ -215,6 +215,25 @@ impl Gossip {
         self.parts.partition.set_voters(voters, required);
     }
 
+    /// Makes this node probe and gossip like release 0.4.0, for simulations of mixed versions.
+    #[doc(hidden)]
+    pub fn disable_sweeps_and_relays(&mut self) {
+        self.parts.detector.sweeps_mut().disable();
+        self.parts.local_key.agent_version = "0.4.0";
+        // The same metadata has fitted before.
+        _ = self.parts.write_metadata(self.parts.own_metadata().clone());
+    }
+
+    /// Names the members that make up the quorum, which are probed first if many members fail.
+    pub(crate) fn watch_voters(&mut self, voters: impl Iterator<Item = NodeId>) {
+        self.parts.detector.sweeps_mut().set_voters(voters);
+    }
+
+    /// Returns the voters that have stopped answering, and are not declared failed yet.
+    pub(crate) fn silent_voters(&self, now: Instant) -> Vec<NodeId> {
+        self.parts.detector.sweeps().silent_voters(&gossip_context!(self.parts, now))
+    }
+
     /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
     pub fn set_keyring(&mut self, keyring: Keyring) {
         self.parts.link.set_keyring(keyring);
@@ -338,13 +357,14 @@ impl Gossip {
         self.parts.joining.is_own(addr)
     }
 
-    /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, or it has
-    /// members but has not heard from any of them for some time.
+    /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, it has
+    /// members but has not heard from any of them for some time, or the quorum depends on voters that have fallen silent.
     pub fn is_stale(&self, now: Instant) -> bool {
         let timeout = self.parts.timing.isolation_timeout();
         let is_isolated = self.parts.members.silence(now).is_none_or(|silence| silence > timeout);
         (!self.parts.swim.is_alone() && is_isolated)
             || self.parts.timers.has_stalled(self.parts.timing.stall() * 2, now)
+            || self.parts.detector.sweeps().is_majority_in_doubt(&gossip_context!(self.parts, now))
     }
 
     /// Returns true if this node has ever heard from another node.

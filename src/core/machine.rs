@@ -363,6 +363,7 @@ impl Machine {
         if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
+        self.refresh_tracker.record_silent_voters(self.gossip.silent_voters(now));
         // Most datagrams change nothing that the steps below depend on.
         if !self.refresh_tracker.take_outdated() {
             return;

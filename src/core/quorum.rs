@@ -155,7 +155,7 @@ impl Quorum {
                 quorum.status = QuorumStatus::Lost;
             }
             quorum.reasons.push(
-                "this agent was paused or cannot reach any peer: its view of the cluster is \
+                "this agent was paused or cannot reach enough peers: its view of the cluster is \
                 stale"
                     .to_owned(),
             );

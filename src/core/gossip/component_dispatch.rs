@@ -14,7 +14,7 @@ use super::{
     detector::{self, Detector, probe_schedule},
     encoding::{
         cbor::{self, FrameError},
-        metadata::MetadataTooLarge,
+        metadata::{MAX_RUMOUR, MetadataTooLarge},
         packet::UpdateDisposition,
         tcp_messages::{EncodedState, MAX_MEMBERS, Request, SharedState},
     },
@@ -43,6 +43,7 @@ use super::{
         anti_entropy::{AntiEntropy, ScheduledSync, spare_rumour_capacity},
         merge,
         partition_recovery::PartitionHealer,
+        relay::{MAX_UNRELAYED_SIZE, RecordRelay},
         rumours::{Evidence, Rumour},
     },
     timer_queue::{GossipTimers, TimerDelay, TimerEvent},
@@ -50,7 +51,7 @@ use super::{
 };
 use crate::{
     membership::Metadata,
-    node::NodeId,
+    node::{NodeId, Role},
     wire::{Kind, MemberKeys},
 };
 
@@ -108,6 +109,8 @@ pub(super) enum GossipPhase {
 impl GossipComponents {
     /// Schedules the recurring tasks: joining, partition healing and anti-entropy sync.
     pub(super) fn start_timers(&mut self, now: Instant) {
+        self.detector.sweeps_mut().reset();
+        *self.anti_entropy.relay() = RecordRelay::default();
         self.timers.schedule(now, TimerEvent::JoinRound);
         self.timers.schedule_after(now, TimerDelay::WideJitter(self.timing.heal_period), TimerEvent::Heal);
         let first = self.anti_entropy.next(&self.timing);
@@ -202,7 +205,7 @@ impl GossipComponents {
     pub(super) fn propagate_changes(&mut self, refreshed: &RefreshResult, now: Instant) {
         for change in &refreshed.changes {
             let id = change.after.peer.id;
-            if let Some(until) = self.detector.record_change(change, self.timing.suspicion, now) {
+            if let Some(until) = self.detector.record_change(change, &self.timing, now) {
                 self.timers.schedule(until, TimerEvent::RefreshDegraded(id));
             }
             self.members.set_degraded(id, self.detector.is_degraded(id, now));
@@ -224,6 +227,9 @@ impl GossipComponents {
                 TimerEvent::Swim(timer),
             );
         }
+        if self.detector.sweeps_mut().take_start() {
+            self.timers.schedule(now, TimerEvent::Sweep);
+        }
         self.members.prune_non_members();
     }
 
@@ -234,6 +240,7 @@ impl GossipComponents {
             Action::Probe => self.timers.bring_forward(|tick| self.swim.is_probe(tick), now),
             Action::Apply(members, dissemination) => self.swim.apply_all(members, dissemination),
             Action::AddMember(member) => self.add_member(member),
+            Action::Relay(member) => self.relay(member, &mut out, now),
             Action::MergeMembers(members, spread) => {
                 merge::merge_members(members, spread, &context, &mut out)
             }
@@ -252,11 +259,7 @@ impl GossipComponents {
             Action::Leave => self.swim.leave(),
             Action::Renew { me, there } => self.renew(me, there, &mut out, now),
             Action::Broadcast(rumour) => self.swim.broadcast(&rumour.encode()),
-            Action::BroadcastMetadata(owner) => {
-                if let Some(record) = self.members.record(&owner.id) {
-                    self.swim.broadcast(&Rumour::Metadata(owner, Arc::clone(record)).encode());
-                }
-            }
+            Action::BroadcastMetadata(owner) => self.broadcast_metadata(owner),
             Action::SendLeave(recipients) => {
                 let payload = leave::payload(&self.local_key.sign_leave(context.me()));
                 recipients.into_iter().for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
@@ -298,6 +301,12 @@ impl GossipComponents {
             Action::Emit(event) => self.events.push_back(event),
         }
         self.actions.push_front(out);
+    }
+
+    fn broadcast_metadata(&mut self, owner: Peer) {
+        if let Some(record) = self.members.record(&owner.id) {
+            self.swim.broadcast(&Rumour::Metadata(owner, Arc::clone(record)).encode());
+        }
     }
 
     /// Starts suspecting that a member has failed, on the given evidence. If it is already suspected, adds the evidence
@@ -391,10 +400,18 @@ impl GossipComponents {
         if !self.epoch_limit.allows(rumour.epoch(), now) {
             return self.link.count_refused();
         }
+        let mut out = Vec::new();
+        if let Rumour::Metadata(owner, record) = &rumour
+            && self.wants_record(owner.id, record.stamp())
+            && self.should_relay(owner, record)
+        {
+            self.members.store_records(vec![Arc::clone(record)]);
+            self.relay(MemberState::alive(*owner), &mut out, now);
+            return self.actions.push_front(out);
+        }
         if self.should_forward(&rumour) {
             self.swim.broadcast(&rumour.encode());
         }
-        let mut out = Vec::new();
         let context = gossip_context!(self, now);
         let me = context.me();
         match rumour {
@@ -471,10 +488,37 @@ impl GossipComponents {
             Rumour::Accused(accusation) => {
                 let known = self.members.active_state(&accusation.accused);
                 let is_refuted = known.is_some_and(|known| known.incarnation > accusation.incarnation);
-                has_room && !is_refuted && !self.detector.is_redundant(accusation)
+                backlog.items < detector::MAX_QUEUED_ACCUSATIONS
+                    && !is_refuted
+                    && !self.detector.is_redundant(accusation)
             }
             Rumour::Check { .. } | Rumour::Nack(_) | Rumour::Coordinate(..) => false,
         }
+    }
+
+    /// Returns true if a new record is relayed instead of gossiped. Restarts and changes in a server's health are always
+    /// gossiped, because the quorum depends on them.
+    pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
+        let new = record.metadata();
+        let is_minor = self.members.liveness(owner).is_active()
+            && self.members.record(&owner.id).map(|it| it.metadata()).is_some_and(|old| {
+                old.role == Role::Observer
+                    || old.founding.server_up == new.founding.server_up
+                        && (!new.founding.established || old.tags == new.tags)
+            });
+        self.swim.size() > MAX_UNRELAYED_SIZE
+            && self.detector.is_delivery_reliable()
+            && record.bytes().len() <= MAX_RUMOUR
+            && (is_minor || !self.members.contains(&owner.id))
+    }
+
+    fn relay(&mut self, member: MemberState, out: &mut Vec<Action>, now: Instant) {
+        let is_newcomer = self.add_if_new(&member.peer).is_some();
+        if is_newcomer && self.members.has_room_for(&member.peer.id) {
+            self.swim.apply(member, Dissemination::LocalOnly);
+            self.drain_foca(now);
+        }
+        self.anti_entropy.relay().push(member.peer.id, is_newcomer, &gossip_context!(self, now), out);
     }
 
     pub(super) fn wants_record(&self, owner: NodeId, stamp: Stamp) -> bool {

@@ -4,6 +4,7 @@
 //! and the suspect is notified directly.
 
 mod confirmations;
+mod extra_probe;
 mod flapping;
 mod link_rtt;
 mod local_health;
@@ -11,10 +12,10 @@ mod one_way_link;
 mod peer_requested_probe;
 mod probe;
 pub(super) mod probe_schedule;
-mod remote_probe;
 mod second_opinion;
 mod suspicion;
 mod suspicion_messages;
+mod sweep;
 #[cfg(test)]
 mod tests;
 
@@ -27,14 +28,17 @@ use rand::rngs::StdRng;
 
 use self::{
     confirmations::Confirmations,
+    extra_probe::{ExtraProbes, ProbeAnswer, ProbePurpose},
     flapping::FlapDetector,
     local_health::LocalHealthScore,
     one_way_link::OneWayDetector,
     peer_requested_probe::{ConfirmProbe, ConfirmProbes},
     probe::{Probes, SwimProbeOutcome},
-    remote_probe::{ProbeAnswer, ProbePurpose, RemoteProbes},
     suspicion::{Suspicion, SuspicionTimeouts},
-    suspicion_messages::{accusing_ping, notify_members, notify_suspect, request_confirmations},
+    suspicion_messages::{
+        accusing_ping, confirm_recent_failure, notify_members, notify_suspect, request_confirmations,
+    },
+    sweep::Sweeps,
 };
 pub(super) use self::{
     probe::{PathStats, Transport},
@@ -59,7 +63,15 @@ use super::{
     timer_queue::{TimerDelay, TimerEvent},
     timing_profiles::Timing,
 };
-use crate::node::NodeId;
+use crate::{membership::MemberStatus, node::NodeId};
+
+/// Number of members that must ignore a request for an indirect probe for its failure to start a sweep.
+const MIN_SILENT_HELPERS: u32 = 2;
+/// Number of open probes and suspicions at which a sweep pauses, and other nodes' declarations are left to it. Each
+/// suspicion sends packets until it ends.
+const MAX_PENDING: usize = 96;
+/// Length of the rumour queue at which accusations are no longer gossiped. Confirmations are also sent directly.
+pub(super) const MAX_QUEUED_ACCUSATIONS: usize = 64;
 
 /// The failure detector's state: open suspicions, and the probe history of each member.
 #[derive(Debug, Default)]
@@ -75,7 +87,8 @@ pub(super) struct Detector {
     /// after which this node accepts the failure.
     pending_declarations: BTreeSet<NodeId>,
     probes: Probes,
-    remote_probes: RemoteProbes,
+    extra_probes: ExtraProbes,
+    sweeps: Sweeps,
     one_way: OneWayDetector,
     flapping: FlapDetector,
     health: LocalHealthScore,
@@ -148,7 +161,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         let accusation = Accusation { from: context.me().id, accused: *accused, incarnation, evidence };
-        if !self.is_redundant(&accusation) {
+        if !self.is_redundant(&accusation) && context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS {
             out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
     }
@@ -280,7 +293,8 @@ impl Detector {
     /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
     /// during the pause.
     pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
-        self.remote_probes.abandon();
+        self.extra_probes.abandon();
+        self.sweeps.abandon();
         self.open_suspicions
             .values_mut()
             .for_each(|suspicion| (suspicion.since, suspicion.connect_timed_out) = (now, false));
@@ -295,7 +309,11 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(known) = context.members.active_state(accused) else { return };
+        let Some(known) = context.members.active_state(accused) else {
+            return out.extend(
+                confirm_recent_failure(asker, accused, context).filter(|_| self.sweeps.is_enabled()),
+            );
+        };
         // The request does not include the suspect's address, so use the locally known one.
         let accused = known.peer;
         if known.incarnation > incarnation {
@@ -343,6 +361,14 @@ impl Detector {
             source: SuspicionSource::Check,
         }));
         let accusation = Accusation { from: context.me().id, accused, incarnation, evidence };
+        // The requesters' own accusations are mostly gossiped to dead members during a mass failure.
+        for asker in requesters.iter().filter(|asker| context.is_survivor(&asker.id)) {
+            self.confirmations.insert(Accusation {
+                from: asker.id,
+                evidence: Evidence::Silent,
+                ..accusation
+            });
+        }
         let item = Rumour::Accused(accusation).encode();
         out.extend(requesters.into_iter().map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))));
     }
@@ -381,7 +407,7 @@ impl Detector {
 
     /// Handles a refused connection for a TCP ping, which suggests that the target's process has exited.
     fn handle_refused_ping(&self, target: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        out.extend(self.remote_probes.suspicion_of(&target, Evidence::Refused, context).map(Action::Suspect));
+        out.extend(self.extra_probes.suspicion_of(&target, Evidence::Refused, context).map(Action::Suspect));
         if let Some((_, sent)) = self.probes.pending_target().filter(|(open, _)| *open == target)
             && !self.one_way.is_still_sending(&target, sent, context)
             && let Some(known) = context.members.active_state(&target)
@@ -407,7 +433,10 @@ impl Detector {
             return;
         }
         let Some(since) = context.members.liveness(&accused).suspect_since(incarnation) else {
-            return suspect_declared(&accused, incarnation, context, out);
+            if !self.sweeps.try_defer(accused.id, self.open_suspicions.len() < MAX_PENDING) {
+                suspect_declared(&accused, incarnation, context, out);
+            }
+            return;
         };
         let at = since + context.timing.refute_timeout() + self.link_delay(&accused.id, context.members);
         if at <= context.now {
@@ -471,15 +500,20 @@ impl Detector {
     ) -> Option<Duration> {
         let round_trip = self.probes.record_ack(header, transport, context.now);
         if let Some(ProbeAnswer { target, reach, rtt }) =
-            self.remote_probes.record_ack(header, transport, context)
+            self.extra_probes.record_ack(header, transport, context)
         {
             self.probes.record_path(target.id, reach, rtt);
+            self.sweeps.record_answer(&target.id);
+            // In a mass failure, the regular probes fail through no fault of this node.
+            if context.sweep_began.is_some() && rtt.is_some_and(|rtt| rtt <= context.timing.probe_rtt) {
+                self.health.improve();
+            }
             out.extend(rtt.map(|rtt| Action::UpdateCoordinate(target.id, rtt)));
         }
         self.probes.relay(
             header,
             context.timing,
-            |id| self.remote_probes.link_delay(id, context.members),
+            |id| self.extra_probes.link_delay(id, context.members),
             out,
         );
         let last = self.probes.answered_target().map(|(_, sent)| sent);
@@ -522,7 +556,13 @@ impl Detector {
         match self.probes.end() {
             Some(SwimProbeOutcome::Answered) => self.health.improve(),
             Some(SwimProbeOutcome::Failed { silent_helpers }) => {
-                self.health.worsen(silent_helpers.unwrap_or(1))
+                self.health.worsen(silent_helpers.unwrap_or(1));
+                if one_way.is_none()
+                    && silent_helpers >= Some(MIN_SILENT_HELPERS)
+                    && !self.probes.is_failure_ordinary()
+                {
+                    self.sweeps.record_failed_probe(None, context.now);
+                }
             }
             None => {}
         }
@@ -537,29 +577,61 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         if let Some(target) = probe_schedule::remote_probe_target(context, rng) {
-            self.remote_probes.start(target, ProbePurpose::DetectFailure, context, out);
+            self.extra_probes.start(target, ProbePurpose::DetectFailure, context, out);
         }
     }
 
     /// Pings a member outside the schedule, without suspecting it if it does not respond.
     pub(super) fn make_contact(&mut self, with: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        self.remote_probes.start(with, ProbePurpose::MakeContact, context, out);
+        self.extra_probes.start(with, ProbePurpose::MakeContact, context, out);
     }
 
     /// Retries or ends the probe with the given target and number, if it is still unanswered.
-    pub(super) fn advance_remote_probe(
+    pub(super) fn advance_extra_probe(
         &mut self,
         probe: (NodeId, u8),
         context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        self.remote_probes.advance(probe, self.health, context, rng, out);
+        if let Some(failure) = self.extra_probes.advance(probe, self.health, context, rng, out) {
+            self.sweeps.record_failed_probe(failure.outage, context.now);
+        }
+    }
+
+    /// Starts the next probes of the current sweep, and schedules its next round.
+    pub(super) fn advance_sweep(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let room = MAX_PENDING.saturating_sub(self.extra_probes.pending() + self.open_suspicions.len());
+        let is_pending =
+            |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
+        let Some(targets) = self.sweeps.next_round(room, is_pending, context, rng) else { return };
+        for target in targets {
+            self.extra_probes.start(target, ProbePurpose::Sweep, context, out);
+        }
+        out.push(Action::ScheduleAfter(TimerDelay::Exactly(context.timing.gossip_period), TimerEvent::Sweep));
+    }
+
+    pub(super) fn sweeps(&self) -> &Sweeps {
+        &self.sweeps
+    }
+
+    pub(super) fn sweeps_mut(&mut self) -> &mut Sweeps {
+        &mut self.sweeps
+    }
+
+    /// Returns true if nothing indicates packet loss or a mass failure.
+    pub(super) fn is_delivery_reliable(&self) -> bool {
+        !self.probes.sees_loss() && self.sweeps.is_enabled() && self.sweeps.began().is_none()
     }
 
     /// Returns the time to allow for one round trip to a member's datacenter, or zero if the member is local.
     pub(super) fn link_delay(&self, id: &NodeId, members: &MemberTable) -> Duration {
-        self.remote_probes.link_delay(id, members)
+        self.extra_probes.link_delay(id, members)
     }
 
     /// Worsens the local health score because this node is running slowly.
@@ -583,10 +655,16 @@ impl Detector {
     pub(super) fn record_change(
         &mut self,
         change: &MemberTransition,
-        confirmed: Duration,
+        timing: &Timing,
         now: Instant,
     ) -> Option<Instant> {
-        self.flapping.record_change(change, confirmed, now)
+        let (before, after) = (change.before.status, change.after.status);
+        if before.is_active() && after == MemberStatus::Failed {
+            self.sweeps.record_failure(timing, now);
+        } else if (before, after) == (MemberStatus::Suspect, MemberStatus::Alive) {
+            self.sweeps.record_refutation();
+        }
+        self.flapping.record_change(change, timing.suspicion, now)
     }
 
     /// Returns true if a member is flapping, or if its messages arrive but its address is unreachable.
@@ -625,7 +703,8 @@ impl Detector {
     /// Clears all suspicions, both this node's own and those reported by other nodes.
     pub(super) fn clear_suspicions(&mut self) {
         self.open_suspicions.clear();
-        self.remote_probes.abandon();
+        self.extra_probes.abandon();
+        self.sweeps.abandon();
         self.confirm_probes = ConfirmProbes::default();
         self.confirmations = Confirmations::default();
         self.reminded.clear();

@@ -112,6 +112,7 @@ impl ClusterFixture {
             swim: &self.swim,
             members: &self.members,
             is_settling: self.is_settling,
+            sweep_began: None,
         }
     }
 }

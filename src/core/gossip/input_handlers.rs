@@ -40,6 +40,7 @@ use super::{
     },
     sync::{
         anti_entropy::{self, ScheduledSync, SyncStep, spare_rumour_capacity},
+        relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE},
         rumours::{Evidence, Rumour},
     },
     timer_queue::{Lateness, TimerDelay, TimerEvent},
@@ -486,13 +487,15 @@ impl Gossip {
         wanted: Vec<EntryHash>,
         now: Instant,
     ) {
+        // A few entries that differ both ways are changes in flight. In a large cluster, there nearly always are some.
+        let is_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
+            && lacking.len() == wanted.len()
+            && wanted.len() <= MAX_RELAYED_PER_MERGE;
         let (offer, wanted) =
             (self.parts.state_of(lacking).encode().checked(), tcp_messages::put_hashes(wanted.into_iter()));
         let request = OutboundRequest::Entries(Request::SyncEntries(offer, wanted), recipient);
-        self.run_actions(
-            [Action::Dial { to, question: request, purpose: DialPurpose::SyncEntries }, Action::SyncSoon],
-            now,
-        );
+        let dial = Action::Dial { to, question: request, purpose: DialPurpose::SyncEntries };
+        self.run_actions([dial].into_iter().chain((!is_in_flight).then_some(Action::SyncSoon)), now);
     }
 
     /// Runs all due timers. The caller must deliver all pending socket input first.
@@ -524,20 +527,19 @@ impl Gossip {
             TimerEvent::LeaveRound(round) => {
                 leave::run_round(round, &context, self.parts.timers.rng(), &mut out)
             }
-            TimerEvent::DuplicateCheck if self.parts.phase != GossipPhase::Leaving => {
-                if let Some(other) = self.parts.local_key.duplicates.addr() {
-                    let wait = TimerDelay::Exactly(self.parts.timing.probe_period);
-                    self.parts.timers.schedule_after(now, wait, TimerEvent::DuplicateCheck);
-                    self.parts.challenge(other);
-                }
-            }
-            TimerEvent::DuplicateCheck => {}
+            TimerEvent::DuplicateCheck => self.check_duplicate(now),
             TimerEvent::FailDroppedDials => {
                 while let Some(exchange) = self.parts.link.dials().poll_dropped() {
                     self.end_dial(exchange, None, now);
                 }
             }
             _ if self.parts.phase != GossipPhase::Running => {}
+            TimerEvent::Sweep => {
+                self.parts.detector.advance_sweep(&context, self.parts.timers.rng(), &mut out)
+            }
+            TimerEvent::Relay => {
+                self.parts.anti_entropy.relay().run_round(&context, self.parts.timers.rng(), &mut out)
+            }
             TimerEvent::JoinRound => {
                 self.parts.joining.on_round_timer();
                 if self.parts.swim.is_alone() {
@@ -553,9 +555,9 @@ impl Gossip {
             TimerEvent::ConfirmTimeout(id) => {
                 self.parts.detector.end_confirm_probe(&id, Evidence::Silent, &context, &mut out)
             }
-            TimerEvent::RemoteProbe { target, number } => {
+            TimerEvent::ExtraProbe { target, number } => {
                 let rng = self.parts.timers.rng();
-                self.parts.detector.advance_remote_probe((target, number), &context, rng, &mut out);
+                self.parts.detector.advance_extra_probe((target, number), &context, rng, &mut out);
             }
             TimerEvent::Nack { asker, target, number } => {
                 self.parts.detector.send_nack(asker, target, number, &mut out);
@@ -564,7 +566,7 @@ impl Gossip {
                 self.parts.members.set_degraded(id, self.parts.detector.is_degraded(id, now))
             }
             TimerEvent::Reap(peer) => self.parts.reap(peer, &mut out, now),
-            TimerEvent::NextJoinBatch => self.parts.joining.dial_next_batch(&self.parts.timing, &mut out),
+            TimerEvent::NextJoinBatch => self.parts.joining.dial_next_batch(&context, &mut out),
             TimerEvent::Heal => {
                 let delay = TimerDelay::WideJitter(self.parts.timing.heal_period);
                 self.parts.timers.schedule_after(now, delay, TimerEvent::Heal);
@@ -585,6 +587,16 @@ impl Gossip {
             TimerEvent::Exchange(to) => out.push(Action::exchange(to)),
         }
         self.parts.actions.push_front(out);
+    }
+
+    fn check_duplicate(&mut self, now: Instant) {
+        if self.parts.phase != GossipPhase::Leaving
+            && let Some(other) = self.parts.local_key.duplicates.addr()
+        {
+            let wait = TimerDelay::Exactly(self.parts.timing.probe_period);
+            self.parts.timers.schedule_after(now, wait, TimerEvent::DuplicateCheck);
+            self.parts.challenge(other);
+        }
     }
 
     /// Handles a timer of the SWIM engine. If it is a probe timer, the failure detector first retries or ends its

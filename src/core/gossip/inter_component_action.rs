@@ -30,6 +30,8 @@ pub(super) enum Action {
     Apply(Vec<MemberState>, Dissemination),
     /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
     AddMember(MemberState),
+    /// Adds a member like [`Self::AddMember`], if it is new, and relays its record instead of gossiping either.
+    Relay(MemberState),
     /// Merges a member list received from another node into the local one, following the rules in `sync::merge`.
     MergeMembers(Vec<MemberState>, Dissemination),
     /// Starts suspecting a member because another node's member list shows it as failed.

@@ -29,11 +29,10 @@ use super::{
     output::{Event, JoinId},
     read_only_context::GossipContext,
     timer_queue::{TimerDelay, TimerEvent},
-    timing_profiles::Timing,
 };
 use crate::{
     bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
-    node::NodeId,
+    node::{NodeId, Role},
 };
 
 /// Number of seeds that a joining node tries to reach. Each costs a connection, but too few would be a single point of
@@ -325,7 +324,10 @@ impl JoinState {
         self.expire_operator_addrs(context.now);
         let failed = context.members.failed(context.me().id).map(|peer| peer.addr());
         if self.try_begin_round(failed, rng) {
-            self.dial_next_batch(context.timing, out);
+            if let Some(round) = self.round.as_mut().filter(|_| needs_one_seed(context)) {
+                round.batch_size = 1;
+            }
+            self.dial_next_batch(context, out);
         }
         if self.try_reserve_round() {
             let wait = context.timing.join_backoff.wait(self.failed_rounds, rng);
@@ -384,11 +386,21 @@ impl JoinState {
 
     /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
     /// finished.
-    pub(super) fn dial_next_batch(&mut self, timing: &Timing, out: &mut Vec<Action>) {
+    pub(super) fn dial_next_batch(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        if let Some(round) = self.round.as_mut().filter(|it| it.reached > 0 && needs_one_seed(context)) {
+            // A seed that is a member would only send the same list again.
+            let (members, before) =
+                (BTreeSet::from_iter(context.members.active().map(|it| it.addr())), round.waiting.len());
+            round.waiting.retain(|addr| !members.contains(addr));
+            round.reached += before - round.waiting.len();
+        }
         let Some(addrs) = self.next_batch() else { return };
         let ask = |to| Action::Dial { to, question: OutboundRequest::State, purpose: DialPurpose::JoinRound };
         out.extend(addrs.into_iter().map(ask));
-        out.push(Action::ScheduleAfter(TimerDelay::Exactly(timing.widen_after), TimerEvent::NextJoinBatch));
+        out.push(Action::ScheduleAfter(
+            TimerDelay::Exactly(context.timing.widen_after),
+            TimerEvent::NextJoinBatch,
+        ));
     }
 
     /// Returns the next addresses to dial in the current attempt to join the cluster, or `None` if the attempt has
@@ -461,6 +473,11 @@ impl JoinState {
         let nth = rng.random_range(0..missing.len().max(count).max(1));
         missing.into_iter().nth(nth)
     }
+}
+
+/// Returns true for an observer, which tries one seed first. A server must meet the others, and any rival cluster, at once.
+fn needs_one_seed(context: &GossipContext<'_>) -> bool {
+    context.members.record(&context.me().id).is_some_and(|own| own.metadata().role == Role::Observer)
 }
 
 /// The result of one dial in a join round.

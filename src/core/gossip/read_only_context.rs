@@ -8,6 +8,7 @@ use super::{
     swim::foca_adapter::FocaAdapter,
     timing_profiles::Timing,
 };
+use crate::node::NodeId;
 
 /// A read-only view of the cluster at one instant, shared with the gossip components.
 #[derive(Clone, Copy)]
@@ -20,6 +21,8 @@ pub(super) struct GossipContext<'a> {
     /// True for a short time after this node has rejoined at the end of a network partition. During that time, nodes
     /// that were on this node's side may still wrongly report the other side's members as failed.
     pub(super) is_settling: bool,
+    /// The start of the current sweep, which looks for the survivors of a mass failure.
+    pub(super) sweep_began: Option<Instant>,
 }
 
 impl GossipContext<'_> {
@@ -36,6 +39,13 @@ impl GossipContext<'_> {
     /// Returns the number of active nodes, excluding this one.
     pub(super) fn others(&self) -> usize {
         self.size() - 1
+    }
+
+    /// Returns true if a member has been heard from recently, and during the current sweep.
+    pub(super) fn is_survivor(&self, id: &NodeId) -> bool {
+        let is_recent = |at| self.now <= at + self.timing.isolation_timeout();
+        self.sweep_began
+            .is_some_and(|began| self.members.heard(id).is_some_and(|it| it.at > began && is_recent(it.at)))
     }
 
     /// Returns the time since this node last heard from any peer, if that is long enough for the node to consider
@@ -56,6 +66,7 @@ macro_rules! gossip_context {
             swim: &$parts.swim,
             members: &$parts.members,
             is_settling: $parts.partition.is_settling($now),
+            sweep_began: $parts.detector.sweeps().began(),
         }
     };
 }

@@ -3,4 +3,5 @@
 pub(crate) mod anti_entropy;
 pub(crate) mod merge;
 pub(crate) mod partition_recovery;
+pub(crate) mod relay;
 pub(crate) mod rumours;

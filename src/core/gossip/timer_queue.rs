@@ -40,13 +40,17 @@ pub(super) enum TimerEvent {
     },
     /// Times out the confirmation probe of a member that another node suspects.
     ConfirmTimeout(NodeId),
-    /// Retries or ends the probe of a member of another datacenter.
-    RemoteProbe {
+    /// Retries or ends a probe that runs alongside the regular one.
+    ExtraProbe {
         /// Target of the probe.
         target: NodeId,
         /// Sequence number of the probe.
         number: u8,
     },
+    /// Starts the next probes of a sweep.
+    Sweep,
+    /// Relays the waiting records.
+    Relay,
     /// Sends a nack to a peer whose indirect probe got no response from its target.
     Nack {
         /// The peer that requested the indirect probe.
@@ -88,7 +92,9 @@ impl TimerEvent {
             | Self::FetchRecords
             | Self::Exchange(_)
             | Self::ConfirmTimeout(_)
-            | Self::RemoteProbe { .. }
+            | Self::ExtraProbe { .. }
+            | Self::Sweep
+            | Self::Relay
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)
             | Self::Reap(_)
@@ -114,6 +120,10 @@ pub(super) enum TimerDelay {
 
 /// Timer lateness above which the process counts as overloaded: four times the scheduling delay of a virtual machine.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
+
+/// Only timers this close to the next one can be moved. That covers the longest probe period, and spares each probe a scan
+/// of the timers that reap departed members.
+const MOVABLE_WITHIN: Duration = Duration::from_secs(300);
 
 /// The timer queue and the RNG.
 #[derive(Debug)]
@@ -272,7 +282,11 @@ impl TimerEventQueue {
     }
 
     fn take(&mut self, selects: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
-        self.ticks.extract_if(.., |_, tick| selects(tick)).map(|((at, ..), tick)| (at, tick)).collect()
+        let Some(first) = self.next() else { return Vec::new() };
+        self.ticks
+            .extract_if(..(first + MOVABLE_WITHIN, 0, 0), |_, tick| selects(tick))
+            .map(|((at, ..), tick)| (at, tick))
+            .collect()
     }
 }
 

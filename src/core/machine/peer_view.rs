@@ -166,10 +166,12 @@ impl PeerViewBuilder<'_> {
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
-        let timeout = direct_contact_window(self.gossip.timing().probe_period, self.membership.members.len());
-        let heard = self.gossip.last_heard(member.id).is_some_and(|at| now.duration_since(at) <= timeout);
+        let (period, size) = (self.gossip.timing().probe_period, self.membership.members.len());
+        let is_recent = |at| now.duration_since(at) <= direct_contact_window(period, size);
         match member.status {
-            MemberStatus::Alive if heard => Contact::Direct,
+            MemberStatus::Alive if self.gossip.last_heard(member.id).is_some_and(is_recent) => {
+                Contact::Direct
+            }
             MemberStatus::Alive | MemberStatus::Suspect => Contact::Reported,
             MemberStatus::Failed | MemberStatus::Left => Contact::Remembered,
         }
@@ -202,17 +204,16 @@ impl PeerViewBuilder<'_> {
         let here = self.gossip.me().addr();
         let forgotten = self.forgotten.values().map(|last| last.addr);
         let members = self.membership.members.values().map(|member| member.addr);
-        let members: BTreeSet<_> = members.chain(forgotten).collect();
         let silent = |addr: &SocketAddr| {
             (self.seed_wait.both_families || addr.is_ipv4() == here.is_ipv4())
-                && !members.contains(addr)
                 && !self.gossip.has_answered(*addr)
         };
-        self.seeds
-            .iter()
-            .filter(|(addr, _)| silent(addr))
-            .map(|(addr, listed)| (*addr, listed.clone()))
-            .collect()
+        let seeds = self.seeds.iter().filter(|(addr, _)| silent(addr));
+        let mut seeds: Seeds = seeds.map(|(addr, listed)| (*addr, listed.clone())).collect();
+        if !seeds.is_empty() {
+            members.chain(forgotten).for_each(|addr| drop(seeds.remove(&addr)));
+        }
+        seeds
     }
 }
 

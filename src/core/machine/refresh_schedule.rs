@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::node::NodeId;
+
 /// Interval at which the agent rechecks how long ago it last heard from each member and from the local server.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -16,6 +18,7 @@ pub(super) struct RefreshTracker {
     outdated: bool,
     /// Set if the membership has changed in a way that can wait for the periodic check.
     has_deferred: bool,
+    silent_voters: Vec<NodeId>,
 }
 
 /// The reason, if any, to re-evaluate the membership.
@@ -32,12 +35,24 @@ pub(super) enum RefreshReason {
 impl RefreshTracker {
     /// Creates the initial state, in which everything needs to be computed.
     pub(super) fn new(now: Instant) -> Self {
-        Self { seen_index: None, aged_at: now, outdated: true, has_deferred: false }
+        Self {
+            seen_index: None,
+            aged_at: now,
+            outdated: true,
+            has_deferred: false,
+            silent_voters: Vec::new(),
+        }
     }
 
     /// Requests that the views for API readers be recomputed at the end of the current batch of input.
     pub(super) fn mark_outdated(&mut self) {
         self.outdated = true;
+    }
+
+    /// Requests the same if these voters differ from the last ones. They change with time alone.
+    pub(super) fn record_silent_voters(&mut self, voters: Vec<NodeId>) {
+        self.outdated |= self.silent_voters != voters;
+        self.silent_voters = voters;
     }
 
     /// Forces the membership to be re-evaluated even if its version is unchanged.

@@ -162,10 +162,10 @@ impl Machine {
         rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now)
     }
 
-    /// Refreshes each member's contact details (such as last contact and reachability) in the cached view, without
+    /// Refreshes each active member's contact details (such as last contact and reachability) in the cached view, without
     /// changing the view's version.
     pub fn refresh_contact(&mut self) {
-        for member in self.membership.members.values_mut() {
+        for member in self.membership.members.values_mut().filter(|member| member.status.is_active()) {
             self.gossip.refresh_contact(member);
         }
     }
@@ -182,6 +182,7 @@ impl Machine {
                 |id: &_| self.membership.members.get(id).is_some_and(|it| it.status == MemberStatus::Suspect);
             self.quorum.missing.iter().filter_map(|voter| voter.id).filter(is_suspect).collect()
         };
+        silent.extend(self.gossip.silent_voters(now));
         silent.retain(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now));
         let expect = super::expected_servers(self.bootstrap.config());
         let mut quorum = Quorum::assess_without(
@@ -192,9 +193,10 @@ impl Machine {
             self.duplicate,
         );
         quorum.note_unreported_servers(&self.membership);
-        let voters =
-            if quorum.has_quorum() { Quorum::known_voters(&self.membership, &self.founding) } else { vec![] };
-        self.gossip.set_voters(voters, quorum.required);
+        let voters = Quorum::known_voters(&self.membership, &self.founding);
+        let expected = self.membership.active_servers().filter(|it| voters.is_empty() && it.expect.is_some());
+        self.gossip.watch_voters(voters.iter().copied().chain(expected.map(|server| server.id)));
+        self.gossip.set_voters(if quorum.has_quorum() { voters } else { vec![] }, quorum.required);
         self.quorum.update(quorum, now);
     }
 

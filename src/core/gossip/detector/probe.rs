@@ -86,6 +86,7 @@ pub(super) struct Probes {
     paths: BTreeMap<NodeId, PathStats>,
     /// Number of further probes that must be answered over UDP before the network counts as loss-free again.
     loss_countdown: usize,
+    consecutive_failures: usize,
     /// Indirect probes, run for other nodes, that the target has answered and that therefore need no nack.
     relayed: BTreeSet<RelayedProbe>,
 }
@@ -284,6 +285,7 @@ impl Probes {
     /// Ends the current probe, if there is one, and returns its result.
     pub(super) fn end(&mut self) -> Option<SwimProbeOutcome> {
         let probe = self.current.take()?;
+        self.consecutive_failures = if probe.answered.is_some() { 0 } else { self.consecutive_failures + 1 };
         if let Some(reach) = probe.answered {
             self.loss_countdown =
                 if reach == Reach::Datagram { self.loss_countdown.saturating_sub(1) } else { MIN_SAMPLES };
@@ -337,6 +339,11 @@ impl Probes {
     /// Returns true if a recent probe was answered only over TCP or indirectly, which indicates UDP loss.
     pub(super) fn sees_loss(&self) -> bool {
         self.loss_countdown > 0
+    }
+
+    /// Returns true if packet loss can explain the failure of the last probe.
+    pub(super) fn is_failure_ordinary(&self) -> bool {
+        self.sees_loss() && self.consecutive_failures == 1
     }
 
     /// Returns a member's round-trip time and the path by which it last answered a probe.

@@ -26,7 +26,7 @@ const MAX_POSTPONEMENTS: u32 = 3;
 ///
 /// The value outlasts a 20 s network outage, as used in the Rapid membership paper's experiments. It stays below half a
 /// minute because the other members may really be down, and an operator should then see that.
-const ISOLATION_GRACE: Duration = Duration::from_secs(25);
+pub(super) const ISOLATION_GRACE: Duration = Duration::from_secs(25);
 
 /// An open suspicion of one member.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct Suspicion {
     pub(super) connect_timed_out: bool,
     /// True if this node tells other members about the suspicion directly, in addition to gossiping it. That is the
     /// case if its own probe had its TCP connection refused, which indicates a crash. The extra traffic is small,
-    /// because only one node probes a member per period and mere overload does not cause refusals.
+    /// because only one node probes a member per period and mere overload does not cause refusals. A sweep finds too many.
     pub(super) is_announced: bool,
     postponements: u32,
     /// True if this suspicion was opened because another node declared the member failed. This node accepts the failure
@@ -77,7 +77,9 @@ impl Suspicion {
             last_notified: since,
             evidence,
             connect_timed_out: false,
-            is_announced: source == SuspicionSource::Probe && evidence == Evidence::Refused,
+            is_announced: source == SuspicionSource::Probe
+                && evidence == Evidence::Refused
+                && context.sweep_began.is_none(),
             postponements: 0,
             from_declaration,
             was_isolated,

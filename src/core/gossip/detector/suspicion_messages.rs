@@ -3,21 +3,24 @@
 
 use rand::rngs::StdRng;
 
-use super::second_opinion;
+use super::{second_opinion, suspicion::ISOLATION_GRACE};
 use crate::gossip::{
     identity::peer::Peer,
     inter_component_action::{Action, SwimMessage},
+    members::MemberLiveness,
     read_only_context::GossipContext,
     swim::{
         member::{MemberState, SwimStatus},
         message::MessageType,
     },
-    sync::rumours::Rumour,
+    sync::rumours::{Accusation, Evidence, Rumour},
 };
 
 /// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
 /// them may be slow or down too.
 const CONFIRM_FANOUT: usize = 5;
+/// The number that suffices in a sweep, if they have just been heard from.
+const SURVIVOR_FANOUT: usize = 3;
 /// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
 const MAX_NOTIFIED: usize = 64;
 /// Maximum number of members of other datacenters that are notified in addition.
@@ -43,8 +46,26 @@ pub(super) fn request_confirmations(
     out: &mut Vec<Action>,
 ) {
     let item = Rumour::Check { asker: context.me(), accused: *accused, incarnation }.encode();
-    let asked = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng).into_iter();
-    out.extend(asked.map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
+    let mut asked = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng);
+    if asked.iter().take(SURVIVOR_FANOUT).all(|peer| context.is_survivor(&peer.id)) {
+        asked.truncate(SURVIVOR_FANOUT);
+    }
+    out.extend(asked.into_iter().map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
+}
+
+/// Confirms a suspicion of a member that has just been declared failed here. In a mass failure, gossip can miss `asker`,
+/// and nobody would be left to confirm.
+pub(super) fn confirm_recent_failure(
+    asker: Peer,
+    accused: &Peer,
+    context: &GossipContext<'_>,
+) -> Option<Action> {
+    let is_recent = context.members.liveness(accused) == MemberLiveness::Failed
+        && context.members.absent_for(accused, context.now) < ISOLATION_GRACE;
+    let MemberState { peer: accused, incarnation, .. } =
+        context.members.member_state(&accused.id).filter(|_| is_recent)?;
+    let accusation = Accusation { from: context.me().id, accused, incarnation, evidence: Evidence::Silent };
+    Some(Action::Send(asker, SwimMessage::item(Rumour::Accused(accusation).encode())))
 }
 
 /// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients

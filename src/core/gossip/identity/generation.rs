@@ -37,6 +37,7 @@ use crate::{
         sync::{
             anti_entropy::spare_rumour_capacity,
             partition_recovery,
+            relay::MAX_RELAYED_PER_MERGE,
             rumours::{self, Rumour},
         },
         timer_queue::{TimerDelay, TimerEvent},
@@ -400,6 +401,11 @@ impl GossipComponents {
             {
                 self.handle_rumour(rumour, now);
             }
+            if let Some((owner, stamp)) = rumours::peek_proof(item)
+                && self.members.record(&owner.id).is_some_and(|record| record.stamp() == stamp)
+            {
+                self.anti_entropy.relay().record_sender(owner.id, src.id);
+            }
         }
     }
 
@@ -411,6 +417,22 @@ impl GossipComponents {
                 && !self.wants_record(owner.id, stamp)
                 && self.add_if_new(&owner).is_none()
         })
+    }
+
+    /// Returns the live members whose new records in `state` are to be relayed. Their rumours will not be news here, so
+    /// this node's neighbours would otherwise miss them.
+    fn members_to_relay(&self, state: &SharedState) -> Vec<MemberState> {
+        if state.records.len() > MAX_RELAYED_PER_MERGE {
+            return Vec::new();
+        }
+        let relayed =
+            state.records.iter().filter(|record| record.owner() != self.swim.me().id).filter_map(|record| {
+                let mut members =
+                    [MemberState::alive(state.sender)].into_iter().chain(state.members.iter().copied());
+                let owner = members.find(|member| member.peer.id == record.owner())?;
+                (owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record)).then_some(owner)
+            });
+        relayed.collect()
     }
 
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
@@ -440,6 +462,8 @@ impl GossipComponents {
         }
         let Some(mut state) = self.filter_state(state, now) else { return StateSender::Peer };
         let has_own_record = state.records.iter().any(|record| record.owner() == sender.id);
+        let relayed =
+            if dissemination == Dissemination::Gossiped { self.members_to_relay(&state) } else { Vec::new() };
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
@@ -455,7 +479,9 @@ impl GossipComponents {
         let SharedState { members, left, absences: away, .. } = state;
         self.members.record_contact(sender, now);
         out.extend(left.into_iter().filter(|left| left.peer().id != me.id).map(Action::RecordLeave));
-        if has_own_record && spare_rumour_capacity(self.swim.backlog()) > 0 {
+        let is_relayed = relayed.iter().any(|member| member.peer == sender);
+        out.extend(relayed.into_iter().map(Action::Relay));
+        if has_own_record && !is_relayed && spare_rumour_capacity(self.swim.backlog()) > 0 {
             out.push(Action::BroadcastMetadata(sender));
         }
         out.push(Action::AddMember(MemberState::new(sender, 0, SwimStatus::Alive)));

@@ -34,6 +34,8 @@ pub(crate) struct LocalKey {
     challenges: PendingChallenges,
     /// State of any other process that holds this node's key.
     pub(crate) duplicates: DuplicateTracker,
+    /// The version in this node's records. Only simulations change it.
+    pub(crate) agent_version: &'static str,
 }
 
 impl LocalKey {
@@ -51,6 +53,7 @@ impl LocalKey {
             has_seen_foreign: false,
             challenges: PendingChallenges::default(),
             duplicates: DuplicateTracker::default(),
+            agent_version: env!("CARGO_PKG_VERSION"),
         }
     }
 
@@ -64,7 +67,7 @@ impl LocalKey {
         stamp: Stamp,
         metadata: Metadata,
     ) -> Result<Arc<Record>, MetadataTooLarge> {
-        Record::write(&self.key, &self.cluster, (addr, stamp, self.instance), metadata)
+        Record::write_as(self.agent_version, &self.key, &self.cluster, (addr, stamp, self.instance), metadata)
     }
 
     /// Signs a leave message for the given gossip identity of this node.

@@ -133,12 +133,22 @@ impl Record {
     pub fn write(
         key: &NodeKey,
         cluster: &ClusterName,
+        generation: (SocketAddr, Stamp, u64),
+        metadata: Metadata,
+    ) -> Result<Arc<Self>, MetadataTooLarge> {
+        Self::write_as(env!("CARGO_PKG_VERSION"), key, cluster, generation, metadata)
+    }
+
+    pub(super) fn write_as(
+        agent_version: &str,
+        key: &NodeKey,
+        cluster: &ClusterName,
         (addr, stamp, instance): (SocketAddr, Stamp, u64),
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
         let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
         // Omit the agent version if the metadata would otherwise exceed the size limit.
-        let (bytes, version) = encode(Some(env!("CARGO_PKG_VERSION"))).or_else(|_| encode(None))?;
+        let (bytes, version) = encode(Some(agent_version)).or_else(|_| encode(None))?;
         let (digest, seal) =
             (Sha256::digest(&bytes).into(), SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]));
         let unsigned = UnverifiedProof { owner: key.id(), addr, stamp, instance, digest, seal };

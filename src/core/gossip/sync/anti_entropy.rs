@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
+use super::relay::RecordRelay;
 use crate::{
     gossip::{
         encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
@@ -43,6 +44,7 @@ pub(crate) struct AntiEntropy {
     /// Set while the rumour queue is full; new members are then spread only by anti-entropy sync.
     is_backlog_full: bool,
     missing: MissingRecords,
+    relay: RecordRelay,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
@@ -96,8 +98,13 @@ impl AntiEntropy {
             schedule_id: SyncScheduleId::default(),
             is_backlog_full: false,
             missing: MissingRecords::default(),
+            relay: RecordRelay::default(),
             pending_sync: None,
         }
+    }
+
+    pub(crate) fn relay(&mut self) -> &mut RecordRelay {
+        &mut self.relay
     }
 
     /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.

@@ -1,4 +1,4 @@
-//! Probes members of other datacenters. These probes run alongside the regular ones, each with the timeout of its own
+//! Runs the probes of other datacenters and of sweeps alongside the regular one. Each has the timeout of its own
 //! link, so a slow or broken link never delays failure detection inside a datacenter.
 
 use std::{
@@ -6,12 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand::{rngs::StdRng, seq::IteratorRandom as _};
+use rand::rngs::StdRng;
 
 use super::{
     link_rtt::LinkRtts,
     local_health::LocalHealthScore,
     probe::{RETRY_SLACK, SCHEDULING_SLACK, Transport, acknowledged_probe, request_indirect_probes},
+    suspicion::ISOLATION_GRACE,
 };
 use crate::{
     gossip::{
@@ -19,7 +20,7 @@ use crate::{
         inter_component_action::{
             Action, DialPurpose, OutboundRequest, SuspicionReport, SuspicionSource, SwimMessage,
         },
-        members::{MemberLiveness, MemberTable},
+        members::{DatacenterKey, MemberTable},
         read_only_context::GossipContext,
         swim::message::{MessageType, SwimHeader},
         sync::rumours::Evidence,
@@ -29,11 +30,10 @@ use crate::{
     node::NodeId,
 };
 
-/// Maximum number of probes in progress.
-const MAX_PROBES: usize = 32;
-/// Number of further members that are probed at once if nothing in a datacenter responds. Each of those failures starts
-/// more probes, so the outage of a large datacenter is recognised within a few timeouts.
-const OUTAGE_FANOUT: usize = 4;
+/// Maximum number of probes in progress, including the expired ones that await a late ack.
+const MAX_PROBES: usize = 256;
+/// Limit on the factor by which poor local health lengthens a sweep's probe. A mass failure itself worsens that score.
+const MAX_SWEEP_SLOWDOWN: u32 = 3;
 /// Time for which the ack of an expired probe still counts as a sample, so that a link that became slower is measured.
 const LATE_ACK_WINDOW: Duration = Duration::from_secs(2);
 
@@ -42,6 +42,8 @@ const LATE_ACK_WINDOW: Duration = Duration::from_secs(2);
 pub(super) enum ProbePurpose {
     /// A target that does not respond is suspected.
     DetectFailure,
+    /// Likewise, but only if another member has been heard from meanwhile, so that a deaf node accuses few.
+    Sweep,
     /// The probe only establishes direct contact and measures the link.
     MakeContact,
 }
@@ -55,7 +57,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct RemoteProbe {
+struct ExtraProbe {
     target: Peer,
     /// The target's incarnation when the ping was sent.
     incarnation: u16,
@@ -74,10 +76,17 @@ pub(super) struct ProbeAnswer {
     pub(super) rtt: Option<Duration>,
 }
 
+/// A failed probe that starts or extends a sweep.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WiderFailure {
+    /// The target's datacenter, if it is remote and nothing there has answered.
+    pub(super) outage: Option<DatacenterKey>,
+}
+
 /// The probes in progress, and the round-trip times that earlier ones have measured.
 #[derive(Debug, Default)]
-pub(super) struct RemoteProbes {
-    running: BTreeMap<NodeId, RemoteProbe>,
+pub(super) struct ExtraProbes {
+    running: BTreeMap<NodeId, ExtraProbe>,
     links: LinkRtts,
     last_number: u8,
 }
@@ -86,12 +95,19 @@ fn ping(number: u8) -> SwimMessage {
     SwimMessage { message: MessageType::Ping(number), updates: vec![], items: vec![] }
 }
 
-fn wake_after(wait: Duration, probe: &RemoteProbe) -> Action {
-    let event = TimerEvent::RemoteProbe { target: probe.target.id, number: probe.number };
+/// Returns true if nobody has answered the sweep lately, unless that has lasted so long that they must count as failed.
+fn may_be_deaf(context: &GossipContext<'_>) -> bool {
+    context
+        .isolated_for()
+        .map_or(context.members.last_contact() <= context.sweep_began, |silence| silence < ISOLATION_GRACE)
+}
+
+fn wake_after(wait: Duration, probe: &ExtraProbe) -> Action {
+    let event = TimerEvent::ExtraProbe { target: probe.target.id, number: probe.number };
     Action::ScheduleAfter(TimerDelay::Exactly(wait), event)
 }
 
-impl RemoteProbes {
+impl ExtraProbes {
     /// Returns the time to allow for one round trip to a member's datacenter, or zero if the member is local.
     pub(super) fn link_delay(&self, id: &NodeId, members: &MemberTable) -> Duration {
         members.remote_datacenter(id).map_or(Duration::ZERO, |datacenter| self.links.bound(datacenter))
@@ -113,9 +129,10 @@ impl RemoteProbes {
         self.last_number = self.last_number.checked_add(1).unwrap_or(1);
         let (incarnation, number) = (known.incarnation, self.last_number);
         let probe =
-            RemoteProbe { target, incarnation, number, sent: context.now, stage: Stage::Sent, purpose };
+            ExtraProbe { target, incarnation, number, sent: context.now, stage: Stage::Sent, purpose };
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
+            ProbePurpose::Sweep => SCHEDULING_SLACK,
             ProbePurpose::MakeContact => context.timing.probe_rtt,
         };
         out.push(Action::Send(target, ping(number)));
@@ -140,7 +157,16 @@ impl RemoteProbes {
         Some(ProbeAnswer { target, reach, rtt })
     }
 
-    /// Moves an unanswered probe to its next stage when its timer fires.
+    pub(super) fn contains(&self, id: &NodeId) -> bool {
+        self.running.contains_key(id)
+    }
+
+    /// Returns the number of probes that have not expired.
+    pub(super) fn pending(&self) -> usize {
+        self.running.values().filter(|probe| probe.stage != Stage::Expired).count()
+    }
+
+    /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests more.
     pub(super) fn advance(
         &mut self,
         (id, number): (NodeId, u8),
@@ -148,10 +174,10 @@ impl RemoteProbes {
         context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
-    ) {
+    ) -> Option<WiderFailure> {
         let round_trip = self.link_delay(&id, context.members) + SCHEDULING_SLACK;
-        let Some(probe) = self.running.get_mut(&id).filter(|probe| probe.number == number) else { return };
-        let (target, sent) = (probe.target, probe.sent);
+        let probe = self.running.get_mut(&id).filter(|probe| probe.number == number)?;
+        let (target, sent, is_sweep) = (probe.target, probe.sent, probe.purpose == ProbePurpose::Sweep);
         match probe.stage {
             Stage::Sent => {
                 probe.stage = Stage::Retried;
@@ -159,18 +185,30 @@ impl RemoteProbes {
                 out.push(Action::Dial { to: target.addr(), question, purpose: DialPurpose::Ping(target) });
                 request_indirect_probes(target, number, context, rng, out);
                 // Both kinds of retry take two round trips.
-                out.push(wake_after(health.scale((round_trip * 2).max(context.timing.probe_period)), probe));
+                let wait = (round_trip * 2).max(context.timing.probe_period);
+                let limit = if is_sweep { wait * MAX_SWEEP_SLOWDOWN } else { Duration::MAX };
+                out.push(wake_after(health.scale(wait).min(limit), probe));
             }
             Stage::Retried => {
                 probe.stage = Stage::Expired;
                 out.push(wake_after(LATE_ACK_WINDOW, probe));
-                if let Some(report) = self.suspicion_of(&target, Evidence::Silent, context) {
-                    out.push(Action::Suspect(report));
-                    self.check_for_outage(&id, sent, context, rng, out);
-                }
+                let report = self.suspicion_of(&target, Evidence::Silent, context)?;
+                out.extend((!is_sweep || !may_be_deaf(context)).then_some(Action::Suspect(report)));
+                let has_others = |datacenter| {
+                    context
+                        .members
+                        .active_with_datacenters()
+                        .any(|(peer, it)| it == datacenter && peer.id != id)
+                };
+                let outage = context
+                    .members
+                    .remote_datacenter(&id)
+                    .filter(|it| !self.links.has_answered_since(*it, sent) && has_others(*it));
+                return (is_sweep || outage.is_some()).then_some(WiderFailure { outage });
             }
             Stage::Expired => _ = self.running.remove(&id),
         }
+        None
     }
 
     /// Returns the suspicion to raise if the probe of `target` has failed. There is none if the target has refuted an
@@ -185,36 +223,13 @@ impl RemoteProbes {
         let incarnation = context.members.active_state(target)?.incarnation;
         let in_flight_until = probe.sent + self.link_delay(&target.id, context.members);
         let is_silent = !context.members.was_heard_since(&target.id, in_flight_until);
-        (probe.purpose == ProbePurpose::DetectFailure && incarnation == probe.incarnation && is_silent)
+        (probe.purpose != ProbePurpose::MakeContact && incarnation == probe.incarnation && is_silent)
             .then_some(SuspicionReport {
                 accused: *target,
                 incarnation,
                 evidence,
                 source: SuspicionSource::Probe,
             })
-    }
-
-    /// Probes more members of the datacenter of `failed`, if none has answered after `since`.
-    fn check_for_outage(
-        &mut self,
-        failed: &NodeId,
-        since: Instant,
-        context: &GossipContext<'_>,
-        rng: &mut StdRng,
-        out: &mut Vec<Action>,
-    ) {
-        let datacenter = context.members.remote_datacenter(failed);
-        let Some(datacenter) = datacenter.filter(|it| !self.links.has_answered_since(*it, since)) else {
-            return;
-        };
-        let is_unchecked = |peer: &Peer| {
-            matches!(context.members.liveness(peer), MemberLiveness::Alive { .. })
-                && !self.running.contains_key(&peer.id)
-        };
-        let members = context.members.active_with_datacenters().filter(|(_, it)| *it == datacenter);
-        for peer in members.map(|(peer, _)| peer).filter(is_unchecked).sample(rng, OUTAGE_FANOUT) {
-            self.start(peer, ProbePurpose::DetectFailure, context, out);
-        }
     }
 
     /// Abandons all probes, because this node was paused or has rejoined and may have missed their acks.
