@@ -1,6 +1,6 @@
 //! Runs fuzz targets as ordinary tests, on each target's corpus and on random mutations of it.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, time::Duration};
 
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -46,7 +46,7 @@ pub(crate) fn replay(name: &str, target: fn(&[u8])) {
 }
 
 fn read_corpus(name: &str) -> Vec<Vec<u8>> {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    let root = fs::canonicalize(".").unwrap();
     let mut folders = root.ancestors().map(|place| place.join("fuzz/corpus").join(name));
     let folder = folders.find(|folder| folder.is_dir()).unwrap_or_else(|| panic!("no fuzz/corpus/{name}"));
     let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -20,6 +20,7 @@ mod host_checks;
 mod key_reload;
 mod maintenance_relay;
 mod membership_rpc;
+mod next_start;
 mod peer_cache;
 mod pending_replies;
 mod per_source_cpu_limit;
@@ -27,6 +28,7 @@ mod persist;
 mod publish_snapshots;
 mod quarantine;
 mod reload;
+mod secrets_watch;
 mod seed_listings;
 mod seed_polling;
 mod server_probes;
@@ -294,10 +296,11 @@ impl Agent {
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
     pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<AgentExit, AgentError> {
-        let (api_stop_tx, api_stop_rx) = watch::channel(false);
+        let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
-        turn_store::restore(&self.handle, &config.state_dir);
+        self.handle.state.update(|state| state.status.fingerprints = secrets_watch::unread(&config));
+        turn_store::restore(&self.handle, &config);
         let key_file = config.encrypt_key_file.clone().zip(self.event_loop.keyring().cloned());
         let mut core = self.event_loop;
         let (quotas, link) = (core.quotas(), self.handle.links.backup.clone());
@@ -311,7 +314,6 @@ impl Agent {
             .server
             .map(|server| Reconciler::new(server, configuration.clone(), handle.clone(), requests));
         tasks.spawn(async move {
-            let mut api_stop_rx = api_stop_rx;
             let stop = async move {
                 // An error means that the agent is gone, which ends the API as well.
                 api_stop_rx.wait_for(|ended| *ended).await.ok();
@@ -503,6 +505,7 @@ async fn watch_environment(
         });
     let defrag = Box::pin(defrag::watch(handle.clone(), configuration.clone()));
     let certificates = Box::pin(certificates::watch(handle.clone(), config.clone()));
+    let secrets = Box::pin(secrets_watch::watch(handle.clone(), config.clone()));
     let checks = host_checks::watch(handle.clone(), configuration.clone());
     #[cfg(feature = "aws")]
     let notices = aws_lifecycle::watch(handle.clone(), configuration.clone());
@@ -521,6 +524,7 @@ async fn watch_environment(
         rollout,
         checks,
         certificates,
+        secrets,
         defrag,
         notices,
         history,

@@ -17,4 +17,5 @@ pub mod signals;
 pub(crate) mod spelling;
 pub(crate) mod stall;
 pub mod systemd;
+pub(crate) mod systemd_unit;
 pub(crate) mod watchdog;

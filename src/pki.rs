@@ -2,6 +2,8 @@
 
 pub(crate) mod authority;
 pub(crate) mod certificate;
+#[cfg(all(feature = "tls", feature = "backup"))]
+pub(crate) mod export;
 pub(crate) mod finding;
 pub(crate) mod host;
 mod pem;

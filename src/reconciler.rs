@@ -21,13 +21,16 @@ mod space_alarm;
 mod verify_server;
 mod voter_agents;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use chronik_core::{
     bootstrap::{Cluster, ClusterId, EstablishedReport, ServerReport},
     membership_rpc::{ChangeResult, ChangeResultKind, ChangeTarget},
     node::{ClusterName, Endpoints},
-    planner::Request,
+    planner::{Request, TIMEOUT_GRACE},
     string_enum::StringEnum as _,
 };
 use tokio::sync::mpsc;
@@ -62,7 +65,7 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one poll, in case the driver does not enforce its own.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of consecutive failed polls after which the server counts as unresponsive. One is enough if the server has
-/// closed its port.
+/// closed its port. Timeouts must also last for [`TIMEOUT_GRACE`].
 const UNRESPONSIVE_THRESHOLD: u32 = 3;
 /// Number of consecutive polls in which the server's voter list must differ from the agent's before this is reported as
 /// a problem. The delay gives gossip time to deliver a change that another agent already knows.
@@ -91,6 +94,8 @@ pub(crate) struct Reconciler {
     error_log: ServerErrorLog,
     /// Number of consecutive failed polls.
     failures: u32,
+    /// The time of the last answer, if every poll since has timed out.
+    answered_at: Option<Instant>,
     port: PortWatch,
     poll_timeout: Duration,
     /// Number of consecutive polls in which the voter list read from the server differed from the voter list in the
@@ -144,6 +149,7 @@ impl Reconciler {
             cluster_name: config.cluster.clone(),
             handle,
             failures: 0,
+            answered_at: None,
             mismatches: 0,
             last_reported: None,
             progress: ProgressCounter::default(),
@@ -227,6 +233,10 @@ impl Reconciler {
                 Some((state, problem)) => self.handle_failed_poll(health(state), problem, true).await,
                 None => self.handle_response(response, &snapshot).await,
             },
+            Err(error) if self.may_be_slow(&error.fault) => {
+                let slow = ServerHealth { has_timed_out: true, ..health(LocalServerState::Unknown) };
+                self.handle_failed_poll(slow, self.driver.explain(&error), true).await
+            }
             Err(error) if error.fault.is_inconclusive() => {
                 self.report_locked_out_server(&snapshot).await?;
                 let problem = format!(
@@ -255,14 +265,23 @@ impl Reconciler {
                     snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.established);
                 let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
                 let should_warn = is_expected || !matches!(error.fault, Fault::Unreachable(_));
+                let has_timed_out = matches!(error.fault, Fault::Silent(_));
                 self.handle_failed_poll(
-                    health(LocalServerState::Down),
+                    ServerHealth { has_timed_out, ..health(LocalServerState::Down) },
                     self.driver.explain(&error),
                     should_warn,
                 )
                 .await
             }
         }
+    }
+
+    /// Returns true if the server has answered recently, and nothing shows that it has stopped since.
+    fn may_be_slow(&self, fault: &Fault) -> bool {
+        // A server with `--server api` counts as unreachable after its first timeout.
+        let is_late =
+            matches!(fault, Fault::Silent(_)) || self.failures > 0 && matches!(fault, Fault::Unreachable(_));
+        is_late && !self.port.is_closed() && self.answered_at.is_some_and(|at| now() < at + TIMEOUT_GRACE)
     }
 
     /// Reports a running server as having data, although the agent cannot log in to it. This keeps agents that have lost
@@ -285,19 +304,21 @@ impl Reconciler {
         ServerRequestError { place: self.driver.place(), path: String::new(), fault }
     }
 
-    /// Records a failed poll of the local server, logs the problem and publishes the new status. If `state` is
-    /// `Unknown`, for example after a rejected login, the poll does not count towards declaring the server down.
+    /// Records a failed poll of the local server, logs the problem and publishes the new status. A poll that the
+    /// server has rejected, as for a wrong login, does not count towards declaring the server down.
     async fn handle_failed_poll(
         &mut self,
         health @ ServerHealth { state, .. }: ServerHealth,
         problem: String,
         should_warn: bool,
     ) -> Result<(), Stopped> {
-        self.failures = if state == LocalServerState::Unknown { 0 } else { self.failures.saturating_add(1) };
+        let is_rejected = state == LocalServerState::Unknown && !health.has_timed_out;
+        self.answered_at.take_if(|_| !health.has_timed_out);
+        self.failures = if is_rejected { 0 } else { self.failures.saturating_add(1) };
         self.mismatches = 0;
-        self.applier.skip_round().await?;
+        self.applier.skip_round(health.is_slow()).await?;
         self.error_log.record(&problem, should_warn, now());
-        let obstacle = (state == LocalServerState::Unknown).then_some(&*problem);
+        let obstacle = is_rejected.then_some(&*problem);
         self.settings.handle_failure(obstacle, &self.handle.snapshot());
         let seen = PolledServerStatus {
             answers: false,
@@ -321,7 +342,7 @@ impl Reconciler {
         }
         let has_stopped = self.failures > 0 && self.port.is_closed();
         let is_silent = has_stopped
-            || self.failures >= UNRESPONSIVE_THRESHOLD
+            || self.failures >= UNRESPONSIVE_THRESHOLD && !health.is_slow()
             || health.state == LocalServerState::WrongCluster;
         self.handle.see(self.status.clone(), is_silent, list).await
     }
@@ -335,7 +356,7 @@ impl Reconciler {
         response: ServerPollResult,
         snapshot: &Arc<Snapshot>,
     ) -> Result<(), Stopped> {
-        self.failures = 0;
+        (self.failures, self.answered_at) = (0, Some(now()));
         self.port.record_answer().await;
         let kind = self.driver.kind();
         let cluster = snapshot.founding.cluster.as_ref();
@@ -368,7 +389,7 @@ impl Reconciler {
                 problems.extend(self.applier.problem());
             }
             _ => {
-                self.applier.skip_round().await?;
+                self.applier.skip_round(false).await?;
                 problems.extend(self.verifier(&response, snapshot).cluster_mismatch());
             }
         }
@@ -398,8 +419,7 @@ impl Reconciler {
             replication_pending,
             is_empty,
             shrink_target,
-            settings: None,
-            is_login_refused: false,
+            ..ServerHealth::default()
         };
         self.publish_status(seen, health, differing).await
     }

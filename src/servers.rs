@@ -29,12 +29,16 @@ mod subprocess;
 mod zookeeper;
 
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) use self::etcd::unused_data::is_unused as is_unused_etcd;
+pub(crate) use self::etcd::{plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd};
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
     etcd::{
-        enable_auth::enable_auth as enable_etcd_auth, hashes::EtcdHashes, offline_defrag::OfflineDefrag,
-        peer_scheme::StartingMember, shared_port::has_lost_plain_grpc, space::EtcdSpace,
+        enable_auth::enable_auth as enable_etcd_auth,
+        hashes::EtcdHashes,
+        offline_defrag::OfflineDefrag,
+        peer_scheme::{StartingMember, etcd_members_at},
+        shared_port::has_lost_plain_grpc,
+        space::EtcdSpace,
     },
     health_check_results::ServerHealth,
     hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks, status_link::StatusLink},

@@ -3,16 +3,21 @@
 //! Nothing records the progress. Each step follows from the state of the host, so a second run completes the first.
 
 mod apply;
+pub(crate) mod eject;
 mod host;
 mod layout;
 mod plan;
+pub(crate) mod rotation;
 pub(crate) mod secrets;
 mod server;
 
 use std::{io::Write, path::Path};
 
 use self::{apply::Scratch, plan::Request, secrets::Secrets, server::Server};
-use crate::config::{Config, FLAGS, Host, Options, file_settings, secret_sources};
+use crate::{
+    backup_store::keys,
+    config::{Config, FLAGS, Host, Options, file_settings, secret_sources},
+};
 
 /// Prints each step before it runs. Every refusal comes before the first change.
 pub(crate) fn run(
@@ -22,7 +27,7 @@ pub(crate) fn run(
     is_dry_run: bool,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    let secrets = &Secrets::read(secrets_file).map_err(Error::Usage)?;
+    let secrets = &Secrets::read("--secrets", secrets_file).map_err(Error::Usage)?;
     if let Some(flag) = secret_sources::find_variable(options) {
         return Err(Error::Usage(format!("--{flag}: the units do not get setup's environment: name a file")));
     }
@@ -37,13 +42,14 @@ pub(crate) fn run(
         ));
     }
     let scratch = Scratch::lock()?;
+    eject::check_not_ejected()?;
     let host = host::inspect(server, &config)?;
     let client = if server == Server::Etcd { secrets.root_credential()? } else { String::new().into() };
     let request = Request { given: &given, secrets, client: &client, token: new_token };
     let steps = plan::plan(&request, &host)?;
     // A rotation does not depend on the store.
     if !host.is_configured() {
-        let checked = scratch.check(settings.clone(), &request, &host, options.skips_store);
+        let checked = scratch.check(settings.clone(), &request, &host, options.skips_store, secrets_file);
         if !checked.map_err(|error| format!("cannot check the settings: {error}"))? {
             return Err(Error::Failed(format!(
                 "nothing was changed: fix the error above; the check ran as the agent's user, with any credentials in {}",
@@ -63,6 +69,12 @@ pub(crate) fn run(
             let masked = shown.map(|flag| (flag.name, flag.show_parsed(&config.draft))).collect();
             file_settings::to_toml(&masked).lines().for_each(|line| print(&format!("    {line}")));
         }
+    }
+    let [old, new] = [host.text(layout::BACKUP_KEY).unwrap_or_default(), &secrets.backup_keys].map(keys::ids);
+    if let Some(key) = new.first().filter(|key| old.first().is_some_and(|old| old != *key)) {
+        print(&format!(
+            "new backups need the key {key}…: check your saved copy with `backup verify --secrets COPY`"
+        ));
     }
     if steps.is_empty() {
         print("nothing to change");

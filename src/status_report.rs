@@ -1,6 +1,6 @@
 //! Collects the facts for the core's status function, and converts its result to the API's form.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::{
     bootstrap::Reason,
@@ -18,13 +18,14 @@ use crate::{
         backup::{BackupEntry, BackupStatus, LastRecovery, RecoveryTag},
         failure_domains::{self, FailureDomain},
         status::{
-            AgentCounts, ClusterStatus, NextAction, Progress, ProviderStatus, StatusProblem, StatusView,
-            VoterStatus,
+            AgentCounts, ClusterStatus, NextAction, ProviderStatus, StatusProblem, StatusView, VoterStatus,
         },
     },
     backup_state::{describe_recovery, timestamp},
+    fingerprints::{self, Fingerprints},
     handle::{Handle, backup_link::BackupLink, change_request, state::AgentState},
     os::{clock::now, kubernetes},
+    pki::finding::Finding,
     server_list::claimed_leader,
     servers::{
         Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, ServerHealth,
@@ -86,6 +87,7 @@ impl Sources<'_> {
             quorum: &snapshot.quorum,
             encryption: &snapshot.encryption,
             verdict: state.verdict.current.as_ref().map(|(verdict, _)| verdict),
+            committed_at: state.shared.committed_at(),
             claimed_leader: claimed_leader(&snapshot.membership),
             data_lost: state.data_loss.voters(snapshot),
             server: snapshot.server.as_deref().map(|seen| local_server(seen, &state.server_health)),
@@ -127,9 +129,36 @@ impl Sources<'_> {
         providers
             .chain(state.status.notes.clone())
             .chain(state.status.tls.problems.clone())
+            .chain(state.status.secret_notes.clone())
+            .chain(self.lagging_hosts())
             .chain(state.space.defragmenter.notes(&me, now()))
             .chain([leave, maintenance, recovered].into_iter().flatten())
             .collect()
+    }
+
+    /// Includes the server's members whose agents are down or locked out, because their servers may still be running.
+    fn lagging_hosts(self) -> Vec<Problem> {
+        let snapshot = self.snapshot;
+        let is_listed = |id| snapshot.server.iter().flat_map(|it| &it.members).any(|it| it.id == Some(id));
+        let mut by_tag = BTreeMap::<_, Vec<_>>::new();
+        for member in
+            snapshot.membership.members.values().filter(|it| it.status.is_active() || is_listed(it.id))
+        {
+            if let Some(tag) = ReservedTag::Secrets.of(&member.tags) {
+                by_tag.entry(tag).or_default().push(member.name.as_str());
+            }
+        }
+        let hosts = Vec::from_iter(by_tag.into_iter().map(|(tag, names)| (Fingerprints::decode(tag), names)));
+        let (mut problems, me) = (fingerprints::differences(&hosts), self.own_name());
+        // A restart helps only once the files agree. Each host reports this itself too, unless it has a worse fault.
+        if problems.is_empty() {
+            let stale = hosts.iter().filter(|(ids, _)| ids.needs_restart()).flat_map(|(_, names)| names);
+            problems.extend(stale.filter(|name| **name != me).map(|name| {
+                let (code, message, fix) = Finding::RetiredCaTrusted.explain(name);
+                Problem::note(code, Some(name), message).with_fix(fix)
+            }));
+        }
+        problems
     }
 
     pub(crate) fn describe(self, status: &Status) -> ClusterStatus {
@@ -199,8 +228,7 @@ impl Sources<'_> {
         if self.state.verdict.current.is_none() {
             return failure_domains::of(self.snapshot);
         }
-        let current =
-            || status.voters.iter().filter(|it| it.is_available && it.progress == Some(Progress::Current));
+        let current = || status.voters.iter().filter(|it| it.is_dependable());
         let surplus =
             status.failures_tolerated.and(current().count().checked_sub(self.snapshot.quorum.required));
         failure_domains::with_liveness(self.snapshot, |id| current().any(|it| it.id == Some(id)), surplus)
@@ -259,8 +287,11 @@ fn local_server(seen: &PolledServerStatus, health: &ServerHealth) -> LocalServer
         recovery,
         recovers_on_start: kind.is_some_and(|it| matches!(it.recovery, Some(Recovery::Start))),
         has_readable_data: kind.is_some_and(|it| it.data.is_some()),
+        peer_endpoints: kind.and_then(|it| it.endpoints.first()).map(|it| it.names).unwrap_or_default(),
         probe: match health.state {
             LocalServerState::Up => Probe::Up,
+            LocalServerState::Unknown if health.has_timed_out => Probe::Slow,
+            LocalServerState::Down if health.has_timed_out => Probe::Hung,
             LocalServerState::Down => Probe::Down,
             LocalServerState::WrongCluster => Probe::WrongCluster,
             LocalServerState::Unknown if health.is_login_refused => Probe::LoginRefused,

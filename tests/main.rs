@@ -1,4 +1,4 @@
-//! The single integration test crate, which is linked once instead of once per file.
+//! The agent's single integration test crate, which is linked once instead of once per file.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -26,7 +26,5 @@ mod knot;
 #[cfg(feature = "aws")]
 #[path = "../providers/tests/moto.rs"]
 mod moto;
-mod sim;
-mod simulation;
 mod support;
 mod tidy;

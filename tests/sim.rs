@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::NodeRecord,
     gossip::{DialError, Event, Gossip, Timing, Transmit},
     node::ClusterName,
@@ -66,6 +66,7 @@ struct SimHost {
     server: Option<SimServer>,
     /// Offset of the host's wall clock from the simulation's.
     skew_ms: i64,
+    has_older_gossip: bool,
     process: Option<SimProcess>,
     /// Number of the current process, counted over restarts.
     boot: u32,
@@ -162,6 +163,7 @@ impl Simulation {
             bootstrap_settings: None,
             server: None,
             skew_ms: 0,
+            has_older_gossip: false,
             process: None,
             boot: 0,
             paused: None,

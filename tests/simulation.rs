@@ -12,7 +12,7 @@ mod failure_detection;
 mod foca_workarounds;
 mod large_seed_lists;
 mod long_running;
-pub(crate) mod malicious_packets;
+mod mass_failure;
 mod observers;
 mod partition_recovery;
 mod reaping;

@@ -463,7 +463,10 @@ fn missing_tests(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<St
 
 #[test]
 fn tests_named_for_each_foca_workaround_exist() {
-    let text_of = |file: &str| fs::read_to_string(root().join(format!("tests/simulation/{file}.rs"))).ok();
+    let text_of = |file: &str| {
+        let folder = if file.starts_with("agent/") { "tests" } else { "tests/simulation" };
+        fs::read_to_string(root().join(format!("{folder}/{file}.rs"))).ok()
+    };
     let list = text_of("foca_workarounds").unwrap();
     let lines: Vec<_> = list.lines().take_while(|line| line.starts_with("//!")).collect();
     let rows: Vec<_> = lines.into_iter().filter(|line| line.contains('`')).collect();

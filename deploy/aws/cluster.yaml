@@ -518,6 +518,9 @@ Resources:
             aws-report-unhealthy = $(setting '${ReportUnhealthy}' true false)
             EOF
 
+            # The target group needs two failed checks, 5 s apart, and time to act on them.
+            [[ $flags != *--drain-time* ]] || echo 'drain-time = "15s"' >>/etc/chronik-agent.toml
+
             [[ $defaults == defaults-0.3 ]] && defrag=false || defrag=true
             [[ $flags != *--auto-defrag* ]] ||
                 echo "auto-defrag = $(setting '${AutoDefrag}' "$defrag" false)" >>/etc/chronik-agent.toml

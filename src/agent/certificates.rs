@@ -12,12 +12,13 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
     config::Config,
+    fingerprints::{Secret, UNKNOWN},
     handle::Handle,
     os::clock::{now, wall_time},
     pki::{
         authority::{Authority, find_anchor, read_certificates},
         certificate::{Certificate, unix_seconds},
-        finding::{Finding, TlsState, Watched},
+        finding::{Finding, TlsReport, TlsState, Watched},
         host::HostCertificate,
     },
     servers::{Kind, ServerFlag, presented_chain},
@@ -82,13 +83,15 @@ impl CertificateWatch {
             };
             let finding = own.as_mut().and_then(|it| it.refresh(is_accepted, wall_time()).1);
             let [ca, cert, _] = own.as_ref().map_or([files.ca, files.cert, None], |it| it.files().map(Some));
-            (own, finding, [ca, cert].map(|it| it.as_deref().map(read_certificates).unwrap_or_default()))
+            let ids = own.as_ref().and_then(HostCertificate::authority_ids);
+            (own, ids, finding, [ca, cert].map(|it| it.as_deref().map(read_certificates).unwrap_or_default()))
         });
-        let (own, finding, [trusted, agent]) = refreshed.await.ok()?;
+        let (own, ids, finding, [trusted, agent]) = refreshed.await.ok()?;
         self.own = own;
         let mut findings = Vec::from_iter(finding);
         if self.own.is_some() {
             let report = self.handle.links.tls.borrow().clone().filter(|(at, _)| now() < *at + REPORT_TTL);
+            self.publish_ids(ids, report.as_ref().map(|(_, it)| it), served.is_some());
             let is_plain = served.is_some_and(|it| it.is_empty());
             findings.extend(
                 report.map_or(Vec::from_iter(is_plain.then_some(Finding::NotInUse)), |(_, it)| it.findings),
@@ -106,6 +109,22 @@ impl CertificateWatch {
         }
         let (name, certificates) = (self.config.node_name.as_str(), self.expiries(&trusted, &agent));
         Some(TlsState::assess(name, certificates, &findings, self.own.is_some(), unix_seconds(wall_time())))
+    }
+
+    fn publish_ids(&self, own: Option<Vec<String>>, report: Option<&TlsReport>, is_serving: bool) {
+        let own = own.unwrap_or_else(|| vec![UNKNOWN.to_owned()]);
+        let is_running = is_serving || self.handle.snapshot().server.as_ref().is_none_or(|it| it.answers);
+        let loaded = match report {
+            Some(it) if !it.trusted.is_empty() => it.trusted.clone(),
+            // An earlier release's `exec` only compares them with the file.
+            Some(it) if it.findings.contains(&Finding::RetiredCaTrusted) => vec!["retired".to_owned()],
+            Some(it) if it.findings.is_empty() => own.clone(),
+            Some(_) | None => Vec::from_iter(is_running.then(|| UNKNOWN.to_owned())),
+        };
+        self.handle.state.update(|state| {
+            state.status.fingerprints.set(Secret::Ca, own);
+            state.status.fingerprints.loaded = loaded;
+        });
     }
 
     async fn probe_local_server(&mut self) {

@@ -5,6 +5,7 @@ mod commands;
 
 use std::{
     net::{IpAddr, SocketAddr},
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -44,6 +45,7 @@ use crate::{
     os::{
         clock::now,
         systemd::{ServiceManager, Stage},
+        systemd_unit::EJECTING,
         watchdog::WatchdogHeartbeat,
     },
     reconciler::{QueuedChangeRequest, planner_link::PlannerMessage},
@@ -238,6 +240,8 @@ impl EventLoop {
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut stopped = false;
         let (mut since_timers, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
+        // Every member verifies each version of this agent's tags, so set them before it joins.
+        self.publisher.apply_results(&mut self.machine, now());
         while !self.leaving.is_done {
             let due = self.next_deadline();
             let wake = tokio::select! {
@@ -314,6 +318,9 @@ impl EventLoop {
         match wake {
             WakeReason::Stop => {
                 self.leaving.is_moving = false;
+                if Path::new(EJECTING).exists() {
+                    self.machine.set_tag(ReservedTag::Ejected, Some("true"), now);
+                }
                 self.leave(now);
             }
             WakeReason::ProbeEnded => self.publisher.refresh(now),

@@ -17,6 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Repeats the checks after each reload and, on a host with a driver, at intervals.
 pub(super) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     let mut rejections = configuration.is_rejected.subscribe();
+    let mut start_errors = configuration.start_error.subscribe();
     loop {
         let (active, is_rejected) = (configuration.now(), *rejections.borrow_and_update());
         let config = active.config.clone();
@@ -26,7 +27,12 @@ pub(super) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             let volumes = if config.server.is_some() { measure(&config, reported) } else { Vec::new() };
             (check(&config, is_rejected, &volumes, &copies), volumes)
         });
-        let (notes, volumes) = checked.await.unwrap_or_default();
+        let (mut notes, volumes) = checked.await.unwrap_or_default();
+        notes.extend(start_errors.borrow_and_update().iter().map(|error| {
+            let message = format!("the agent would fail its next start: {error}");
+            Problem::note(Code::NextStartFails, Some(active.config.node_name.as_str()), message)
+                .with_fix("correct that before the agent or its host restarts")
+        }));
         handle.state.update(|state| {
             state.space.volumes = volumes;
             state.status.notes = notes;
@@ -36,6 +42,7 @@ pub(super) async fn watch(handle: Handle, mut configuration: LiveConfig) {
         tokio::select! {
             () = configuration.wait_for_reload(active.readings) => {}
             _ = rejections.changed() => {}
+            _ = start_errors.changed() => {}
             () = tokio::time::sleep(INTERVAL), if active.config.server.is_some() => {}
         }
     }

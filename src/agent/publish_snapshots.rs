@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     api::{Time, status::ClusterStatus},
+    fingerprints::Secret,
     handle::survivor,
     handle::{backup_link::BackupLink, state::PublishedState},
     os::quota::QuotaUsage,
@@ -133,7 +134,10 @@ impl Publisher {
         let terminations = &state.terminations;
         let claim = self.server.as_deref().and_then(|seen| own_claim(machine, seen, &state, now));
         let position = self.server.as_deref().and_then(|seen| survivor::position(machine, seen, &state, now));
+        let mut secrets = state.status.fingerprints.clone();
+        secrets.set(Secret::Gossip, self.snapshots.borrow().encryption.keys.iter().map(ToString::to_string));
         for (tag, value) in [
+            (ReservedTag::Secrets, &secrets.encode()),
             (ReservedTag::Position, &position.map(Position::encode)),
             (ReservedTag::Server, &claim.map(|claim| claim.word().to_owned())),
             (ReservedTag::Voters, &shrink_target),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chronik_providers::Reach;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{core_settings, error::AgentError};
+use super::{core_settings, error::AgentError, next_start};
 use crate::{
     config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
     handle::{
@@ -26,6 +26,7 @@ pub(super) struct ConfigReloader {
     requests: mpsc::Receiver<ConfigUpdateRequest>,
     sighup: SighupListener,
     is_rejected: watch::Sender<bool>,
+    start_error: watch::Sender<Option<String>>,
 }
 
 /// A configuration change that has been validated but not yet applied.
@@ -49,14 +50,16 @@ impl ConfigReloader {
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
         let (configuration, active, requests) = LiveConfig::new(Arc::new(config), token);
         let sighup = SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
-        let is_rejected = configuration.is_rejected.clone();
-        Ok((Self { sources, levels, active, requests, sighup, is_rejected }, configuration))
+        let LiveConfig { is_rejected, start_error, .. } = configuration.clone();
+        Ok((Self { sources, levels, active, requests, sighup, is_rejected, start_error }, configuration))
     }
 
     /// Applies each reload or override request to the agent behind `handle`.
     pub(super) async fn serve(&mut self, handle: &Handle) {
+        let mut file_check = Box::pin(next_start::watch(self.sources.clone(), self.start_error.clone()));
         loop {
             let (update, reply) = tokio::select! {
+                never = &mut file_check => match never {},
                 () = self.sighup.next() => (ConfigUpdate::Reading, None),
                 Some((update, reply)) = self.requests.recv() => (update, Some(reply)),
             };

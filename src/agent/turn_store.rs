@@ -1,18 +1,20 @@
 //! Keeps this host's maintenance turn across restarts of the agent, and logs its start and release.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use chronik_core::turn::HostTurn;
 
 use crate::{
+    config::Config,
     handle::Handle,
     os::{clock::now, shutdown},
     storage::held_turn,
 };
 
-pub(super) fn restore(handle: &Handle, state_dir: &Path) {
-    let turn = HostTurn::new(rand::random(), held_turn::load(state_dir), shutdown::is_scheduled(), now());
-    handle.state.update(|state| state.turn = turn);
+pub(super) fn restore(handle: &Handle, config: &Config) {
+    let turn =
+        HostTurn::new(rand::random(), held_turn::load(&config.state_dir), shutdown::is_scheduled(), now());
+    handle.state.update(|state| state.turn = turn.with_drain_time(config.draft.drain_time()));
 }
 
 /// Saves the turn whenever it changes. A failure does not hold up the turn, because a reboot may be the cure.

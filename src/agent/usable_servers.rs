@@ -54,12 +54,17 @@ pub(super) fn own_claim(
         Some(MemberState::Behind | MemberState::Stalled) => true,
         // A verdict from the minority side of a partition calls the working servers down.
         Some(MemberState::Down) => verdict.is_writable,
-        Some(MemberState::Current | MemberState::Unverified | MemberState::Unknown) | None => false,
+        // Clients need not wait to learn whether it is slow or down, as long as the others work without it.
+        Some(MemberState::Unknown) => {
+            verdict.is_writable && (state.server_health.is_slow() || seen.answers && seen.leader.is_none())
+        }
+        Some(MemberState::Current | MemberState::Unverified) | None => false,
     });
     let leads = seen.leader.as_ref().is_some_and(|leader| leader.id == Some(me));
     match state.server_health.state {
         _ if lags || state.turn.is_draining(now) && !leads => Some(ServerClaim::Unusable),
         LocalServerState::Up => leads.then_some(ServerClaim::Leader),
+        LocalServerState::Unknown if state.server_health.is_slow() => None,
         LocalServerState::Unknown => (!seen.troubles.is_empty()).then_some(ServerClaim::Unchecked),
         LocalServerState::Down | LocalServerState::WrongCluster => {
             machine.gossip().own_metadata().founding.server_up.is_none().then_some(ServerClaim::Unusable)
@@ -100,9 +105,17 @@ impl UsableServers {
     /// Returns an event if the servers differ from those in the last one.
     pub(super) fn poll_event(&mut self, snapshot: &Snapshot) -> Option<Event> {
         let list = self.shown.list.clone().ok()?;
-        if self.reported.replace(list.clone()).is_some_and(|before| before.servers == list.servers) {
+        let before = self.reported.replace(list.clone());
+        if before.as_ref().is_some_and(|before| before.servers == list.servers) {
             return None;
         }
+        // Handlers need every change. The log has other notices for missing voters, and each election changes the list twice.
+        let is_explained = |old: &UsableServer| {
+            list.servers.iter().any(|it| it.id == old.id)
+                || snapshot.quorum.missing.iter().any(|it| it.id == Some(old.id))
+        };
+        let is_routine = !list.servers.is_empty()
+            && before.is_some_and(|it| !it.servers.is_empty() && it.servers.iter().all(is_explained));
         let subjects = list.servers.iter().map(|server| {
             let agent = snapshot.membership.members.get(&server.id);
             Subject {
@@ -115,7 +128,8 @@ impl UsableServers {
         });
         let template = if list.servers.is_empty() { notice::NO_SERVERS } else { notice::SERVERS_CHANGED };
         let event = Event::new(&template, (snapshot.taken, snapshot.taken), subjects.collect(), None, &[]);
-        Some(Event { servers: Some(list), ..event })
+        let level = if is_routine { tracing::Level::DEBUG } else { event.level };
+        Some(Event { servers: Some(list), level, ..event })
     }
 
     fn list(&mut self, sources: Sources<'_>) -> Result<ServerList, ServersUnknown> {
@@ -183,7 +197,11 @@ impl UsableServers {
     fn judge(&self, agent: &Member, sources: Sources<'_>) -> Option<Evidence> {
         let (before, claim) = (self.evidence.get(&agent.id).copied(), ServerClaim::of(agent));
         let usable = Evidence::UsableAt(sources.snapshot.taken);
-        if !agent.status.is_active() {
+        let quorum = &sources.snapshot.quorum;
+        let is_silent = agent.status == MemberStatus::Suspect
+            && !quorum.stale
+            && quorum.missing.iter().any(|it| it.id == Some(agent.id));
+        if !agent.status.is_active() || is_silent {
             return match later_verdict(agent, sources).map(|member| member.state) {
                 Some(MemberState::Current) => Some(usable),
                 Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => {
@@ -225,8 +243,10 @@ fn later_verdict<'a>(agent: &Member, sources: Sources<'a>) -> Option<&'a MemberV
 
 /// Returns the leader. The slower sources serve if its agent is gone, cannot log in or is of an earlier release.
 fn leader(sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
-    let Snapshot { membership, server, .. } = sources.snapshot;
-    claimed_leader(membership).or_else(|| server.as_ref()?.leader.as_ref()?.id).or_else(|| {
+    let Snapshot { membership, server, quorum, about, .. } = sources.snapshot;
+    // A spare holds no election, so it names its last leader for as long as there is no other.
+    let server = server.as_ref().filter(|_| quorum.has_quorum() || agents.iter().any(|it| it.id == about.id));
+    claimed_leader(membership).or_else(|| server?.leader.as_ref()?.id).or_else(|| {
         let mut silent = agents
             .iter()
             .filter(|it| !it.status.is_active() || ServerClaim::of(it) == Some(ServerClaim::Unchecked));

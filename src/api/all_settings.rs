@@ -22,6 +22,7 @@ pub(crate) struct AllSettings {
     pub(crate) aws_lifecycle_hook: Option<String>,
     pub(crate) aws_launch_hook: Option<String>,
     pub(crate) aws_report_unhealthy: bool,
+    pub(crate) drain_time: String,
     pub(crate) auto_defrag: bool,
     #[serde(flatten)]
     pub(crate) backup: BackupFlags,

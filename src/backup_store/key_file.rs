@@ -1,6 +1,8 @@
 //! Encodes and decodes snapshots with the keys of `--backup-key-file`, which is read again for each one.
 
-use std::path::PathBuf;
+use std::{fmt, path::PathBuf};
+
+use zeroize::Zeroizing;
 
 use super::{
     backend::{Chunks, Failure},
@@ -10,8 +12,18 @@ use super::{
 use super::{codec, keys};
 use crate::os::private_file::AllowedOwner;
 
-#[derive(Debug, Clone, Default)]
-pub(crate) struct KeyFile(Option<(PathBuf, AllowedOwner)>);
+#[derive(Clone, Default)]
+pub(crate) struct KeyFile {
+    path: Option<(PathBuf, AllowedOwner)>,
+    /// The keys of a file that has been read already, and may be a pipe.
+    text: Option<Zeroizing<String>>,
+}
+
+impl fmt::Debug for KeyFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyFile").field("path", &self.path).field("is_read", &self.text.is_some()).finish()
+    }
+}
 
 /// Turns a snapshot into a stored object, or back.
 pub(super) type Converter = Box<dyn FnOnce(Chunks<'_>) -> Chunks<'_> + Send>;
@@ -24,12 +36,17 @@ pub(super) enum Direction {
 
 impl KeyFile {
     pub(crate) fn of_agent(path: Option<PathBuf>) -> Self {
-        Self(path.map(|path| (path, AllowedOwner::CurrentUserOrRoot)))
+        Self { path: path.map(|path| (path, AllowedOwner::CurrentUserOrRoot)), text: None }
     }
 
     /// A command only decrypts, and root may use the agent's file for that.
     pub(crate) fn of_command(path: Option<PathBuf>) -> Self {
-        Self(path.map(|path| (path, AllowedOwner::Any)))
+        Self { path: path.map(|path| (path, AllowedOwner::Any)), text: None }
+    }
+
+    #[cfg(all(feature = "tls", feature = "backup"))]
+    pub(crate) fn of_text(path: PathBuf, text: Zeroizing<String>) -> Self {
+        Self { text: Some(text), ..Self::of_command(Some(path)) }
     }
 }
 
@@ -61,8 +78,12 @@ impl KeyFile {
         let mut found = self.read().await?;
         found.retain(|key| id.is_none_or(|id| keys::id(key) == id));
         let needed = id.map_or("a backup key".to_owned(), |id| format!("the backup key {id}…"));
-        match &self.0 {
+        match &self.path {
             _ if !found.is_empty() => Ok(found),
+            Some((path, owner)) if self.text.is_some() || *owner != AllowedOwner::Any => Err(format!(
+                "it needs {needed}: use that cluster's current secrets file, which `secrets export` writes on its hosts, or add the key to {}",
+                path.display()
+            )),
             Some((path, _)) => Err(format!(
                 "it needs {needed}: name that cluster's key or secrets file with --backup-key-file, or add the key to {}",
                 path.display()
@@ -72,7 +93,10 @@ impl KeyFile {
     }
 
     async fn read(&self) -> Result<Vec<age::x25519::Identity>, String> {
-        let Some((path, owner)) = self.0.clone() else { return Ok(Vec::new()) };
+        if let Some(text) = &self.text {
+            return keys::parse(text);
+        }
+        let Some((path, owner)) = self.path.clone() else { return Ok(Vec::new()) };
         let read = move || {
             keys::read(&path, owner)
                 .map_err(|why| format!("cannot use --backup-key-file {}: {why}", path.display()))
@@ -86,7 +110,11 @@ impl KeyFile {
     const UNSUPPORTED: &str = "compressed and encrypted backups need a build with the `backup` feature";
 
     pub(crate) fn ids(&self) -> std::future::Ready<Result<Vec<String>, String>> {
-        std::future::ready(if self.0.is_none() { Ok(Vec::new()) } else { Err(Self::UNSUPPORTED.to_owned()) })
+        std::future::ready(if self.path.is_none() {
+            Ok(Vec::new())
+        } else {
+            Err(Self::UNSUPPORTED.to_owned())
+        })
     }
 
     pub(super) fn converter(

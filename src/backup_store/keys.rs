@@ -29,6 +29,12 @@ pub(super) fn id(key: &Identity) -> String {
     key.to_public().to_string().chars().take(ID_LEN).collect()
 }
 
+/// Returns the ids of the keys in `text`, in their order.
+#[cfg(feature = "tls")]
+pub(crate) fn ids(text: &str) -> Vec<String> {
+    text.lines().filter_map(|line| Some(id(&line.trim().parse().ok()?))).collect()
+}
+
 pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, String> {
     let bytes = private_file::read(path, owner).map_err(|error| match error {
         PrivateFileError::Io(error) if private_file::variable(path).is_some() => error.to_string(),
@@ -45,7 +51,7 @@ pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, St
     parse(&Zeroizing::new(text::decode_commented(&bytes).map_err(|error| error.to_string())?))
 }
 
-fn parse(text: &str) -> Result<Vec<Identity>, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
     // Skipping a damaged key, or one of another kind, would make the next one encrypt.
     let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| line.starts_with("AGE-"));
     let parse_line = |(line, number): (&str, usize)| {

@@ -82,6 +82,16 @@ impl RestoreSource {
         })
     }
 
+    /// Fails unless `keys` has the key of the next backups too, which may be newer than that of the latest.
+    pub(crate) async fn check_keys(&self, cluster: &ClusterName, keys: &KeyFile) -> Result<(), StoreError> {
+        if let Contents::Backups(store, _) = Box::pin(self.contents(cluster)).await?
+            && let Some(record) = record(&store).await?
+        {
+            store.with_keys(keys.clone()).check_keys(&record).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the backups, of which there is at least one.
     pub(crate) async fn list(&self, cluster: &ClusterName) -> Result<Vec<Backup>, StoreError> {
         match Box::pin(self.contents(cluster)).await? {

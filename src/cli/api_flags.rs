@@ -29,6 +29,15 @@ pub(crate) struct ApiFlags {
 impl ApiFlags {
     /// Creates a client for the agent, reading the token file if one is set.
     pub(super) fn client(&self) -> Result<Client, TokenError> {
+        Ok(Client::new(self.http.clone(), self.named_token()?.or_else(|| self.system_token())))
+    }
+
+    /// Reads the token for local use, from the default file unless one is set.
+    pub(super) fn token(&self) -> Result<Token, TokenError> {
+        self.named_token()?.map_or_else(|| Token::read_shared(Path::new(SYSTEM_FILE)), Ok)
+    }
+
+    fn named_token(&self) -> Result<Option<Token>, TokenError> {
         // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
         let file = self.http_token_file.as_deref().filter(|file| !file.is_empty());
         let token = file.map(|file| {
@@ -38,15 +47,19 @@ impl ApiFlags {
             }
             Token::read_shared(&path)
         });
-        Ok(Client::new(self.http.clone(), token.transpose()?.or_else(|| self.system_token())))
+        token.transpose()
     }
 
     /// Returns the token of the host's own agent, if this user can read it. Any other address may belong to another
     /// host or user, and never receives it.
     fn system_token(&self) -> Option<Token> {
-        let is_default = matches!(self.http, HttpAddr::Tcp(addr) if DEFAULT_HTTP.parse() == Ok(addr));
-        is_default.then(|| Token::read_shared(Path::new(SYSTEM_FILE)).ok())?
+        is_default(&self.http).then(|| Token::read_shared(Path::new(SYSTEM_FILE)).ok())?
     }
+}
+
+/// Returns true for the address of the host's own agent.
+pub(super) fn is_default(http: &HttpAddr) -> bool {
+    matches!(http, HttpAddr::Tcp(addr) if DEFAULT_HTTP.parse() == Ok(*addr))
 }
 
 /// Parses the first address of a comma-separated list, because the environment variable is shared with the agent, which

@@ -1,6 +1,7 @@
-//! Implements the CLI's HTTP client for the agent's API, over TCP or a Unix socket. Each request uses a new connection.
+//! Implements the CLI's HTTP client for the agent's API, over TCP or a Unix socket.
 
 mod early_response;
+mod keep_alive;
 mod legacy;
 
 use std::{
@@ -31,7 +32,8 @@ use tokio::{
     task::JoinSet,
 };
 
-use self::early_response::ReadAfterClose;
+pub(crate) use self::keep_alive::KeepAlive;
+use self::{early_response::ReadAfterClose, keep_alive::Connection};
 use crate::{
     api::{self, INDEX_HEADER, bootstrap::Bootstrap},
     config::HttpAddr,
@@ -140,13 +142,14 @@ pub(crate) struct RawApiResponse {
 }
 
 /// A successful response whose body is unread, and its connection, which closes when it is dropped.
-type OpenResponse = (hyper::Response<hyper::body::Incoming>, JoinSet<hyper::Result<()>>);
+type OpenResponse = (hyper::Response<hyper::body::Incoming>, Connection);
 
 /// A client of the agent at one address.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     addr: HttpAddr,
     token: Option<Token>,
+    keep_alive: Option<KeepAlive>,
 }
 
 impl Client {
@@ -159,7 +162,12 @@ impl Client {
             }
             at @ (HttpAddr::Tcp(_) | HttpAddr::Unix(_)) => at,
         };
-        Self { addr: at, token }
+        Self { addr: at, token, keep_alive: None }
+    }
+
+    /// Sends the `PUT` requests over one connection. One fails if the agent closes it just then, so the caller must repeat them.
+    pub(crate) fn with_keep_alive(self, keep_alive: &KeepAlive) -> Self {
+        Self { keep_alive: Some(keep_alive.clone()), ..self }
     }
 
     /// Sends a `GET` request. `wait` is the long-poll duration requested in `path`, and extends the timeout.
@@ -239,8 +247,9 @@ impl Client {
     pub(crate) async fn download(&self, path: &str, request: &impl Serialize, file: File) -> io::Result<()> {
         let mut file = tokio::fs::File::from_std(file);
         let transfer = async {
+            let connection = self.connect().await.map_err(io::Error::other)?;
             let (mut response, _connection) = self
-                .open(Method::POST, path, to_json_body(request).into())
+                .exchange(connection, Method::POST, path, to_json_body(request).into())
                 .await
                 .map_err(io::Error::other)?;
             while let Some(frame) = response.frame().await {
@@ -310,30 +319,47 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
-            let (response, _connection) = self.open(method, path, body).await?;
+            let keep_alive = self.keep_alive.as_ref().filter(|_| method == Method::PUT);
+            let connection = match keep_alive.and_then(KeepAlive::take) {
+                Some(idle) => idle,
+                None => self.connect().await?,
+            };
+            let (response, connection) = self.exchange(connection, method, path, body).await?;
             let index = response.headers().get(INDEX_HEADER);
             let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
             let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
-            Ok(RawApiResponse {
-                index,
-                body: response.into_body().collect().await.map_err(broken)?.to_bytes(),
-            })
+            let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
+            if let Some(keep_alive) = keep_alive {
+                keep_alive.put(connection);
+            }
+            Ok(RawApiResponse { index, body })
         };
         let timed_out = |_| ClientError::Silent { at: self.addr.clone(), within };
         tokio::time::timeout(within, response).await.map_err(timed_out)?
     }
 
-    async fn open(&self, method: Method, path: &str, body: Body) -> Result<OpenResponse, ClientError> {
+    async fn connect(&self) -> Result<Connection, ClientError> {
         match &self.addr {
             HttpAddr::Tcp(addr) => {
                 let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
-                self.exchange(stream, method, path, body).await
+                self.handshake(stream).await
             }
             HttpAddr::Unix(socket) => {
                 let stream = UnixStream::connect(socket).await.map_err(|error| self.unreachable(&error))?;
-                self.exchange(stream, method, path, body).await
+                self.handshake(stream).await
             }
         }
+    }
+
+    async fn handshake(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Connection, ClientError> {
+        let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
+        let (sender, io) = http1::handshake(TokioIo::new(ReadAfterClose(stream))).await.map_err(broken)?;
+        let mut task = JoinSet::new();
+        task.spawn(io);
+        Ok(Connection { sender, _task: task })
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
@@ -345,7 +371,7 @@ impl Client {
 
     async fn exchange(
         &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        mut connection: Connection,
         method: Method,
         path: &str,
         body: Body,
@@ -369,14 +395,10 @@ impl Client {
             request = request.header(AUTHORIZATION, token.bearer());
         }
         let request = request.body(body).expect("request paths are URL-encoded");
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(ReadAfterClose(stream))).await.map_err(broken)?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(connection);
-        let response = sender.send_request(request).await.map_err(broken)?;
+        let response = connection.sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
         if status == StatusCode::OK {
-            return Ok((response, tasks));
+            return Ok((response, connection));
         }
         let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
         let problem: api::Problem = serde_json::from_slice(&body)

@@ -10,6 +10,7 @@ pub(crate) mod copy_binary;
 pub mod debug;
 pub mod demo;
 pub mod discover;
+mod eject;
 pub mod exec;
 pub mod forget;
 pub mod join_leave;
@@ -109,8 +110,8 @@ pub enum Command {
     Wait(wait::WaitArgs),
     /// Wait for the bootstrap decision, then start the server
     ///
-    /// Renders the server's arguments, environment and configuration files from the decision, then replaces this
-    /// process with the server.
+    /// Renders the server's arguments, environment and configuration files from the decision, then runs it. etcd
+    /// runs as a child process; most other servers replace this one.
     Exec(exec::ExecArgs),
     /// Tell the agent to join other agents now
     ///
@@ -175,6 +176,7 @@ pub struct AnyCommand(CommandKind);
 enum CommandKind {
     Secrets(setup::SecretsArgs),
     Setup(setup::SetupArgs),
+    Eject(eject::EjectArgs),
     Status(StatusArgs),
     Servers(ServersArgs),
     Tls(tls::TlsArgs),
@@ -190,6 +192,7 @@ pub(super) fn program() -> clap::Command {
     Cli::command()
         .subcommand(setup::SecretsArgs::augment_args(clap::Command::new("secrets")))
         .subcommand(setup::command())
+        .subcommand(eject::EjectArgs::augment_args(clap::Command::new("eject")))
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
         .subcommand(tls::TlsArgs::augment_args(clap::Command::new("tls")))
@@ -237,6 +240,7 @@ impl Invocation {
                 CommandKind::Secrets(setup::SecretsArgs::from_arg_matches(matches)?)
             }
             Some(("setup", matches)) => CommandKind::Setup(setup::SetupArgs::from_arg_matches(matches)?),
+            Some(("eject", matches)) => CommandKind::Eject(eject::EjectArgs::from_arg_matches(matches)?),
             Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
             Some(("tls", matches)) => CommandKind::Tls(tls::TlsArgs::from_arg_matches(matches)?),
             Some(("servers", matches)) => CommandKind::Servers(ServersArgs::from_arg_matches(matches)?),
@@ -277,8 +281,9 @@ impl AnyCommand {
         interrupt: impl Future<Output = ()>,
     ) -> Result<Completion, CliError> {
         match self.0 {
-            CommandKind::Secrets(args) => Ok(setup::secrets(&args, output)),
+            CommandKind::Secrets(args) => Ok(setup::secrets(&args, output).await),
             CommandKind::Setup(args) => Ok(setup::run(&args, output)),
+            CommandKind::Eject(args) => Ok(eject::run(&args, output).into()),
             CommandKind::Status(args) => status::run(&args, output).await,
             CommandKind::Tls(args) => Ok(tls::run(&args, output)?.into()),
             CommandKind::Servers(args) => Ok(servers::run(&args, output).await?.into()),

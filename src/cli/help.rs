@@ -49,7 +49,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("All agents", &["join", "forget", "keys", "reachability", "rtt"]),
     ("This agent", &["config", "tags", "discovery", "self", "info", "monitor", "debug", "leave"]),
     ("For scripts and probes", &["wait", "health"]),
-    ("Without an agent", &["keygen", "tls", "copy-binary", "completions", "man"]),
+    ("Without an agent", &["keygen", "tls", "eject", "copy-binary", "completions", "man"]),
 ];
 
 /// Usage examples as (subcommand, arguments, explanation). An empty subcommand means the agent itself.

@@ -213,7 +213,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "Time limit for one hook of --server hooks=DIR, or for one step of --server api",
         default: Some("10s"),
-        set: |draft, given| given.store_optional(&mut draft.server_timeout, parse_value::server_timeout),
+        set: |draft, given| given.store_optional(&mut draft.server_timeout, parse_value::short_duration),
         show: |draft| to_strings(Some(humantime::format_duration(draft.server_timeout()))),
     },
     Flag {
@@ -267,6 +267,14 @@ pub const FLAGS: &[Flag] = &[
         default: Some("12s to 10m by cause; never for Chronik"),
         set: |draft, given| given.store_optional(&mut draft.replace_failed, str::parse),
         show: |draft| to_strings(draft.replace_failed),
+    },
+    Flag {
+        name: "drain-time",
+        arity: FlagArity::One("DURATION"),
+        help: "Time that clients and load balancers get to leave the server before its maintenance turn begins",
+        default: Some("3s"),
+        set: |draft, given| given.store_optional(&mut draft.drain_time, parse_value::short_duration),
+        show: |draft| to_strings(Some(humantime::format_duration(draft.drain_time()))),
     },
     Flag {
         name: "auto-defrag",
@@ -647,6 +655,7 @@ mod tests {
         ("aws-launch-hook", &["chronik-launch"]),
         ("aws-report-unhealthy", &["true"]),
         ("replace-failed", &["never"]),
+        ("drain-time", &["15s"]),
         ("auto-defrag", &["true"]),
         ("backup", &["s3://backups/etcd"]),
         ("backup-interval", &["1m"]),

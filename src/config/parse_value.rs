@@ -122,8 +122,8 @@ pub(super) fn statefulset(text: &str) -> Result<String, String> {
         .ok_or_else(|| "is not the name of a StatefulSet, such as etcd".to_owned())
 }
 
-/// Parses `--server-timeout`.
-pub(super) fn server_timeout(text: &str) -> Result<std::time::Duration, String> {
+/// Parses `--server-timeout` and `--drain-time`.
+pub(super) fn short_duration(text: &str) -> Result<std::time::Duration, String> {
     let timeout =
         humantime::parse_duration(text).ok().filter(|it| (1000..=300_000).contains(&it.as_millis()));
     timeout.ok_or_else(|| "is not a duration from 1s to 5m: write 30s, for example".to_owned())

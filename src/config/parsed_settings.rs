@@ -145,6 +145,7 @@ impl Default for ConfigBuilder {
 pub(crate) struct ParsedFlags {
     builder: ConfigBuilder,
     pub(super) server_timeout: Option<Duration>,
+    pub(super) drain_time: Option<Duration>,
     pub(crate) tls: TlsSettings,
     pub(crate) etcd_enable_auth: bool,
     pub(crate) auto_defrag: bool,
@@ -233,6 +234,11 @@ impl ParsedFlags {
             ),
         ];
         obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
+    }
+
+    /// Returns `--drain-time`.
+    pub(crate) fn drain_time(&self) -> Duration {
+        self.drain_time.unwrap_or(chronik_core::turn::DEFAULT_DRAIN_TIME)
     }
 
     /// Returns `--server-timeout`.

@@ -51,6 +51,8 @@ pub struct Database {
     pub has_snapshot: bool,
     /// True if a defragmentation can corrupt the data in this version of the server.
     pub is_version_unsafe: bool,
+    /// True if it can do so when a Raft snapshot arrives meanwhile. That is rare, whereas a full database stops all writes.
+    pub has_snapshot_race: bool,
 }
 
 /// The recent report of an `exec` that supervises the server.
@@ -242,7 +244,15 @@ impl Defragmenter {
                 }
             })
         });
-        blocked.into_iter().chain(full).collect()
+        let is_risky = self.database.is_some_and(|it| it.has_snapshot_race && !it.is_version_unsafe);
+        let risky = (self.is_enabled && is_risky).then(|| {
+            let message = format!(
+                "in the etcd version of {name}, a Raft snapshot that arrives during a defragmentation can corrupt that \
+                 member's data"
+            );
+            note(Code::DefragRisky, message).with_fix("upgrade etcd to 3.4.38, 3.5.23, 3.6.5 or later, or turn off --auto-defrag".to_owned())
+        });
+        blocked.into_iter().chain(full).chain(risky).collect()
     }
 
     fn is_worthwhile(&self, database: &Database, now: Instant) -> bool {

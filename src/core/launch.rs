@@ -10,6 +10,7 @@ mod obstacle;
 pub mod old_data;
 pub mod resume_guard;
 pub mod volume;
+pub mod without_agent;
 
 pub use host_history::{Disk, HostFacts, HostHistory, LaunchStage, Report};
 pub use obstacle::{Obstacle, ObstacleKind};
@@ -27,6 +28,9 @@ pub struct Facts {
     pub founders: Option<Result<(), Obstacle>>,
     pub package_data: Option<Result<(), Obstacle>>,
     pub peers: Option<Result<(), Obstacle>>,
+    /// True if there is a resume record, and the agent has failed a request or cannot tell whether the server may start.
+    pub is_agent_unusable: bool,
+    pub record: Option<without_agent::Findings>,
 }
 
 /// The contents of the data directory.
@@ -71,6 +75,8 @@ pub enum Check {
     PackageData,
     /// See whether the other servers are ready for this one.
     Peers,
+    /// Compare the data, the host and the other voters with the resume record.
+    Record,
 }
 
 /// What the launcher does next.
@@ -83,6 +89,8 @@ pub enum Instruction {
     /// Move the data aside, because of this evidence.
     MoveAside(String),
     Start,
+    /// Restart the server as its resume record describes it. That never bootstraps or joins.
+    StartFromRecord,
     /// Exit with the error that the inspection gave.
     Fail,
 }
@@ -100,6 +108,11 @@ pub fn decide(facts: &Facts) -> Instruction {
             | Facts { data: Some(Present), permission: Some(DataIsOld), .. }
     );
     match facts {
+        Facts { is_agent_unusable: true, disk: Some(Disk { refusal: Some(it), .. }), .. } => wait(it),
+        Facts { is_agent_unusable: true, record: None, .. } => check(Check::Record),
+        Facts { is_agent_unusable: true, record: Some(it), .. } => {
+            it.obstacle().map_or(Instruction::StartFromRecord, Instruction::Wait)
+        }
         Facts { disk: None, .. } => check(Check::Disk),
         Facts { disk: Some(Disk { volume: Some(it), .. }), .. } => wait(it),
         Facts { data: None, .. } => check(Check::Data),

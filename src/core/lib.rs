@@ -1,6 +1,8 @@
-//! The agent's sans-IO core: membership, quorum and the bootstrap decision. The caller injects the clock and the random
-//! number generator, and passes bytes in and out. The crate has no access to an async runtime, sockets, files or file
-//! formats.
+//! The agent's sans-IO core. For discovery, it holds membership, quorum and the bootstrap decision. For operating a
+//! cluster, it holds the rules for starting a server, repair, recovery, status and maintenance turns.
+//!
+//! The caller injects the clock and the random number generator, and passes bytes in and out. The crate has no access
+//! to an async runtime, sockets, files or file formats.
 
 pub mod admission;
 pub mod backoff;

@@ -66,7 +66,7 @@ pub use self::{
     waiting::{WaitingServer, delay_from_error},
 };
 pub use crate::shared_state::{
-    HostReport, LocalServer, Replica, SharedState, Update,
+    HostReport, LocalServer, Replica, SharedState, TIMEOUT_GRACE, Update,
     comparison::Comparison,
     history::{ChangeAction, ChangeRecord, History, SizeRecord},
     verdict::{Assessment, Finding, Health, MemberState, MemberVerdict, NextStep, Verdict},
@@ -250,6 +250,7 @@ impl Planner {
         let findings = Findings {
             of_turns: turn_findings::findings(&guard, &ledger),
             divergence,
+            is_comparing: self.comparator.is_unconfirmed(),
             observer,
             observation: &observation,
             decider: &self.decider,

@@ -32,6 +32,8 @@ macro_rules! codes {
 }
 
 codes! {
+    AddressChanged = "address_changed", "Too many voters have new addresses for etcd to update its member list",
+        "[Restore the addresses, or rebuild the cluster](../servers/etcd.md#changing-addresses)";
     AdmittedNotUp = "admitted_not_up", "A new member's server has not started yet",
         "Start that server";
     AgentDown = "agent_down", "A voter's agent is down, but its server is up",
@@ -72,6 +74,8 @@ codes! {
         "Check the network connection to it";
     DefragBlocked = "defrag_blocked", "`--auto-defrag` cannot defragment a member that needs it",
         "Remove the reported obstacle";
+    DefragRisky = "defrag_risky", "`--auto-defrag` is on, and this etcd version has a rare fault in its defragmentation",
+        "[Upgrade etcd](../servers/etcd.md#versions)";
     Defragmenting = "defragmenting", "A member is defragmenting its database, and is not replaced meanwhile",
         "Wait";
     DiskFailing = "disk_failing", "A server's data volume returns errors or is read-only",
@@ -88,7 +92,7 @@ codes! {
         "Give it more replicas";
     GossipKey = "gossip_key", "Another agent has a different gossip key, or the key file cannot be loaded",
         "Give every host the same key or secrets file";
-    HealthUnconfirmed = "health_unconfirmed", "No fault is known, but nothing confirms that writes commit",
+    HealthUnconfirmed = "health_unconfirmed", "No fault is known, but nothing confirms yet that writes commit or that the voters hold the same data",
         "If this persists, check that the voters' agents have `--server` and are reachable";
     IncompatibleVersion = "incompatible_version", "A server's version is too old or too new for the cluster",
         "Install an accepted version";
@@ -108,7 +112,9 @@ codes! {
         "Start it, or run `forget NODE` if it is permanently gone";
     MixedVersions = "mixed_versions", "The members run different versions of the server",
         "Finish the upgrade";
-    NoContact = "no_contact", "This agent reaches no other agent",
+    NextStartFails = "next_start_fails", "An agent could not start again from its configuration, token, gossip key or state as they are on disk",
+        "Correct the file that the message names";
+    NoContact = "no_contact", "This agent reaches no other agent, or too few voters",
         "Check the seeds, the gossip port and the gossip key";
     NoLeader = "no_leader", "There is no leader",
         "Check that a majority of the servers can reach each other";
@@ -142,12 +148,20 @@ codes! {
         "If this persists, read the server's log";
     RestartRequired = "restart_required", "`voters recover` is waiting for a restart of the local server",
         "Restart it through `exec`";
+    RotationUnfinished = "rotation_unfinished", "A rotation of the secrets has begun, and the old ones still work",
+        "Run [`secrets continue`](../how-to/secrets.md#rotate-the-secrets)";
     ScaleDown = "scale_down", "A voter will be removed to reach `--voters`",
         "Raise `--voters` to keep it";
+    SecretsDiffer = "secrets_differ", "A host uses or trusts other keys or CAs than the rest",
+        "Install the [current secrets](../how-to/secrets.md) on every host";
+    SecretsUnsaved = "secrets_unsaved", "The backup key was changed on the host, and not in the secrets file",
+        "[Export the file](../how-to/secrets.md#export-a-lost-file), save it and install it";
     ServerDown = "server_down", "A voter's server is down. If the reason is known, `cause` has its code",
         "Start or restart the server";
     ServerNotStarted = "server_not_started", "An initial member has not started",
         "Start it through `exec`; if it runs, check its ports";
+    ServerSlow = "server_slow", "A server does not answer its agent in time",
+        "Check the host's CPU, memory and disk";
     ServerUnreachable = "server_unreachable", "A server responds to its agent, but not to the other servers",
         "Check its listen address and the firewall";
     SharedHost = "shared_host", "Several voters run on one host",
@@ -164,6 +178,8 @@ codes! {
         "Give every host the same valid CA file";
     TlsIncomplete = "tls_incomplete", "With automatic TLS, a server still has a plain port or trusts a retired CA",
         "Finish the [move to TLS or the rotation](../how-to/tls.md)";
+    TurnFailed = "turn_failed", "A server fails after the work in its turn, so the other hosts' requests are cancelled",
+        "Repair or roll back that host, and [ask again](../how-to/maintenance.md#if-a-host-does-not-come-back)";
     TurnOverdue = "turn_overdue", "A host has not come back from its turn in time, so no other host may restart",
         "Bring it back, or [end its turn](../how-to/maintenance.md)";
     TurnRefused = "turn_refused", "A host asks for a turn, but the cluster cannot run without it",

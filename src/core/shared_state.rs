@@ -15,9 +15,12 @@ use minicbor::{Decode, Encode};
 use self::{
     comparison::Comparison,
     history::History,
-    verdict::{MemberState, Verdict},
+    verdict::{Finding, Verdict},
 };
-use crate::{bootstrap::ClusterId, membership::Membership, node::NodeId, server_version::MinorVersion, turn};
+use crate::{
+    bootstrap::ClusterId, membership::Membership, node::NodeId, problem_code::Code,
+    server_version::MinorVersion, turn,
+};
 
 /// Lifetime of a verdict on the members' agents, which get every one. It covers a slow poll and a slow change.
 const MEMBER_TTL: Duration = Duration::from_secs(15);
@@ -26,6 +29,9 @@ const NON_MEMBER_TTL: Duration = Duration::from_secs(120);
 /// Time by which a relayed verdict must be newer than the known one. Its age omits the time in transit, which is
 /// long if the relaying agent was paused, so it must not displace one that has just come from the author.
 const RELAY_MARGIN: Duration = Duration::from_secs(5);
+/// Time for which checks that time out prove nothing. With the rounds before and after it, a server that hangs still
+/// shows within 25 s.
+pub const TIMEOUT_GRACE: Duration = Duration::from_secs(15);
 /// Maximum number of peers whose history digest is remembered.
 const MAX_PEERS: usize = 4_096;
 
@@ -49,12 +55,32 @@ impl SharedState {
         }
     }
 
+    /// Returns when writes were last known to commit, unless the server has refused one since.
+    pub fn committed_at(&self) -> Option<Instant> {
+        let (verdict, at) = self.latest.as_ref()?;
+        at.checked_sub(Duration::from_millis(if verdict.is_writable { 0 } else { verdict.commit_age_ms? }))
+    }
+
     /// Returns true if the other voters may have no quorum without `node`. Gossip shows a crash before a verdict does.
     pub fn depends_on(&self, node: NodeId, agents: &Membership) -> bool {
         self.latest.as_ref().is_none_or(|(verdict, _)| {
             let others = verdict.voters().filter(|it| it.node != Some(node));
-            let current = others.filter(|it| it.state_now(agents) == MemberState::Current);
+            let current = others.filter(|it| it.is_dependable(agents));
             current.count() <= verdict.voters().count() / 2
+        })
+    }
+
+    /// Returns the finding on another host's failed turn. It cancels the request of `me` to restart, which would otherwise
+    /// apply the same update as soon as that host is rolled back. `own` is the host's ledger, which may be newer.
+    pub fn failed_turn(&self, me: NodeId, own: &turn::Ledger) -> Option<&Finding> {
+        let others = || {
+            own.max(&self.turns)
+                .turns()
+                .filter(|it| it.node != me && it.request.purpose == turn::Purpose::Restart)
+        };
+        self.latest.as_ref()?.0.findings.iter().find(|finding| {
+            matches!(Code::named(&finding.code), Code::TurnFailed | Code::TurnOverdue)
+                && others().any(|it| finding.node.as_ref() == Some(&it.name))
         })
     }
 

@@ -70,6 +70,7 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     let (phase, problems) = (situation.phase, situation.problems());
     let health = match phase {
         Phase::Forming => Health::Forming,
+        Phase::Unconfirmed => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate if problems.iter().any(|it| it.degrades) => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate => Health::Healthy,
         Phase::NoQuorum
@@ -82,7 +83,8 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     Status {
         health,
         summary: situation.summary(),
-        failures_tolerated: (phase == Phase::Quorate).then(|| situation.failures_tolerated()),
+        failures_tolerated: matches!(phase, Phase::Quorate | Phase::Unconfirmed)
+            .then(|| situation.failures_tolerated()),
         is_writable: situation.is_writable(),
         partial_reason: situation.partial_reason(),
         local_progress: facts.verdict.and_then(|it| it.member(facts.me)).map(|it| facts.progress(it)),
@@ -129,6 +131,10 @@ impl Situation<'_> {
             Phase::Forming => {
                 "The cluster's initial members are agreed; waiting for their servers to start.".to_owned()
             }
+            Phase::Unconfirmed => {
+                "Writes committed a few seconds ago, but the latest checks cannot confirm that they still do."
+                    .to_owned()
+            }
             Phase::NotWritable if self.replicates_nothing() => {
                 format!(
                     "{count}, but the cluster cannot commit changes. Each server may still serve its own data."
@@ -167,6 +173,7 @@ impl Situation<'_> {
     fn failures_tolerated(&self) -> usize {
         let surplus = self.available.saturating_sub(self.facts.quorum.required);
         match self.facts.verdict {
+            _ if self.phase == Phase::Unconfirmed => 0,
             Some(verdict) => verdict.assess(self.facts.membership).failures_tolerated.min(surplus),
             None if self.facts.lacks_verdict() => 0,
             None => surplus,
@@ -182,6 +189,7 @@ impl Situation<'_> {
             }
             Phase::DiscoveryOnly
             | Phase::Forming
+            | Phase::Unconfirmed
             | Phase::Conflict
             | Phase::Quarantine
             | Phase::Unreached => None,
@@ -198,6 +206,7 @@ impl Situation<'_> {
                 None
             }
             _ if self.facts.quorum.stale => Some("this agent has no recent contact with the others"),
+            _ if self.phase == Phase::Unconfirmed => Some("the latest checks were inconclusive"),
             Some(verdict) => {
                 let is_partial = verdict.assess(self.facts.membership).is_partial
                     || self.phase == Phase::NoQuorum && verdict.is_writable;

@@ -10,9 +10,9 @@ use std::cmp::Reverse;
 pub use position::{LocalServer, Outlived, Position};
 
 use crate::{
-    bootstrap::Status,
+    bootstrap::{Cluster, Status},
     machine::Machine,
-    membership::{Member, Membership},
+    membership::{Member, Membership, ReservedTag},
     node::NodeId,
     quorum::Quorum,
 };
@@ -37,6 +37,8 @@ pub enum Refusal<'a> {
     Unsupported,
     Preempted,
     NoCluster,
+    /// See [`EJECTED_MAJORITY`].
+    Ejected,
     /// The quorum is not lost.
     HasLeader,
     /// No live voter has usable data, or the named server has none.
@@ -72,6 +74,9 @@ pub fn choose<'a>(
         Support::Ranked => true,
     };
     let cluster = bootstrap.cluster.as_ref().filter(|it| it.established).ok_or(Refusal::NoCluster)?;
+    if is_majority_ejected(membership, bootstrap) {
+        return Err(Refusal::Ejected);
+    }
     let agents = cluster.voters.iter().filter_map(|voter| membership.agent_of(voter));
     let voters: Vec<_> = agents.filter(|agent| agent.status.is_active()).collect();
     if quorum.has_quorum() && voters.iter().filter(|voter| has_leader(voter)).count() >= quorum.required {
@@ -80,9 +85,34 @@ pub fn choose<'a>(
     compare(&voters, named.and_then(|id| membership.members.get(&id)), is_ranked)
 }
 
+/// The reason why every kind of recovery is refused beside an ejected majority.
+pub const EJECTED_MAJORITY: &str = "most voters are ejected, and would start again as a second cluster: see \"While other hosts have agents\" in eject.md";
+
+/// Returns true if the voters whose starts no agent controls have a quorum among themselves.
+pub(crate) fn is_majority_ejected(membership: &Membership, bootstrap: &Status) -> bool {
+    bootstrap.cluster.as_ref().is_some_and(|cluster| {
+        let agents = cluster.voters.iter().filter_map(|voter| membership.agent_of(voter));
+        agents.filter(|agent| is_ejected(agent)).count() > cluster.voters.len() / 2
+    })
+}
+
+pub(crate) fn is_ejected(agent: &Member) -> bool {
+    ReservedTag::Ejected.of(&agent.tags).is_some()
+}
+
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.
 pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
     membership.active_servers().filter(|it| Position::of(it) == Some(Position::SecondCluster)).collect()
+}
+
+/// Returns the cluster that a recovery has made, if none of its voters' agents is alive.
+///
+/// Only their reports show that this cluster exists. If they were forgotten, the hosts that have moved their data aside
+/// for it would bootstrap an empty one.
+pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Option<&'a Cluster> {
+    let cluster = bootstrap.cluster.as_ref().filter(|it| it.founding.is_none())?;
+    let is_recovered = bootstrap.words.iter().any(|it| it.replaced_cluster().is_some());
+    (is_recovered && !membership.active().any(|it| cluster.has_voter(it.id))).then_some(cluster)
 }
 
 /// Returns true if gossip shows that the local server's cluster has a successor, so that its writes would be lost.

@@ -12,6 +12,6 @@ mod ledger;
 mod model_check;
 
 pub use self::{
-    host::{Ask, HostTurn, State, Until},
+    host::{Ask, DEFAULT_DRAIN_TIME, HostTurn, State, Until},
     ledger::{Ledger, Purpose, Report, Request, Turn},
 };

@@ -55,6 +55,8 @@ pub struct LiveConfig {
     requests: mpsc::Sender<ConfigUpdateRequest>,
     /// True if the latest reload failed.
     pub(crate) is_rejected: watch::Sender<bool>,
+    /// The error with which the agent would fail to start from the files on disk.
+    pub(crate) start_error: watch::Sender<Option<String>>,
 }
 
 impl LiveConfig {
@@ -71,7 +73,8 @@ impl LiveConfig {
         let (changes, active) =
             watch::channel(Arc::new(ActiveConfig { config, token, waiting: Vec::new(), readings: 1 }));
         let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        (Self { active, requests, is_rejected: watch::Sender::new(false) }, changes, requested)
+        let (is_rejected, start_error) = Default::default();
+        (Self { active, requests, is_rejected, start_error }, changes, requested)
     }
 
     /// Returns the current configuration.

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::{
     disk_space::SpaceState,
+    fingerprints::Fingerprints,
     pki::finding::TlsState,
     repair_inputs::{maintenance::Maintenance, termination::Terminations},
     server_list::ShownServers,
@@ -86,6 +87,9 @@ pub(crate) struct StatusState {
     pub(crate) statefulset: Option<String>,
     pub(crate) notes: Vec<Problem>,
     pub(crate) tls: TlsState,
+    /// All but those of the gossip keys, which the snapshot has.
+    pub(crate) fingerprints: Fingerprints,
+    pub(crate) secret_notes: Vec<Problem>,
 }
 
 /// The channel that carries the [`AgentState`]. Readers hold no lock.

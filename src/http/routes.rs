@@ -229,6 +229,7 @@ fn maintenance_routes() -> Vec<Route> {
             turn::delete,
         )
         .parameter::<String>("owner", "Release the turn only if this client holds it.")
+        .parameter::<String>("failed", "Like `owner`, for a client whose work has failed.")
         .parameter::<String>("node", "The name of a host that has not come back from its turn.")
         .response_body::<api::maintenance::TurnStatus>(),
         post(

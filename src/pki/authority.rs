@@ -14,7 +14,7 @@ use chronik_providers::text;
 use zeroize::Zeroizing;
 
 use super::{
-    certificate::{Certificate, HOST_NAME, Request, Usage, format_time, system_time, unix_seconds},
+    certificate::{Certificate, HOST_NAME, Request, Usage, format_time, key_ids, system_time, unix_seconds},
     pem, x509,
 };
 use crate::os::private_file::{self, AllowedOwner, PrivateFileError};
@@ -126,6 +126,23 @@ impl Authority {
     /// Returns the trusted certificates in PEM.
     pub(crate) fn bundle(&self) -> String {
         encode(&self.certificates)
+    }
+
+    /// Returns a client's bundle, and whether it has the root, without which OpenSSL rejects an intermediate CA. The CAs
+    /// above this one are kept from the client's `previous` bundle.
+    pub(crate) fn client_bundle(&self, previous: &[Certificate]) -> (String, bool) {
+        let issuer = |last: &&Certificate| {
+            let mut all = self.certificates.iter().chain(previous);
+            all.find(|it| !last.is_self_signed && x509::is_signed_by(last, it))
+        };
+        let chain = Vec::from_iter(successors(Some(&self.signer), issuer).take(MAX_INTERMEDIATES + 1));
+        let added = chain.iter().copied().filter(|it| !self.certificates.contains(it));
+        (self.bundle() + &encode(added), chain.iter().any(|it| it.is_self_signed))
+    }
+
+    /// Returns the ids of the trusted CAs, beginning with the one that signs.
+    pub(crate) fn ids(&self) -> Vec<String> {
+        key_ids(once(&self.signer).chain(&self.certificates))
     }
 
     pub(crate) fn signer(&self) -> &Certificate {

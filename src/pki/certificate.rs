@@ -1,8 +1,13 @@
 //! Describes certificates without the types of the libraries, which not every build has.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use chronik_core::certificate::Validity;
+
+use crate::fingerprints;
 
 /// The CommonName of the hosts' certificates. etcd accepts no other from a peer, and no client gets it.
 pub(crate) const HOST_NAME: &str = "chronik-agent";
@@ -18,6 +23,13 @@ pub(crate) struct Certificate {
     /// False if a path length constraint limits the CAs below it.
     pub(super) can_delegate: bool,
     pub(super) has_name_constraints: bool,
+}
+
+/// Returns the ids of the certificates' keys, without repetitions.
+pub(crate) fn key_ids<'a>(certificates: impl IntoIterator<Item = &'a Certificate>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let keys = certificates.into_iter().map(|it| &it.public_key).filter(|key| seen.insert(*key));
+    keys.map(|key| fingerprints::id(key)).collect()
 }
 
 /// The contents of a new certificate.

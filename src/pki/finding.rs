@@ -50,6 +50,9 @@ pub(crate) enum Finding {
 pub(crate) struct TlsReport {
     /// What is wrong with the running server's certificates.
     pub(crate) findings: Vec<Finding>,
+    /// The ids of the CAs that the server loaded at its start. Earlier releases send none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) trusted: Vec<String>,
 }
 
 /// The latest report of `exec`, with the time of its arrival.

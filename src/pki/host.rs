@@ -70,6 +70,12 @@ impl HostCertificate {
         files(&self.dir)
     }
 
+    /// Returns the ids of the CAs in use, or else those in the file, which may have expired.
+    pub(crate) fn authority_ids(&self) -> Option<Vec<String>> {
+        let used = self.issued.as_ref().map(|it| it.authority.ids());
+        used.or_else(|| Some(Authority::read(&self.ca_file).ok()?.ids()))
+    }
+
     pub(crate) fn trusts_retired_ca(&self) -> bool {
         self.issued.as_ref().is_some_and(|it| self.retired_by(&it.authority).next().is_some())
     }

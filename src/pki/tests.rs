@@ -37,6 +37,19 @@ fn neighbouring_steps_of_a_rotation_accept_each_other() {
 }
 
 #[test]
+fn p384_ca_issues_and_rotates_to_p256_keys() {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+    let (old, now) = (Authority::parse(&pem).unwrap(), day(0));
+    let new = old.rotate(now).unwrap();
+    let chain = parse_certificates(&old.issue_client("app", now, None).unwrap().cert).unwrap();
+    assert_eq!([old.signer(), new.signer(), &chain[0]].map(|it| it.public_key.len()), [97, 65, 65]);
+    assert!(new.can_follow(&old) && find_anchor(old.certificates(), &chain).is_some());
+}
+
+#[test]
 fn rewrite_keeps_other_text_of_an_indented_windows_file() {
     let old = Authority::generate(day(0)).unwrap();
     let text = format!("# first\n{}last = 1", *old.to_pem()).replace('\n', "\r\n  ");

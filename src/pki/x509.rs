@@ -4,7 +4,7 @@ use chronik_core::certificate::Validity;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
-    IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use x509_parser::parse_x509_certificate;
 use zeroize::Zeroizing;
@@ -41,7 +41,8 @@ pub(super) fn is_signed_by(certificate: &Certificate, issuer: &Certificate) -> b
 
 /// Generates an ECDSA P-256 key in PKCS #8.
 pub(super) fn generate_key() -> Result<Zeroizing<Vec<u8>>, String> {
-    let key = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| format!("cannot generate a key: {error}"))?;
     Ok(Zeroizing::new(key).serialize_der().into())
 }
 

@@ -106,9 +106,11 @@ impl ChangeApplier {
     }
 
     /// Tells the other agents that the local server gives no view of the cluster.
-    pub(super) async fn skip_round(&mut self) -> Result<(), Stopped> {
+    pub(super) async fn skip_round(&mut self, is_slow: bool) -> Result<(), Stopped> {
         self.interval = POLL_INTERVAL;
-        self.link.share(Update { host: observe::host_report(&self.handle, false), ..Update::default() }).await
+        self.link
+            .share(Update { host: observe::host_report(&self.handle, is_slow), ..Update::default() })
+            .await
     }
 
     /// Confirms its admission to a second voter that has yet to start, whether or not the local server still leads.
@@ -137,7 +139,7 @@ impl ChangeApplier {
         let driver = self.driver.clone();
         let poll = Poll { driver: &*driver, response: &self.pending_joins.merge_into(reported) };
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
-            return self.skip_round().await.map(|()| ReconcileStatus::default());
+            return self.skip_round(false).await.map(|()| ReconcileStatus::default());
         };
         let hashes = self.hashing.take_result();
         let (checks, update) = self.with_inputs(&view, cluster, request, Planner::checks);

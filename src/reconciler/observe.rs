@@ -34,7 +34,10 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
 /// Brings this host's maintenance turn up to date, and returns what this agent knows about its host.
 pub(super) fn host_report(handle: &Handle, is_server_up: bool) -> HostReport {
     let (facts, me) = (handle.host_facts(now()), handle.snapshot().about.id);
-    handle.state.update(|state| state.turn.observe(me, &state.shared.turns, is_server_up, now()));
+    handle.state.update(|state| {
+        state.turn.observe(me, &state.shared.turns, is_server_up, now());
+        state.turn.observe_outcome(me, is_server_up, state.host.is_broken(now()));
+    });
     HostReport {
         server: None,
         turn: Some(handle.state.get().turn.report(now())),
@@ -143,6 +146,7 @@ impl Poll<'_> {
             unknown: self.by_server_id(health.unknown),
             acknowledging: self.by_server_id(acknowledging),
             writes,
+            has_alarm: !response.troubles.is_empty(),
             cluster_version,
             ..Evidence::default()
         }

@@ -24,7 +24,7 @@ pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle:
 fn evidence(cause: RepairCause) -> &'static str {
     match cause {
         RepairCause::HostFailed => "its server was unreachable and the other voters saw its agent as failed",
-        RepairCause::HostStopped => "its server was unreachable and its agent had left",
+        RepairCause::HostStopped => "its server was unreachable and its agent had left or had not been seen",
         RepairCause::ServerDown => "its server stayed down or kept crashing while its agent was alive",
         RepairCause::InstanceTerminated => {
             "its host was down and the cloud confirmed that its instance is terminated"

@@ -53,6 +53,7 @@ const _: () =
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
 /// Limits on the whole list of partitions, which a server needs before it starts. Each partition takes about a hundred bytes.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(6);
+const HANG_HINT: &str = "if this lasts for more than a minute, Chronik is probably hung and must be killed";
 const MAX_CATALOG_BYTES: usize = 64 << 20;
 const KEY_HEADER: &str = "x-api-key";
 const HEALTH: &str = "/admin/health";
@@ -163,21 +164,12 @@ impl Chronik {
     /// Adds a hint to the `error` of a failed API request if the local Chronik server seems hung rather than stopped.
     /// Chronik opens its Raft port first and its API last, so an open Raft port shows that the process is running.
     async fn diagnose(&self, error: ServerRequestError) -> ServerRequestError {
-        let symptom = if let Fault::Unreachable(cause) = &error.fault {
-            // The next reply comes from a new process.
-            self.member_views.send_replace(ChronikMemberViews::default());
-            cause
-        } else if matches!(error.fault, Fault::Silent(_)) {
-            "timed out"
-        } else {
-            return error;
-        };
+        let Fault::Unreachable(symptom) = &error.fault else { return error };
+        // The next reply comes from a new process.
+        self.member_views.send_replace(ChronikMemberViews::default());
         match &self.raft_addr {
             Some(addr) if connect(addr).await.is_ok() => {
-                let cause = format!(
-                    "{symptom}, although the server's Raft port {addr} is open; if this lasts for more than a minute, \
-                     Chronik is probably hung and must be killed"
-                );
+                let cause = format!("{symptom}, although the server's Raft port {addr} is open; {HANG_HINT}");
                 ServerRequestError { fault: Fault::Unreachable(cause), ..error }
             }
             _ => error,
@@ -407,6 +399,11 @@ fn member(number: u16) -> ServerMember {
 impl Driver for Chronik {
     fn kind(&self) -> Kind {
         Kind::Chronik
+    }
+
+    fn explain(&self, error: &ServerRequestError) -> String {
+        let problem = format!("chronik at {error}");
+        if matches!(error.fault, Fault::Silent(_)) { format!("{problem}; {HANG_HINT}") } else { problem }
     }
 
     fn place(&self) -> String {

@@ -19,6 +19,8 @@ mod messages;
 pub(super) mod offline_defrag;
 mod peer_client;
 pub(super) mod peer_scheme;
+#[cfg(all(feature = "tls", feature = "backup"))]
+pub(super) mod plain_settings;
 mod progress;
 mod restore;
 mod restore_tools;
@@ -97,6 +99,7 @@ impl Etcd {
                 session: Session::new(client),
                 address,
                 data_version: Default::default(),
+                served_at: Default::default(),
                 is_leaderless: Default::default(),
                 database_bytes: watch::Sender::new(None),
             },

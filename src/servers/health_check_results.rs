@@ -17,8 +17,8 @@ pub enum LocalServerState {
     Down,
     /// The server is running in a different cluster from the one that it was configured for.
     WrongCluster,
-    /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, or there has been no poll
-    /// yet.
+    /// The agent cannot tell: authentication or TLS failed, the reply was not recognised, the polls have only just
+    /// begun to time out, or there has been no poll yet.
     #[default]
     #[serde(other)]
     Unknown,
@@ -30,6 +30,8 @@ pub(crate) struct ServerHealth {
     pub(crate) state: LocalServerState,
     /// True if the server is an etcd that serves clients, but rejects the agent.
     pub(crate) is_login_refused: bool,
+    /// True if the poll got no answer in time. The state is then unknown at first, and down if that lasts.
+    pub(crate) has_timed_out: bool,
     /// Members that could not be checked, each with the error.
     pub(crate) unknown: BTreeMap<String, String>,
     pub(crate) replication_pending: Option<String>,
@@ -39,6 +41,12 @@ pub(crate) struct ServerHealth {
     pub(crate) shrink_target: Option<usize>,
     /// The value of the tag that announces the running settings of an adopted server.
     pub(crate) settings: Option<String>,
+}
+
+impl ServerHealth {
+    pub(crate) fn is_slow(&self) -> bool {
+        self.has_timed_out && self.state == LocalServerState::Unknown
+    }
 }
 
 /// The size of a server's database, relative to the size at which the server refuses writes.

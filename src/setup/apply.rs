@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, Write as _},
     os::unix::{fs::chown, process::CommandExt as _},
     path::Path,
     process::{Command, Stdio},
@@ -46,6 +46,7 @@ impl Scratch {
         request: &Request<'_>,
         host: &HostState,
         skips_store: bool,
+        secrets_file: &Path,
     ) -> io::Result<bool> {
         let (uid, gid) = host.agent_ids.unwrap_or((UNUSED_ID, UNUSED_ID));
         let uid = host.store.as_ref().map_or(uid, |store| store.uid);
@@ -75,7 +76,14 @@ impl Scratch {
             .args(skips_store.then_some("--skip-store"));
         check.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
         check.envs(environment_file::parse(host.text(ENVIRONMENT).unwrap_or_default()));
-        Ok(check.uid(uid).gid(gid).current_dir("/").stdout(Stdio::null()).status()?.success())
+        let checked = check.uid(uid).gid(gid).current_dir("/").stdout(Stdio::null()).output()?;
+        // The copies are gone by the time that the user reads their names.
+        let mut errors = String::from_utf8_lossy(&checked.stderr).into_owned();
+        for flag in ["encrypt-key-file", "tls-ca-file", "backup-key-file"] {
+            errors = errors.replace(&format!("{SCRATCH}/{flag}"), &secrets_file.to_string_lossy());
+        }
+        io::stderr().write_all(errors.as_bytes()).ok();
+        Ok(checked.status.success())
     }
 }
 

@@ -6,6 +6,7 @@ mod tests;
 use std::fmt;
 
 use chronik_core::wire::Keyring;
+use zeroize::Zeroizing;
 
 use super::{
     host::{DataState, FileState, HostState, StoreDirectory},
@@ -18,7 +19,9 @@ use super::{
     server::Server,
 };
 use crate::{
+    backup_store::keys,
     config::file_settings::{self, FileSettings},
+    fingerprints::{History, SAVED_KEYS, Secret},
     os::environment_file,
     pki::authority::Authority,
 };
@@ -206,17 +209,34 @@ fn check_chronik(host: &HostState) -> Result<bool, String> {
     })
 }
 
-/// Accepts only the installed secrets, or the next step of their rotation.
+/// Accepts only the installed secrets or a later step of their rotation. Steps can be skipped only if `secrets continue` took
+/// them, because the other hosts have then moved on.
 fn check_secrets(secrets: &Secrets, host: &HostState) -> Result<(), String> {
+    let History { revision, replacing, retired } = &secrets.history;
+    let installed = host.text(GOSSIP_KEY).and_then(History::find).unwrap_or_default().revision;
+    if *revision < installed {
+        return Err(format!(
+            "--secrets has revision {revision}, and this host already has revision {installed}: use this cluster's \
+             current secrets file, which `secrets export` writes"
+        ));
+    }
     let reads = |one: &Keyring, other: &Keyring| one.get(other.sending().id()).is_some();
     let gossip = |text| {
-        Keyring::parse(text).is_ok_and(|old| reads(&old, &secrets.gossip) && reads(&secrets.gossip, &old))
+        Keyring::parse(text).is_ok_and(|old| {
+            let used = (Secret::Gossip, old.sending().id().to_string());
+            retired.contains(&used)
+                || reads(&secrets.gossip, &old) && (reads(&old, &secrets.gossip) || replacing.contains(&used))
+        })
     };
+    let is_retired = |old: &Authority| old.ids().into_iter().all(|id| retired.contains(&(Secret::Ca, id)));
     // A file from before a rotation would work too, but bring back the old key.
     let knows = |old: &Authority| {
         secrets.authority.certificates().iter().any(|it| it.public_key == old.signer().public_key)
     };
-    let ca = |text| Authority::parse(text).is_ok_and(|old| secrets.authority.can_follow(&old) && knows(&old));
+    let ca = |text| {
+        Authority::parse(text)
+            .is_ok_and(|old| is_retired(&old) || secrets.authority.can_follow(&old) && knows(&old))
+    };
     let backup = |text: &str| {
         let mut keys = text.lines().map(str::trim).filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
         keys.all(|key| secrets.backup_keys.contains(key))
@@ -289,7 +309,10 @@ fn files(request: &Request<'_>, config: &str, host: &HostState) -> Vec<(&'static
     };
     let kept = |path, text: &str, access| file(path, host.text(path).unwrap_or(text), access);
     let (public, for_agent) = (("root", "root", 0o644), ("root", AGENT, 0o640));
-    let Secrets { gossip, backup_keys, authority } = request.secrets;
+    let Secrets { gossip, backup_keys, authority, history, .. } = request.secrets;
+    let gossip = Zeroizing::new(format!("{history}{}", *gossip.to_text()));
+    let backup_keys =
+        &Zeroizing::new(format!("{}{SAVED_KEYS} {}\n", **backup_keys, keys::ids(backup_keys).join(" ")));
     let bundle = authority.bundle();
     // The bundle is written after the client's certificate, so it shows which CA issued that.
     let client =
@@ -298,7 +321,7 @@ fn files(request: &Request<'_>, config: &str, host: &HostState) -> Vec<(&'static
         "export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379\nexport ETCDCTL_CACERT={CA_BUNDLE}\n\
          export ETCDCTL_CERT={CLIENT}\nexport ETCDCTL_KEY={CLIENT}\n"
     );
-    let mut files = vec![file(GOSSIP_KEY, &gossip.to_text(), for_agent)];
+    let mut files = vec![file(GOSSIP_KEY, &gossip, for_agent)];
     files.extend(match host.server {
         Server::Etcd => vec![
             file(BACKUP_KEY, backup_keys, for_agent),

@@ -1,7 +1,9 @@
 //! Reads and writes the secrets file. The PEM blocks come last, so a truncated copy is never valid.
 
 use std::{
+    fs,
     io::ErrorKind,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -10,13 +12,15 @@ use chronik_providers::text;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
+use super::layout;
 use crate::{
     backup_store::keys,
+    fingerprints::{Fingerprints, HISTORY, History, Secret},
     os::{
         atomic_file, clock,
         private_file::{self, AllowedOwner, PrivateFileError},
     },
-    pki::authority::Authority,
+    pki::authority::{Authority, read_private},
 };
 
 const FORMAT: &str = "chronik-agent-secrets";
@@ -24,11 +28,22 @@ const VERSION: &str = "1";
 const GOSSIP_KEY: &str = "gossip-key";
 pub(super) const BACKUP_KEY_PREFIX: &str = "AGE-SECRET-KEY-1";
 
+const COMMENTS: [&str; 4] = [
+    "# Keep this file private, with a copy outside the cluster. Without it, no backup can be restored.",
+    "# Encrypts the traffic between agents.",
+    "# Encrypts the backups.",
+    "# The CA, which signs the certificates of servers and clients.",
+];
+
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secrets {
     pub(super) gossip: Keyring,
     /// One key on each line.
-    pub(super) backup_keys: Zeroizing<String>,
+    pub(crate) backup_keys: Zeroizing<String>,
     pub(super) authority: Authority,
+    pub(super) history: History,
+    /// The user's comments, which a rewrite keeps.
+    pub(super) comments: Zeroizing<String>,
 }
 
 impl Secrets {
@@ -47,11 +62,36 @@ impl Secrets {
             }
         };
         let backup_keys = format!("{}\n", *keys::generate()).into();
-        let secrets = Self { gossip: Keyring::single(gossip), backup_keys, authority };
+        let (history, comments) = Default::default();
+        let secrets = Self { gossip: Keyring::single(gossip), backup_keys, authority, history, comments };
         secrets.root_credential().map(|_| secrets)
     }
 
-    pub(crate) fn read(path: &Path) -> Result<Self, String> {
+    /// Joins the files that `setup` has installed on this host.
+    pub(crate) fn installed() -> Result<Self, String> {
+        if Path::new(layout::CHRONIK_UNIT).exists() && !Path::new(layout::BACKUP_KEY).exists() {
+            return Err("a Chronik host lacks the key from which its admin API key was derived: see \"Chronik\" in how-to/secrets.md".to_owned());
+        }
+        let read = |path| {
+            read_private(Path::new(path)).map_err(|why| {
+                format!("cannot read {path}: {why}; run this as root, on a host that has run `setup`")
+            })
+        };
+        let invalid = |path, why: String| format!("{path}: {why}; or export from another host");
+        let (gossip, backup) = (read(layout::GOSSIP_KEY)?, read(layout::BACKUP_KEY)?);
+        keys::check(&backup).map_err(|why| invalid(layout::BACKUP_KEY, why))?;
+        let backup_keys = backup.lines().map(str::trim).filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
+        Ok(Self {
+            gossip: Keyring::parse(&gossip).map_err(|why| invalid(layout::GOSSIP_KEY, why.to_string()))?,
+            backup_keys: String::from_iter(backup_keys.flat_map(|key| [key, "\n"])).into(),
+            authority: Authority::parse(&read(layout::CA)?).map_err(|why| invalid(layout::CA, why))?,
+            history: History::find(&gossip).unwrap_or_default(),
+            comments: Zeroizing::default(),
+        })
+    }
+
+    /// An error begins with `label` and the path.
+    pub(crate) fn read(label: &str, path: &Path) -> Result<Self, String> {
         let name = path.display();
         let text = match private_file::read(path, AllowedOwner::Any) {
             Ok(bytes) => text::decode_commented(&bytes).map_err(|error| error.to_string()),
@@ -63,7 +103,7 @@ impl Secrets {
             }
         };
         text.and_then(|text| Self::parse(&Zeroizing::new(text)))
-            .map_err(|why| format!("--secrets {name}: {why}"))
+            .map_err(|why| format!("{label} {name}: {why}"))
     }
 
     /// No error quotes the text.
@@ -111,22 +151,61 @@ impl Secrets {
             }
         }
         let gossip = Keyring::parse(&gossip).map_err(|error| error.to_string())?;
-        Ok(Self { gossip, backup_keys, authority: Authority::parse(&pem)? })
+        let history = History::find(text)
+            .ok_or_else(|| format!("the line `{HISTORY}` is damaged: copy the file again"))?;
+        let is_own =
+            |line: &&str| line.starts_with('#') && !line.starts_with(HISTORY) && !COMMENTS.contains(line);
+        let comments =
+            String::from_iter(text.lines().map(str::trim).filter(is_own).flat_map(|it| [it, "\n"])).into();
+        Ok(Self { gossip, backup_keys, authority: Authority::parse(&pem)?, history, comments })
     }
 
-    fn to_text(&self) -> Zeroizing<String> {
-        let mut text = Zeroizing::new(format!(
-            "{FORMAT} {VERSION}\n\
-             # Keep this file private, with a copy outside the cluster. Without it, no backup can be restored.\n\n\
-             # Encrypts the traffic between agents.\n"
-        ));
+    pub(super) fn to_text(&self) -> Zeroizing<String> {
+        let [file, gossip, backup, ca] = COMMENTS;
+        let mut text = Zeroizing::new(format!("{FORMAT} {VERSION}\n{file}\n{}", self.history));
+        text.extend([&self.comments, "\n", gossip, "\n"]);
         text.extend(self.gossip.to_text().lines().flat_map(|key| [GOSSIP_KEY, " ", key, "\n"]));
-        text.extend(["\n# Encrypts the backups.\n", &self.backup_keys]);
-        text.extend([
-            "\n# The CA, which signs the certificates of servers and clients.\n",
-            &self.authority.to_pem(),
-        ]);
+        text.extend(["\n", backup, "\n", &self.backup_keys, "\n", ca, "\n", &self.authority.to_pem()]);
         text
+    }
+
+    /// Returns the id of every secret. Of each kind, the one in use comes first.
+    pub(crate) fn all_ids(&self) -> impl Iterator<Item = (Secret, String)> {
+        self.ids_by_kind().into_iter().flat_map(|(secret, ids)| ids.into_iter().map(move |id| (secret, id)))
+    }
+
+    fn ids_by_kind(&self) -> [(Secret, Vec<String>); 3] {
+        [
+            (Secret::Gossip, self.gossip.ids().map(|id| id.to_string()).collect()),
+            (Secret::Ca, self.authority.ids()),
+            (Secret::Backup, keys::ids(&self.backup_keys)),
+        ]
+    }
+
+    pub(crate) fn fingerprints(&self) -> Fingerprints {
+        let mut all = Fingerprints::default();
+        self.ids_by_kind().into_iter().for_each(|(secret, ids)| all.set(secret, ids));
+        all.revision = self.history.revision;
+        all
+    }
+
+    /// Compares neither the gossip key nor the CA, which the chart and the AWS template may take from elsewhere.
+    pub(crate) fn is_older_than(&self, host: &Fingerprints) -> bool {
+        let is_missing = |id| !keys::ids(&self.backup_keys).contains(id);
+        host.revision > self.history.revision
+            || host.known(Secret::Backup).into_iter().flatten().any(is_missing)
+    }
+
+    /// Atomically replaces the file, if it still holds `previous`. It keeps its mode, and a symbolic link its target.
+    pub(crate) fn replace(&self, path: &Path, previous: &Self) -> Result<(), String> {
+        if Self::read("the secrets file", path)? != *previous {
+            return Err(format!("{} has changed meanwhile: run the command again", path.display()));
+        }
+        fs::canonicalize(path)
+            .and_then(|to| {
+                atomic_file::replace(&to, self.to_text().as_bytes(), fs::metadata(&to)?.mode() & 0o777)
+            })
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 
     /// Writes a private file, unless `path` exists.
@@ -176,6 +255,13 @@ mod tests {
             let parsed = Secrets::parse(&text::decode_commented(changed.as_bytes()).unwrap());
             assert_eq!(*parsed.unwrap().to_text(), GOLDEN);
         }
+    }
+
+    #[test]
+    fn rewrite_keeps_the_history_and_the_users_comments() {
+        let comments = "restored.\n# chronik-agent revision 3 replacing [] retired [g=01]\n# rack 4\n";
+        let text = GOLDEN.replace("restored.\n", comments);
+        assert_eq!(*Secrets::parse(&text.replace('\n', " \r\n  ")).unwrap().to_text(), text);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{
 };
 
 use chronik_providers::text;
+use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use crate::os::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError};
@@ -93,6 +94,16 @@ impl Token {
             return Err(format!("holds characters other than letters, digits and -._~+/=: {remedy}"));
         }
         Ok(Self(line.to_owned()))
+    }
+
+    /// Returns the password that allows only FleetLock requests. It is valid in a URL, and does not reveal this token.
+    pub(crate) fn turn_password(&self) -> String {
+        data_encoding::HEXLOWER.encode(&Sha256::digest(format!("chronik-agent turns:{}", self.0)))
+    }
+
+    /// Like [`Self::matches_header`], but also accepts [`Self::turn_password`].
+    pub(crate) fn allows_turns(&self, authorization: &[u8]) -> bool {
+        self.matches_header(authorization) || Self(self.turn_password()).matches_header(authorization)
     }
 
     /// Returns the `Authorization` header value for this token.

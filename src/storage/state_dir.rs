@@ -110,6 +110,11 @@ impl StateDir {
         Self { path: path.to_owned(), _lock: File::open(path).ok()? }.node().ok()?
     }
 
+    /// Checks without the lock that the node's state, if there is any, can be read.
+    pub(crate) fn check_record(path: &Path) -> Result<(), StateError> {
+        File::open(path).map_or(Ok(()), |dir| Self { path: path.to_owned(), _lock: dir }.node().map(drop))
+    }
+
     /// Reads this node's persistent state. Returns `None` on the first start.
     ///
     /// It also returns `None` for a file from an old version without node keys, provided that the file records no

@@ -11,7 +11,7 @@ use std::{
 use chronik_agent::wire::{self, Kind};
 
 use crate::{
-    simulation::malicious_packets::assert_none_declared_failed,
+    agent::malicious_packets::assert_none_declared_failed,
     support::{
         cluster::{addrs, all_list_members, loopback},
         process::{AgentProcess, CliOutput, TestDir, run},

@@ -96,6 +96,19 @@ fn invalid_config_file_changes_nothing() {
 }
 
 #[test]
+fn file_that_would_fail_the_next_start_is_reported_without_a_reload() {
+    let (agent, dir) = start("");
+    for (text, is_reported) in [("auto-recovery = true\n", true), ("", false)] {
+        dir.file("agent.toml", text);
+        poll_until(TIMEOUT, || {
+            let body = agent.get("/v1/status").body;
+            let found = ["next_start_fails", "unknown key `auto-recovery`"].map(|it| body.contains(it));
+            if found == [is_reported; 2] { Ok(()) } else { Err(body) }
+        });
+    }
+}
+
+#[test]
 fn runtime_tags_and_log_level_override_config_file() {
     let (agent, dir) = start("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
     dir.file("agent.toml", "profile = 'wan'\n[tag]\nzone = 'c'\nrack = '7'\n");

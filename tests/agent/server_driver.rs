@@ -82,7 +82,8 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         assert_eq!(report["driver"]["answers"], false);
     }
     stub.stop_responding();
-    troubles("within 1 s");
+    troubles("gave no answer within");
+    assert_eq!(agent.get("/v1/voters").json()["state"], "down", "a timeout does not excuse earlier errors");
     wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "silent");
     let after = agent.get(PEEK_DECISION_PATH).json();
     for field in ["decision", "cluster_id", "established", "config_index", "voters"] {
@@ -95,6 +96,9 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     stub.set_members(9, &[&own]);
     wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"] == json!([]));
     wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "up");
+    stub.stop_responding();
+    troubles("gave no answer within");
+    assert_eq!(agent.get("/v1/voters").json()["state"], "unknown");
 }
 
 #[test]

@@ -146,3 +146,28 @@ fn agent_output_never_contains_token() {
         assert!(!text.contains(TOKEN), "{text}");
     }
 }
+
+#[test]
+fn turn_password_allows_only_fleet_lock_requests() {
+    let ((_agent, port), dir) = (start_with_token(&[]), TestDir::new());
+    // Users keep it in their clients' settings, so it must be the same in every release.
+    let password = "6076d84e16fdd665869cb83606ea82dd427b78448de3d2c70cb62fe3c729bdb2";
+    assert_eq!(
+        run(["maintenance", "token", "--http-token-file", &write_token(&dir, 0o600)]).stdout.trim(),
+        password
+    );
+    for (line, secret, is_accepted) in [
+        ("POST /v1/pre-reboot", password, true),
+        ("POST /v1/steady-state", password, true),
+        ("POST /v1/pre-reboot", TOKEN, true),
+        ("POST /v1/pre-reboot", &password[1..], false),
+        ("DELETE /v1/maintenance/turn?node=a", password, false),
+        ("POST /v1/leave", password, false),
+        ("GET /v1/members", password, false),
+    ] {
+        let login = data_encoding::BASE64.encode(format!("agent:{secret}").as_bytes());
+        for head in [with_token(line, secret), format!("{line}\nAuthorization: Basic {login}\r\n")] {
+            assert_eq!(send_request(port, &head).status() != 401, is_accepted, "{head}");
+        }
+    }
+}

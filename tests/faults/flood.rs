@@ -16,7 +16,7 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    simulation::malicious_packets::{
+    agent::malicious_packets::{
         assert_none_declared_failed, check_peak_memory, datagram, gossip_addr, rss_mb, tapped_trio,
     },
     support::{

@@ -1,7 +1,7 @@
 //! Simulates the anomaly from the Lifeguard paper: a member blocks just before sending and just after receiving, while
 //! its timers keep running. All held input and output is released when the anomaly ends.
 
-use chronik_agent::gossip::{Dial, Transmit};
+use chronik_core::gossip::{Dial, Transmit};
 
 use super::{HostIndex, SOCKET_BUFFER, Simulation, network::SimEvent, process::SimProcess};
 

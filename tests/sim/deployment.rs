@@ -19,14 +19,14 @@ mod without_store;
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-use chronik_agent::{
+use chronik_core::planner::{Abilities, History, Safeguard, Takeover};
+use chronik_core::{
     admission::ReconfigCapabilities,
     bootstrap::{DirectiveScope, ServerId, ServerJoinMethod},
     gossip::Timing,
     node::NodeId,
     wire::{Key, Keyring},
 };
-use chronik_core::planner::{Abilities, History, Safeguard, Takeover};
 
 use self::{
     faults::Fault,

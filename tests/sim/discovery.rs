@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use chronik_agent::{gossip::SeedListings, node::NodeId};
+use chronik_core::{gossip::SeedListings, node::NodeId};
 
 use super::{HostIndex, Simulation, process::SimProcess};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{gossip::Event, membership::MemberStatus};
+use chronik_core::{gossip::Event, membership::MemberStatus};
 
 use super::HostIndex;
 

@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU16, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{BootstrapRecord, NodeRecord},
     gossip::{DialError, Gossip, Peer, Record, Settings},
     membership::{BootstrapSummary, Metadata, datacenter},
@@ -63,6 +63,9 @@ impl Simulation {
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();
+        if host.has_older_gossip {
+            gossip.disable_sweeps_and_relays();
+        }
         gossip.remember(&host.discovery.cached, true, self.now);
         if host.bootstrap_settings.is_some() {
             self.start_machine(node, gossip, record);
@@ -72,6 +75,11 @@ impl Simulation {
             self.poll_provider(node, true);
         }
         self.drain(node);
+    }
+
+    /// Makes the host probe and gossip like release 0.4.0 from its next start.
+    pub(crate) fn use_older_gossip(&mut self, node: HostIndex) {
+        self.hosts[node].has_older_gossip = true;
     }
 
     /// Starts all `nodes` within the next 50 ms, in random order.

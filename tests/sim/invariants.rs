@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{BootstrapRecord, ClusterId, Decision, Founder, NodeRecord, Reason, Status},
     node::NodeId,
 };

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use chronik_agent::{
+use chronik_core::{
     gossip::{Gossip, Peer},
     membership::{Member, MemberStatus},
     node::NodeId,

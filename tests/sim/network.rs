@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use chronik_agent::{
+use chronik_core::{
     gossip::{Dial, DialError, ExchangeId},
     wire::{self, Kind},
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::{Buf, BufMut};
-use chronik_agent::{
+use chronik_core::{
     gossip::{Peer, Transmit},
     membership::MemberStatus,
     node::{Epoch, NodeId},

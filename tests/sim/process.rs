@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use chronik_agent::{
+use chronik_core::{
     gossip::{Dial, DialError, Event, ExchangeId, Gossip, Transmit},
     machine::Machine,
     membership::{Member, MemberStatus},

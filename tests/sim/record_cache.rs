@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
-use chronik_agent::{
+use chronik_core::{
     gossip::{MetadataError, Record, Stamp, UnverifiedProof},
     node::{ClusterName, NodeId},
     signing::SignatureWithKey,

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use chronik_agent::{
+use chronik_core::{
     gossip::Event,
     wire::{KeyChange, Keyring, MemberKeys},
 };

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{
         self, BallotTiming, BootstrapPolicy, ClusterId, Decision, DirectiveScope, EstablishedReport,
         FounderExpectation, NodeRecord, Reason, SeedGate, ServerJoinMethod, ServerReport, VoterRef,
@@ -170,7 +170,7 @@ impl Simulation {
         if self.disk.keeps_id {
             let record = bootstrap::BootstrapRecord::blank(key);
             self.hosts[node].disk =
-                Some(NodeRecord { epoch: chronik_agent::node::Epoch(0), founding: record });
+                Some(NodeRecord { epoch: chronik_core::node::Epoch(0), founding: record });
         }
     }
 

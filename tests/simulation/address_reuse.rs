@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     membership::MemberStatus,
     wire::{Key, Keyring},
 };

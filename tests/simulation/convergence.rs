@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership::MemberStatus::{Alive, Failed, Left};
+use chronik_core::membership::MemberStatus::{Alive, Failed, Left};
 
 use crate::{
     sim::{HostIndex, Simulation},
     support::seed_count,
 };
-use chronik_agent::gossip::Timing;
+use chronik_core::gossip::Timing;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership::Coordinate;
+use chronik_core::membership::Coordinate;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::sim::{HostIndex, Simulation, network::CoordinateForger};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::Decision,
     gossip::Backlog,
     membership::MemberStatus::{Failed, Suspect},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{
+use chronik_core::{
     membership::MemberStatus::Failed,
     wire::{Key, KeyChange, Keyring},
 };

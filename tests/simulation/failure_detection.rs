@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{
+use chronik_core::{
     gossip::Timing,
     membership::{
         MemberStatus::{Alive, Failed},

@@ -25,15 +25,15 @@
 //! 9. Metadata is too large, old or missed: `convergence::oversized_metadata_reaches_all_members`
 //!    - foca_workarounds::newest_rumour_wins_over_delayed_duplicates
 //!    - foca_workarounds::idle_cluster_sends_no_rumours
-//! 10. Input is malicious: `malicious_packets::hundred_thousand_malicious_datagrams_have_no_effect`
-//!    - malicious_packets::untrusted_connections_are_closed_cheaply
+//! 10. Input is malicious: `agent::malicious_packets::hundred_thousand_malicious_datagrams_have_no_effect`
+//!    - agent::malicious_packets::untrusted_connections_are_closed_cheaply
 //!    - convergence::clusters_with_shared_seeds_never_merge
 //!    - foca_workarounds::node_does_not_join_itself_via_own_seed
 //!    - foca_workarounds::timers_of_discarded_foca_instance_are_dropped
 
 use std::time::Duration;
 
-use chronik_agent::{
+use chronik_core::{
     gossip::Event,
     membership::MemberStatus::{Alive, Failed, Left, Suspect},
     node::Epoch,
@@ -476,7 +476,8 @@ fn additional_tests_listed_for_each_workaround_exist() {
     assert_eq!(further.len(), 20);
     for name in further {
         let (file, test) = name.rsplit_once("::").unwrap();
-        let path = format!("{}/tests/simulation/{}.rs", env!("CARGO_MANIFEST_DIR"), file.replace("::", "/"));
+        let folder = if file.starts_with("agent::") { "" } else { "simulation/" };
+        let path = format!("../../tests/{folder}{}.rs", file.replace("::", "/"));
         let text = std::fs::read_to_string(path).unwrap();
         assert!(text.contains(&format!("#[test]\nfn {test}() {{")), "{name} is no test");
     }

@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::{
+use chronik_core::{
     counters::Counters,
     gossip::Timing,
     membership::MemberStatus::{Failed, Suspect},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{bootstrap::ClusterId, node::Role};
+use chronik_core::{bootstrap::ClusterId, node::Role};
 use serde_json::json;
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns three servers and `count - 3` observers that have not been started.
-fn cluster(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>) {
+pub(super) fn cluster(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>) {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let mut nodes = world.add_servers(3, 3);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{gossip::Timing, membership::MemberStatus::Failed};
+use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{

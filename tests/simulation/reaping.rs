@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership::MemberStatus::{Alive, Failed, Left};
+use chronik_core::membership::MemberStatus::{Alive, Failed, Left};
 
 use crate::{
     sim::{HostIndex, Simulation, servers::SimBootstrapSettings},

@@ -20,7 +20,7 @@ mod without_store;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use crate::{

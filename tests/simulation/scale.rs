@@ -3,7 +3,7 @@
 
 use std::{fs, process, time::Duration};
 
-use chronik_agent::{gossip::Backlog, membership::MemberStatus::Failed};
+use chronik_core::{gossip::Backlog, membership::MemberStatus::Failed};
 use serde_json::json;
 
 use crate::{
@@ -211,4 +211,36 @@ fn join_and_crash_2000_members() {
 #[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {
     join_and_crash_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
+}
+
+/// Adds ten members to a settled cluster of 50, one at a time. Returns the slowest join and the bytes that one costs a member.
+fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(&HostIndex) -> bool) -> (Duration, u64) {
+    let mut world = Simulation::new(seed);
+    world.history.only_failures = true;
+    let nodes = world.add_hosts(60, "chronik");
+    nodes.iter().copied().filter(is_older).for_each(|node| world.use_older_gossip(node));
+    world.start_all(&nodes[..50]);
+    world.network.loss = loss;
+    world.run_for(30 * SECOND);
+    let sent = world.traffic.bytes;
+    let times = (50..60).map(|node| {
+        world.start(node);
+        let took = world.run_until(60 * SECOND, come_to_know_each_other(&nodes[..=node])).unwrap();
+        world.run_for((SECOND / 2).saturating_sub(took));
+        took
+    });
+    let result = (times.max().unwrap(), (world.traffic.bytes - sent) / 10 / 55);
+    eprintln!("seed {seed}, {loss} lost: {result:?}");
+    result
+}
+
+#[test]
+fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
+    for seed in 0..seed_count::scaled(4) {
+        let (relayed, gossiped) =
+            (join_one_by_one(seed, 0.0, |_| false), join_one_by_one(seed, 0.0, |_| true));
+        assert!(relayed.0 < SECOND / 2 && relayed.1 * 2 < gossiped.1);
+        assert!(join_one_by_one(seed, 0.0, |node| node % 3 == 0).0 < SECOND);
+        assert!(join_one_by_one(seed, 0.02, |_| false).0 < 2 * SECOND);
+    }
 }

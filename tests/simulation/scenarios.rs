@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::bootstrap::{Decision, Group};
+use chronik_core::bootstrap::{Decision, Group};
 
 use crate::sim::{HostIndex, Simulation};
 

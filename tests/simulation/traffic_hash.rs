@@ -6,7 +6,7 @@
 
 use std::{fmt::Write as _, fs, path::Path, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     membership::MemberStatus,
     wire::{Key, Keyring},
 };
@@ -34,7 +34,7 @@ fn traffic_for_fixed_seeds_is_unchanged() {
             writeln!(actual, "{name}, seed {seed}: {datagrams} datagrams, hash {hash:016x}").unwrap();
         }
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(GOLDEN);
+    let path = Path::new("../..").join(GOLDEN);
     if environment::text("UPDATE_TRAFFIC").is_some() {
         fs::write(&path, &actual).unwrap();
     }

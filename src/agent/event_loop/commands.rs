@@ -94,6 +94,7 @@ impl EventLoop {
                     self.machine.server_is_silent(now);
                 } else if !seen.answers
                     && self.publisher.state.get().server_health.state == LocalServerState::Unknown
+                    && !self.publisher.state.get().server_health.has_timed_out
                 {
                     self.machine.server_is_unknown(now);
                 }

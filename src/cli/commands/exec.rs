@@ -9,12 +9,14 @@ mod local_server;
 mod old_data;
 mod preconditions;
 mod recovery;
+mod resume_record;
 mod running_settings;
 pub(crate) mod server_config;
 mod space;
 mod supervisor;
 mod symptoms;
 mod tls;
+mod without_agent;
 
 use std::{ffi::OsString, os::unix::process::CommandExt, path::PathBuf, time::Duration};
 
@@ -37,6 +39,7 @@ use crate::{
 use decision::Decision;
 use launcher::{End, Launcher, outcome_if_unmet};
 use server_config::ServerConfigArgs;
+use without_agent::{AgentTimeout, Countdown};
 
 pub use crate::servers::launch::error::ExecError;
 
@@ -60,6 +63,16 @@ pub struct ExecArgs {
     /// How long to wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
+    /// How long a voter with intact data waits for a missing or broken agent before it restarts without it
+    ///
+    /// `auto` is 20s for etcd and `never` for other servers. A server never bootstraps or joins without its agent.
+    #[arg(
+        long,
+        value_name = "DURATION|never|auto",
+        default_value = "auto",
+        env = "CHRONIK_EXEC_AGENT_TIMEOUT"
+    )]
+    agent_timeout: AgentTimeout,
     #[command(flatten)]
     configuration: ServerConfigArgs,
     /// The server's data directory [default: the command's --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its
@@ -129,11 +142,20 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
     let (client, waiting) = (&args.at.client()?, &mut WaitProgress::new(args.timeout, output));
     let end = match &dir {
         Some(dir) => {
-            Box::pin(
-                Launcher { client, dir, command, configuration, condition, installation: None, waiting }
-                    .run(),
-            )
-            .await
+            let agent_timeout = if condition.decides() { args.agent_timeout } else { AgentTimeout::Never };
+            let launcher = Launcher {
+                client,
+                dir,
+                command,
+                configuration,
+                condition,
+                agent_timeout,
+                countdown: Countdown::new(agent_timeout),
+                is_volume_missing: false,
+                installation: None,
+                waiting,
+            };
+            Box::pin(launcher.run()).await
         }
         None => start_without_data_dir(client, args, waiting).await,
     };

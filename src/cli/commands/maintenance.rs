@@ -45,6 +45,11 @@ enum MaintenanceSubcommand {
     Acquire(turn::AcquireArgs),
     /// Release this host's turn, and wait until the server is current again
     Release(turn::ReleaseArgs),
+    /// Print the password for a FleetLock URL, which allows only this host's turns
+    Token {
+        #[command(flatten)]
+        at: ApiFlags,
+    },
     /// Start maintenance mode, or change when it ends
     On {
         #[command(flatten)]
@@ -69,6 +74,10 @@ pub(crate) async fn run(
         Some(MaintenanceSubcommand::Run(args)) => return turn::run(args, output, interrupt).await,
         Some(MaintenanceSubcommand::Acquire(args)) => return Ok(turn::acquire(args, output).await?.into()),
         Some(MaintenanceSubcommand::Release(args)) => return Ok(turn::release(args, output).await?.into()),
+        Some(MaintenanceSubcommand::Token { at }) => {
+            writeln!(output.out, "{}", at.token()?.turn_password())?;
+            return Ok(Outcome::Done.into());
+        }
         None => args.at.client()?.get_json(PATH).await,
         Some(MaintenanceSubcommand::On { at, duration }) => {
             let request = MaintenanceRequest { duration: humantime::format_duration(*duration).to_string() };

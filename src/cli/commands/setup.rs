@@ -1,10 +1,15 @@
-//! Implements `secrets create` and `setup`, which take a blank host to a Chronik or etcd cluster.
+//! Implements `secrets` and `setup`, which take a blank host to a Chronik or etcd cluster.
+
+mod flags;
+#[cfg(all(feature = "tls", feature = "backup"))]
+mod secrets;
 
 use std::path::PathBuf;
 
 use chronik_core::escape::shown;
-use clap::{Arg, Args, Command, Subcommand, ValueHint, builder::Resettable};
+use clap::{Arg, Args, Command, ValueHint, builder::Resettable};
 
+use self::flags::SecretsSubcommand;
 use crate::{
     cli::output::{Completion, Outcome, Output},
     config::Options,
@@ -14,24 +19,11 @@ use crate::{
 const INVALID: Completion = Completion { exit_code: Some(64), ..FAILED };
 const FAILED: Completion = Completion { outcome: Outcome::Failed, degraded: false, exit_code: None };
 
-/// Create the secrets of a new cluster
+/// Create, rotate or export a cluster's secrets
 #[derive(Debug, Args)]
 pub(crate) struct SecretsArgs {
     #[command(subcommand)]
     act: SecretsSubcommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum SecretsSubcommand {
-    /// Write a gossip key, a backup key and a CA to a new private file, for `setup`
-    Create {
-        /// The file to write, which must not exist
-        #[arg(value_hint = ValueHint::FilePath)]
-        file: PathBuf,
-        /// Use your own CA: its certificate and key as PEM; repeat the flag if they are in two files
-        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-        ca_file: Vec<PathBuf>,
-    },
 }
 
 /// Configure and start the agent, and Chronik or etcd, on this host
@@ -80,7 +72,8 @@ pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
     #[cfg(all(feature = "tls", feature = "backup"))]
     {
         use crate::setup::{self, Error};
-        let token = super::keygen::generate().to_text();
+        // Hexadecimal, so that it is valid in a URL.
+        let token = zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         match setup::run(&args.secrets, &token, &args.agent, args.dry_run, output.out) {
             Ok(()) => Outcome::Done.into(),
             Err(Error::Usage(message)) => fail(INVALID, &message, output),
@@ -92,23 +85,18 @@ pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) fn secrets(args: &SecretsArgs, output: &mut Output<'_>) -> Completion {
-    let SecretsSubcommand::Create { file, ca_file } = &args.act;
-    let secrets = crate::setup::secrets::Secrets::generate(super::keygen::generate(), ca_file);
-    match secrets.map(|secrets| secrets.create(file)) {
-        Err(message) => fail(INVALID, &message, output),
-        Ok(Err(message)) => fail(FAILED, &message, output),
-        Ok(Ok(())) => {
-            let advice = "keep a copy outside the cluster, because every restore needs it";
-            writeln!(output.out, "wrote {}; {advice}", file.display()).ok();
-            Outcome::Done.into()
-        }
+pub(crate) async fn secrets(args: &SecretsArgs, output: &mut Output<'_>) -> Completion {
+    use crate::setup::Error;
+    match Box::pin(secrets::run(&args.act, output)).await {
+        Ok(outcome) => outcome.into(),
+        Err(Error::Usage(message)) => fail(INVALID, &message, output),
+        Err(Error::Failed(message)) => fail(FAILED, &message, output),
     }
 }
 
 #[cfg(not(all(feature = "tls", feature = "backup")))]
-pub(crate) fn secrets(_: &SecretsArgs, output: &mut Output<'_>) -> Completion {
-    fail(INVALID, "secrets needs a build with the features `tls` and `backup`", output)
+pub(crate) fn secrets(_: &SecretsArgs, output: &mut Output<'_>) -> std::future::Ready<Completion> {
+    std::future::ready(fail(INVALID, "secrets needs a build with the features `tls` and `backup`", output))
 }
 
 fn fail(completion: Completion, message: &str, output: &mut Output<'_>) -> Completion {

@@ -1,6 +1,6 @@
 //! Implements `status`, which shows the cluster's health and what to do on one screen.
 
-use std::{cell::Cell, io, time::Duration};
+use std::{cell::Cell, io, path::Path, time::Duration};
 
 use chronik_core::{escape::shown, status::Code};
 use clap::Args;
@@ -9,10 +9,11 @@ use crate::{
     api::{
         backup::BackupStatus,
         failure_domains::FailureDomain,
-        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, VoterStatus},
+        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem, VoterStatus},
     },
     cli::{
-        client::{Client, RawApiResponse},
+        api_flags::is_default,
+        client::{Client, ClientError, RawApiResponse},
         error::CliError,
         output::{
             Completion, Format, Outcome, Output,
@@ -21,12 +22,19 @@ use crate::{
             watch::WatchFlags,
         },
     },
+    config::SYSTEM_FILE,
+    os::{
+        clock::now,
+        systemd_unit::{EJECTED, UnitProperties},
+    },
 };
 
 const PATH: &str = "/v1/status";
 /// The longest wait for the first evidence about a server that has just started. It covers three polls.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(7);
 const EVIDENCE_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest wait for an agent that systemd is starting, as it is directly after `setup`.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Show the cluster's health and what to do about any problem
 ///
@@ -41,7 +49,60 @@ pub(crate) struct StatusArgs {
     format: Format,
 }
 
+/// The state of the agent's systemd unit.
+#[derive(Debug, PartialEq, Eq)]
+enum AgentUnit {
+    Running,
+    Starting,
+    Failed,
+    Stopped,
+}
+
+impl AgentUnit {
+    fn of(unit: &UnitProperties) -> Self {
+        match (unit.get("ActiveState"), unit.get("SubState")) {
+            ("active" | "reloading", _) => Self::Running,
+            (_, "auto-restart" | "auto-restart-queued") => Self::Failed,
+            ("activating", _) => Self::Starting,
+            _ if !unit.get("Job").is_empty() => Self::Starting,
+            ("failed", _) => Self::Failed,
+            _ => Self::Stopped,
+        }
+    }
+}
+
 pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
+    let deadline = now() + START_TIMEOUT;
+    loop {
+        let result = Box::pin(query(args, output)).await;
+        let Err(CliError::Client(ClientError::Unreachable { at, .. })) = &result else { return result };
+        let Some(unit) = is_default(at).then(|| UnitProperties::read("chronik-agent")).flatten() else {
+            return result;
+        };
+        let journal = "see `journalctl -u chronik-agent`";
+        let check = format!("{journal}, and run `chronik-agent --check --config {SYSTEM_FILE}`");
+        let why = match AgentUnit::of(&unit) {
+            // It may have become ready since the request.
+            AgentUnit::Running => return Box::pin(query(args, output)).await,
+            _ if Path::new(EJECTED).exists() => {
+                "this host was ejected: use etcdctl, as in how-to/eject.md".to_owned()
+            }
+            AgentUnit::Starting if now() < deadline => {
+                tokio::time::sleep(EVIDENCE_INTERVAL).await;
+                continue;
+            }
+            AgentUnit::Starting => format!("its unit is still starting: {journal} and `systemctl list-jobs`"),
+            AgentUnit::Failed => format!("it has exited with status {}: {check}", unit.get("ExecMainStatus")),
+            AgentUnit::Stopped => {
+                format!("its unit is stopped: run `systemctl start chronik-agent`; if that fails, {check}")
+            }
+        };
+        writeln!(output.err, "chronik-agent: cannot reach the agent at {at}: {why}").ok();
+        return Ok(Outcome::Failed.into());
+    }
+}
+
+async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
     if let Some(client) = args.view.single_shot_client() {
         // After a timeout, the status says what is unconfirmed.
         tokio::time::timeout(EVIDENCE_TIMEOUT, wait_for_evidence(&client)).await.ok();
@@ -111,7 +172,7 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         table::show(output, &rows)?;
     }
     // These lines are not wrapped, so that their commands can be copied.
-    for problem in &status.problems {
+    for (problem, others) in group_notes(&status.problems) {
         let label = if problem.degrades { "Problem:" } else { "Note:" };
         writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
         if let Some(next) = &problem.next_action {
@@ -125,8 +186,35 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         if let Some(fix) = &problem.fix {
             writeln!(output.out, "Fix:     {}", shown(fix))?;
         }
+        if !others.is_empty() {
+            writeln!(output.out, "Also on: {}", shown(&others.join(", ")))?;
+        }
     }
     Ok(())
+}
+
+/// Returns the problems to print, each with the other hosts whose note differs from it only in the host's name.
+fn group_notes(problems: &[StatusProblem]) -> Vec<(&StatusProblem, Vec<&str>)> {
+    let mut groups: Vec<(&StatusProblem, Vec<&str>)> = Vec::new();
+    for problem in problems {
+        let words = anonymous_note(problem);
+        match groups.iter_mut().find(|(first, _)| words.is_some() && anonymous_note(first) == words) {
+            Some((_, others)) => others.extend(problem.node.as_deref()),
+            None => groups.push((problem, Vec::new())),
+        }
+    }
+    groups
+}
+
+fn anonymous_note(problem: &StatusProblem) -> Option<Vec<&str>> {
+    let name = problem.node.as_deref().filter(|_| !problem.degrades && problem.next_action.is_none())?;
+    let texts = [&problem.code, &problem.message].into_iter().chain(&problem.fix);
+    Some(
+        texts
+            .flat_map(|text| text.split([' ', ',', ':', ';', '`', '\'']))
+            .filter(|word| *word != name)
+            .collect(),
+    )
 }
 
 fn backup(status: &BackupStatus) -> String {
@@ -170,4 +258,29 @@ fn provider(status: &ProviderStatus) -> String {
         (0, Some(seeds)) => format!("{seeds} seeds"),
     };
     format!("{} ({state})", status.provider)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_notes_are_printed_once() {
+        let problems =
+            [("a", 90, false), ("b", 95, false), ("c", 90, false), ("d", 90, true), ("e", 90, false)].map(
+                |(name, percent, degrades)| StatusProblem {
+                    code: "disk_nearly_full".to_owned(),
+                    cause: None,
+                    degrades,
+                    node: Some(name.to_owned()),
+                    message: format!("{name} reports: the data volume is {percent}% full"),
+                    fix: Some(format!("free space on {name}")),
+                    next_action: None,
+                },
+            );
+        let groups = group_notes(&problems)
+            .into_iter()
+            .map(|(first, others)| (first.node.as_deref().unwrap(), others));
+        assert_eq!(Vec::from_iter(groups), [("a", vec!["c", "e"]), ("b", vec![]), ("d", vec![])]);
+    }
 }

@@ -113,14 +113,21 @@ fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<S
         ));
     }
     fs::create_dir_all(dir).map_err(cannot_write(dir))?;
+    let (bundle, has_root) = authority.client_bundle(&bundle);
     for (path, text, mode) in
-        [(&ca, &authority.bundle(), 0o644), (&key, &credential.key, 0o600), (&cert, &credential.cert, 0o644)]
+        [(&ca, &bundle, 0o644), (&key, &credential.key, 0o600), (&cert, &credential.cert, 0o644)]
     {
         replace(path, text, mode)?;
     }
     let ([ca, cert, key], end) =
         ([&ca, &cert, &key].map(|it| it.display()), format_time(unix_seconds(credential.expires)));
-    Ok(format!("Wrote {cert}, {key} and {ca}. The certificate expires at {end}."))
+    let mut message = format!("Wrote {cert}, {key} and {ca}. The certificate expires at {end}.");
+    if !has_root {
+        message += &format!(
+            "\nThe CA is an intermediate: append its chain up to the root to {ca}, or clients such as Python reject it."
+        );
+    }
+    Ok(message)
 }
 
 fn retire(authority: &Authority) -> Result<Authority, String> {

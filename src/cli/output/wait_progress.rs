@@ -34,6 +34,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct WaitProgress<'a, 'b> {
     /// The output streams of the waiting command.
     pub(crate) output: &'a mut Output<'b>,
+    /// True while [`Self::retry`] returns the first error, because the caller can do without the agent.
+    pub(crate) fails_fast: bool,
     timeout: Option<Duration>,
     since: SystemTime,
     started_at: Instant,
@@ -52,6 +54,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         let reason = "the agent has not answered yet".to_owned();
         Self {
             output,
+            fails_fast: false,
             timeout,
             since,
             started_at,
@@ -112,7 +115,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
             match self.report_during(request()).await {
                 Err(error) if error.is_transient() => {
                     self.set_reason(error.to_string());
-                    if self.is_expired() {
+                    if self.fails_fast || self.is_expired() {
                         return Err(error);
                     }
                     let pause = self.remaining().map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));

@@ -179,6 +179,7 @@ impl RepairRules<'_> {
         cause: RepairCause,
     ) -> Timeout {
         let cut_off = &self.policy.facts.repair.in_unreachable_datacenter;
+        let life = self.policy.observation.agent_of(voter).map(|agent| agent.life);
         match cause {
             RepairCause::DataLost => Timeout::Short(DATA_LOST_TIMEOUT),
             RepairCause::InstanceTerminated => Timeout::Short(TERMINATED_TIMEOUT),
@@ -194,6 +195,9 @@ impl RepairRules<'_> {
             }
             RepairCause::HostFailed => Timeout::Short(HOST_FAILED_TIMEOUT),
             RepairCause::ServerDown | RepairCause::Stalled => Timeout::Short(RESTART_TIMEOUT),
+            RepairCause::HostStopped if life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten)) => {
+                Timeout::Long("the running agents have no record of its host, which may still be starting")
+            }
             RepairCause::HostStopped
             | RepairCause::AboveTarget
             | RepairCause::ScaleDown

@@ -42,6 +42,8 @@ struct SyncHistory {
     last_synced: BTreeMap<NodeId, Instant>,
     /// The end of the current anti-entropy round, and the number of peers contacted in it.
     round: Option<(Instant, usize)>,
+    /// For an observer, the time over which the pulls of all observers are spread. Its rounds are at least that long.
+    spread: Duration,
 }
 
 /// The timers and backoff state for this node's ballots and anti-entropy sync.
@@ -293,9 +295,10 @@ impl BootstrapTimers {
     /// Delays the first anti-entropy round after a quiet period by a random time, so that the observers among `peers`
     /// do not all contact the servers at once.
     pub(super) fn stagger_sync(&mut self, peers: usize, now: Instant) {
+        let (per_peer, max) = OBSERVER_STAGGER;
+        let spread = per_peer.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)).min(max);
+        self.sync.spread = spread;
         if self.sync.round.is_none_or(|(ends, _)| ends + 4 * self.timing.retry < now) {
-            let (per_peer, max) = OBSERVER_STAGGER;
-            let spread = per_peer.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)).min(max);
             self.sync.round = Some((now + self.rng.random_range(Duration::ZERO..=spread), usize::MAX));
         }
     }
@@ -309,7 +312,7 @@ impl BootstrapTimers {
         role: Role,
         now: Instant,
     ) -> Vec<NodeId> {
-        let pause = 2 * self.timing.retry;
+        let pause = (2 * self.timing.retry).max(self.sync.spread);
         let mut waiting: Vec<_> = ids.map(|id| (self.sync.last_synced.get(&id).copied(), id)).collect();
         waiting.sort_unstable();
         let is_due = |synced: &Option<Instant>| synced.is_none_or(|synced| synced + pause <= now);

@@ -21,6 +21,18 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
+    /// Fails for a minority's copy, which only an operator may choose.
+    pub(super) fn check_undisputed(&self, evidence: &Evidence) -> Result<(), String> {
+        let host = &evidence.peers[&self.node];
+        if self.backup.is_some() || !host.report.has_odd_data {
+            return Ok(());
+        }
+        Err(format!(
+            "the data of {} is the most advanced, but differed from the majority's; `backup restore` uses it unless you name a backup",
+            host.name
+        ))
+    }
+
     /// Returns what to stage for the record with the token `order`.
     pub(super) fn restoration(&self, record: &ClusterRecord, order: u64) -> Restoration {
         Restoration {

@@ -49,6 +49,9 @@ pub struct HostReport {
     /// True while it backs up its running server. The agent ends a backup that stalls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backing_up: bool,
+    /// True if its data was found to differ from that of a majority of the voters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_odd_data: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub question: Option<Question>,
     /// The id of a question, and the id of any backup that was taken for it or else the obstacle.

@@ -275,6 +275,7 @@ fn warnings(evidence: &Evidence, order: &Order, source: &Source<'_>) -> Result<V
                 .to_owned(),
         );
     }
+    warnings.extend(source.check_undisputed(evidence).err());
     warnings.extend(record.order.as_ref().map(|_| "this replaces a recovery that has begun".to_owned()));
     Ok(warnings)
 }

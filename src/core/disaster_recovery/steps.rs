@@ -75,7 +75,8 @@ impl Evidence {
             None => proof::check_all_copies_known(self)
                 .and_then(|()| ownership::check_own(self))
                 .and_then(|()| best_source(self, &Order::default()))
-                .and_then(|_| self.check_pause_is_over())
+                .and_then(|source| source.check_undisputed(self))
+                .and_then(|()| self.check_pause_is_over())
                 .map(|()| Step::Close(self.record.with_order(Some(Order::default())))),
         };
         step.unwrap_or_else(Step::Wait)
@@ -104,6 +105,9 @@ impl Evidence {
         }
         ownership::check_own_order(self, order)?;
         let source = best_source(self, order)?;
+        if order.requested_at.is_none() {
+            source.check_undisputed(self)?;
+        }
         let can_export = self.peers.get(&self.me).is_some_and(|me| me.report.can_export == Some(true));
         let undo_backup = match if order.needs_undo() { self.final_backup() } else { Ok(None) } {
             Ok(id) => id,

@@ -175,6 +175,15 @@ impl HostHistory {
         self.failed_starts(now).is_some()
     }
 
+    /// Returns true if the server cannot start, or has only just come out of a crash loop.
+    pub fn is_broken(&self, now: Instant) -> bool {
+        use ObstacleKind::{DataUnreadable, IncompatibleVersion, Refused};
+        self.crash_loop(now).is_some()
+            || self
+                .obstacle(now)
+                .is_some_and(|it| matches!(it.kind, DataUnreadable | IncompatibleVersion | Refused))
+    }
+
     /// Returns true if `exec` is waiting on data that it cannot read.
     pub fn is_data_unreadable(&self, now: Instant) -> bool {
         self.launcher(now).is_some_and(|it| it.stage == LaunchStage::Unreadable)

@@ -123,6 +123,7 @@ impl Host {
                 }
                 Instruction::Start if data.is_some() && !is_intact => return Err("starts on unusable data"),
                 Instruction::Start => self.start(),
+                Instruction::StartFromRecord => return Err("bypasses a working agent"),
                 Instruction::MoveAside(_) if must_stay => return Err("moves data that must stay"),
                 Instruction::MoveAside(_) => self.volumes[self.mounted] = None,
                 _ if is_intact && self.is_informed() => return Err("keeps an intact member down"),
@@ -180,6 +181,7 @@ impl Host {
             Check::Tasks => facts.tasks = Some(Ok(())),
             Check::PackageData => facts.package_data = Some(Ok(())),
             Check::Founders => facts.founders = Some(Ok(())),
+            Check::Record => unreachable!("this model's agent always responds"),
             Check::Peers => facts.peers = Some(Ok(())),
         }
     }

@@ -30,6 +30,8 @@ reserved_tags! {
     Datacenter = "chronik.datacenter",
     /// The progress of `clone detach` on this copy.
     Detach = "chronik.detach",
+    /// Set by an agent that `eject` stops. Its server runs and restarts without it.
+    Ejected = "chronik.ejected",
     /// The id that a migrated node had before ids were derived from keys.
     FormerId = "former_id",
     /// The code of a fault in the data that keeps the server from starting.
@@ -44,6 +46,8 @@ reserved_tags! {
     Position = "chronik.position",
     /// The host's report for a recovery from the store, as JSON.
     Recovery = "chronik.recovery",
+    /// The public ids of the secrets that the host uses and trusts.
+    Secrets = "chronik.secrets",
     /// The server's leadership or lag. A follower in good health has none.
     Server = "chronik.server",
     /// The running settings of an adopted server, as JSON.

@@ -169,6 +169,15 @@ impl Comparator {
         self.running.is_some()
     }
 
+    /// Returns true while a voter's first comparison is under way, or may have shown a difference. A member that cannot
+    /// be hashed does not prolong that.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        let is_first_attempt = self.retry_at.is_none() && (self.running.is_some() || self.suspect.is_some());
+        let is_new = |id| self.result.as_ref().is_none_or(|it| !it.covers(id));
+        (is_first_attempt || self.suspect.as_ref().is_some_and(|it| it.groups.len() > 1))
+            && self.listed.iter().any(|(id, is_voter)| *is_voter && is_new(id))
+    }
+
     fn is_due(&self, round: &Round<'_>) -> bool {
         let (Some(result), None) = (&self.result, &self.suspect) else { return true };
         let differs = result.among(|id| round.members.contains_key(id)).len() > 1;

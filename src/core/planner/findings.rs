@@ -11,7 +11,7 @@ use crate::{
     bootstrap::ServerId,
     problem_code::Code,
     shared_state::{
-        millis,
+        TIMEOUT_GRACE, millis,
         verdict::{Finding, MemberState, MemberVerdict, NextStep, Verdict},
     },
 };
@@ -27,6 +27,8 @@ pub(super) struct Findings<'a> {
     pub(super) is_stuck: bool,
     pub(super) of_turns: Vec<Finding>,
     pub(super) divergence: Option<&'a Divergence<'a>>,
+    /// True while it is open whether a new voter holds the same data as the others.
+    pub(super) is_comparing: bool,
 }
 
 fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
@@ -47,7 +49,7 @@ impl Findings<'_> {
             node: it.node,
             is_voter: it.is_voter,
             is_leader: inputs.server.leader.as_ref() == Some(id),
-            state: progress.state(id),
+            state: progress.reported_state(id, inputs),
             version: None,
             has_agent: it.node.is_some_and(|node| inputs.is_active(node) && is_witness(node)),
         };
@@ -56,6 +58,7 @@ impl Findings<'_> {
             cluster_version: None,
             members: members.iter().map(member).collect(),
             is_writable: outage.is_none(),
+            commit_age_ms: outage.as_ref().and_then(|_| self.commit_age_ms()),
             findings: Vec::new(),
             data_tolerance: None,
             replaceable: self.replaceable(),
@@ -81,6 +84,7 @@ impl Findings<'_> {
                 self.unmanaged_leader(),
                 self.size().filter(|_| inputs.has_leader()),
                 self.layout(),
+                self.open_comparison().filter(|_| verdict.is_writable),
                 shared_host,
             ]
             .into_iter()
@@ -90,6 +94,21 @@ impl Findings<'_> {
         verdict.findings.extend(data.findings(by_voters).into_iter().chain(self.forgetful_servers()));
         verdict.findings.extend_from_slice(&self.of_turns);
         verdict
+    }
+
+    fn commit_age_ms(&self) -> Option<u64> {
+        let Observer { inputs, evidence, progress } = self.observer;
+        let is_refused = matches!(evidence.writes, WriteCheck::Refused { .. });
+        let age =
+            inputs.now.saturating_duration_since(inputs.shared.committed_at().max(progress.advanced_after)?);
+        (!is_refused && age < TIMEOUT_GRACE).then(|| millis(age))
+    }
+
+    fn open_comparison(&self) -> Option<Finding> {
+        self.is_comparing.then(|| {
+            let message = "the voters' data is being compared".to_owned();
+            Finding::problem(&Code::HealthUnconfirmed, None, message, Some("wait for the result"))
+        })
     }
 
     /// Names the running servers that know less of the data than others do. It is only a note, because it also shows for
@@ -152,7 +171,7 @@ impl Findings<'_> {
         let check = format!("check the disk, the network and the server's log on {name}");
         let is_volume_missing =
             member.node.and_then(|node| self.observer.host(node)).is_some_and(|it| it.is_volume_missing);
-        let (code, message, fix) = match self.observer.progress.state(id) {
+        let (code, message, fix) = match self.observer.progress.reported_state(id, self.observer.inputs) {
             MemberState::Current => return None,
             _ if is_volume_missing => (
                 &Code::VolumeMissing,
@@ -184,8 +203,10 @@ impl Findings<'_> {
     }
 
     fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
-        let is_down = matches!(self.observer.progress.state(id), MemberState::Down | MemberState::Stalled)
-            && !self.decider.facts.is_in_maintenance(voter);
+        let is_down = matches!(
+            self.observer.progress.reported_state(id, self.observer.inputs),
+            MemberState::Down | MemberState::Stalled
+        ) && !self.decider.facts.is_in_maintenance(voter);
         // Without a leader nothing is removed, and the placement is unknown as a matter of course.
         let hold = self.decider.data_hold(id, self.observation, self.observer.inputs.now);
         if let Some(hold) = hold.filter(|_| is_down && self.observer.inputs.has_leader()) {
@@ -221,7 +242,7 @@ impl Findings<'_> {
         let voters = self
             .observation
             .voters()
-            .filter(|(id, _)| progress.state(id) == MemberState::Down && is_accepted(id));
+            .filter(|(id, _)| progress.reported_state(id, inputs) == MemberState::Down && is_accepted(id));
         Some(Vec::from_iter(voters.map(|(_, voter)| voter.name.clone()))).filter(|names| !names.is_empty())
     }
 

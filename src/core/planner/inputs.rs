@@ -175,6 +175,8 @@ pub struct Evidence {
     pub acknowledging: BTreeMap<ServerId, bool>,
     /// Whether writes commit.
     pub writes: WriteCheck,
+    /// True if the server reports a fault that may block writes although its log advances.
+    pub has_alarm: bool,
     /// The version at which the cluster operates, if it has one. It is read along with the write check.
     pub cluster_version: Option<MinorVersion>,
     /// Where the data is. It may be older than the poll, unless [`Checks::placement`] was set.

@@ -221,14 +221,20 @@ impl Observer<'_> {
 
     /// Returns the members that could not be checked, each with the error.
     pub(super) fn unknown_members(&self) -> BTreeMap<ServerId, String> {
-        let unknown =
-            self.inputs.server.members.keys().filter(|id| self.progress.state(id) == MemberState::Unknown);
+        let unknown = self
+            .inputs
+            .server
+            .members
+            .keys()
+            .filter(|id| self.progress.reported_state(id, self.inputs) == MemberState::Unknown);
         unknown.map(|id| (id.clone(), self.probe_error(id))).collect()
     }
 
     /// Returns why the state of a member is unknown.
     fn probe_error(&self, id: &ServerId) -> String {
-        self.evidence.unknown.get(id).map_or("its agent cannot query it", String::as_str).to_owned()
+        let is_silent = self.progress.state(id) == MemberState::Down;
+        let otherwise = if is_silent { "it has not answered in time" } else { "its agent cannot query it" };
+        self.evidence.unknown.get(id).map_or(otherwise, String::as_str).to_owned()
     }
 
     fn lack_of_space(&self, node: NodeId) -> Option<Hold> {

@@ -9,7 +9,11 @@ use std::{
 };
 
 use super::inputs::{Evidence, Inputs, ListedMember, WriteCheck};
-use crate::{bootstrap::ServerId, membership_rpc::AgentStatusReport, shared_state::verdict::MemberState};
+use crate::{
+    bootstrap::ServerId,
+    membership_rpc::AgentStatusReport,
+    shared_state::{TIMEOUT_GRACE, verdict::MemberState},
+};
 
 /// The lag of a current member. Its agent's report can be two slow polls old.
 const MAX_LAG: Duration = Duration::from_secs(5);
@@ -35,6 +39,10 @@ pub(super) struct Progress {
     observed_at: Option<Instant>,
     /// The last time at which the log may have stood still: it lacked a quorum, or was not observed.
     halted_at: Option<Instant>,
+    /// The local server's index and the time of the last round, if it was the leader then.
+    led: Option<(u64, Instant)>,
+    /// The last time after which the local server has committed an entry as the leader, however slowly.
+    pub(super) advanced_after: Option<Instant>,
     /// The running voter to remove, with the index and the time at which that was decided.
     pending_removal: Option<(ServerId, u64, Instant)>,
 }
@@ -55,6 +63,8 @@ struct MemberProgress {
     acknowledged_since: Option<Instant>,
     unacknowledged_since: Option<Instant>,
     leaderless_since: Option<Instant>,
+    /// The last time at which it was not down.
+    heard_at: Option<Instant>,
 }
 
 /// How far a member has got since it was last stable. Only a new best counts, so a copy that keeps restarting is no progress.
@@ -114,6 +124,7 @@ impl Progress {
                 && !member.is_voter
                 && it.catch_up.grown_at.is_some_and(|at| now < at + GROWTH_LIFETIME);
             it.set_state(if is_excused { MemberState::Behind } else { state });
+            it.heard_at = if state == MemberState::Down { it.heard_at } else { Some(now) };
             let abilities = inputs.server.abilities;
             let follows = it.applied.is_some() || abilities.is_progress_unknown() && has_leader.is_some();
             let is_promotable =
@@ -130,6 +141,20 @@ impl Progress {
 
     pub(super) fn state(&self, id: &ServerId) -> MemberState {
         self.members.get(id).and_then(|member| member.state).unwrap_or(MemberState::Unknown)
+    }
+
+    /// Returns the state to report. A member that has only just fallen silent may be slow, unless its agent is gone too
+    /// or knows that it has stopped. The rules for changes use [`Self::state`], and have their own waits.
+    pub(super) fn reported_state(&self, id: &ServerId, inputs: &Inputs<'_>) -> MemberState {
+        let agent = inputs.server.members.get(id).and_then(|it| inputs.agents.members.get(&it.node?));
+        let may_be_slow = self.state(id) == MemberState::Down
+            && agent.is_some_and(|it| it.status.is_active() && it.founding.server_up == Some(true))
+            && self
+                .members
+                .get(id)
+                .and_then(|it| it.heard_at)
+                .is_some_and(|at| inputs.now < at + TIMEOUT_GRACE);
+        if may_be_slow { MemberState::Unknown } else { self.state(id) }
     }
 
     /// Returns true if the member has been current for long enough to be promoted.
@@ -165,6 +190,11 @@ impl Progress {
 
     /// Records the leader's index. On another host, the highest index of any voter stands for it.
     fn record_index(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+        let leading = inputs.server.index.filter(|_| inputs.is_leader() && !evidence.has_alarm);
+        let before = std::mem::replace(&mut self.led, leading.map(|index| (index, inputs.now)));
+        if let Some((_, at)) = before.filter(|(index, _)| Some(*index) < leading) {
+            self.advanced_after = Some(at);
+        }
         let voters = evidence
             .reports
             .iter()

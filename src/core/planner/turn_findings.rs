@@ -24,7 +24,12 @@ pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
             Some(Finding::problem(&code, Some(&name), message, fix).into_remark())
         });
     let current = ledger.turn.iter().map(|turn| current(guard, turn));
-    overdue.map(|turn| unfinished(guard, turn)).chain(current).chain(waiting).collect()
+    overdue
+        .map(|turn| unfinished(guard, turn))
+        .chain(ledger.turn.as_ref().and_then(|turn| failed(guard, turn)))
+        .chain(current)
+        .chain(waiting)
+        .collect()
 }
 
 fn current(guard: &TurnGuard<'_>, Turn { node, name, request, is_granted, .. }: &Turn) -> Finding {
@@ -40,6 +45,15 @@ fn current(guard: &TurnGuard<'_>, Turn { node, name, request, is_granted, .. }: 
     Finding::problem(&Code::MaintenanceTurn, Some(name), message, None).into_remark()
 }
 
+/// Finds a server that the work in its turn has broken, without waiting for the timeout.
+fn failed(guard: &TurnGuard<'_>, Turn { node, name, request, .. }: &Turn) -> Option<Finding> {
+    (guard.report(*node)?.failed == Some(request.id)).then(|| {
+        let message = format!("the server of {name} has failed in its turn, so no other host may restart");
+        let fix = format!("unless it works again, repair {name} or roll back its update");
+        Finding::problem(&Code::TurnFailed, Some(name), message, Some(&fix)).into_remark()
+    })
+}
+
 fn unfinished(guard: &TurnGuard<'_>, Turn { node, name, request, .. }: &Turn) -> Finding {
     let (what, fix) = match (guard.report(*node).and_then(|it| it.active), request.purpose) {
         (_, Purpose::Defragment) => ("finished", format!("check the disk and the server's log on {name}")),
@@ -49,8 +63,7 @@ fn unfinished(guard: &TurnGuard<'_>, Turn { node, name, request, .. }: &Turn) ->
         (None, Purpose::Restart) => (
             "come back from",
             format!(
-                "if an update broke {name}, first cancel the commands that wait on the other hosts; then bring back \
-                 its server, or continue without it with `chronik-agent maintenance release --node {name}`"
+                "bring back its server, or continue without it with `chronik-agent maintenance release --node {name}`"
             ),
         ),
     };

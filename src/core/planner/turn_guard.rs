@@ -7,7 +7,7 @@ use crate::{
     admission::{ClusterMemberEntry, ClusterObservation, ReplicaGroup, Scheduled, VoterCount, summarize},
     bootstrap::ServerId,
     node::NodeId,
-    shared_state::verdict::{MemberState, host_of},
+    shared_state::verdict::{MemberState, can_reconnect, host_of},
     turn::{Purpose, Report},
 };
 
@@ -32,6 +32,8 @@ pub(super) enum Obstacle {
     VotersNeeded(String),
     #[error("the quorum would depend on {0}, whose data differs")]
     DataDiffers(String),
+    #[error("the quorum would depend on {0}, which could not reconnect with an expired certificate")]
+    CannotReconnect(String),
     #[error("too few other replicas of {0} are current")]
     ReplicasNeeded(String),
     #[error("replication is not complete: {0}")]
@@ -93,19 +95,19 @@ impl TurnGuard<'_> {
                 && !inputs.agents.members.get(&node).is_some_and(is_defragmenting)
                 && self.observer.host(node).is_some_and(|it| it.deadline_in_ms.is_none())
         };
-        let (working, failing): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|(id, it)| self.works(id, it) && it.node.is_some_and(stays));
-        if working.len() <= voters / 2 {
-            let names = summarize(failing.iter().map(|(_, it)| it.name.as_str()));
-            return Err(Obstacle::VotersNeeded(names.unwrap_or_default()));
-        }
+        let mut working = others;
+        let mut require = |holds: &dyn Fn(&ServerId, &ClusterMemberEntry) -> bool| {
+            let failing = Vec::from_iter(working.extract_if(.., |(id, it)| !holds(id, it)));
+            let names = || summarize(failing.iter().map(|(_, it)| it.name.as_str())).unwrap_or_default();
+            if working.len() > voters / 2 { Ok(()) } else { Err(names()) }
+        };
+        require(&|_, it| it.node.is_none_or(|node| can_reconnect(inputs.agents, node)))
+            .map_err(Obstacle::CannotReconnect)?;
+        require(&|id, it| self.works(id, it) && it.node.is_some_and(stays))
+            .map_err(Obstacle::VotersNeeded)?;
         // As the leader, such a voter could overwrite the returning host's data with a snapshot.
-        let (doubtful, working): (Vec<_>, Vec<_>) =
-            working.into_iter().partition(|(id, _)| self.divergence.is_some_and(|it| it.is_in_doubt(id)));
-        if working.len() <= voters / 2 {
-            let names = summarize(doubtful.iter().map(|(_, it)| it.name.as_str()));
-            return Err(Obstacle::DataDiffers(names.unwrap_or_default()));
-        }
+        require(&|id, _| !self.divergence.is_some_and(|it| it.is_in_doubt(id)))
+            .map_err(Obstacle::DataDiffers)?;
         let working: Vec<_> = working.into_iter().filter_map(|(id, it)| Some((id, it.node?))).collect();
         self.check_replicas(|id| self.observation.list.members.get(id).is_some_and(stops), &working)?;
         // A spare that restarts would delay the repair of another host.

@@ -127,7 +127,13 @@ impl Turns {
         let is_in_use = guard.report(turn.node).is_some_and(|it| it.active.is_some())
             || waiting(&guard, turn.node) == Some(turn.request);
         let last_change = intent::recent(inputs).find(|it| it.node == Some(turn.node));
-        let is_retired = inputs.terminated.contains(&turn.node)
+        // Only a recovery drops a member without a record.
+        let is_left_behind = turn.was_member
+            && !inputs.is_active(turn.node)
+            && inputs.server.members.values().all(|it| it.node.is_some_and(|node| node != turn.node))
+            && inputs.shared.history.never_changed(turn.node);
+        let is_retired = is_left_behind
+            || inputs.terminated.contains(&turn.node)
             || last_change.is_some_and(|it| it.action == ChangeAction::Remove && it.is_requested());
         // Nobody has changed the software of a host that fails while it defragments, so that is an ordinary failure.
         let is_failure = match turn.request.purpose {

@@ -166,6 +166,11 @@ impl History {
         self.done().rfind(is_failure).or(self.done().nth_back(MAX_DONE - 1)).map(|it| it.unix_ms)
     }
 
+    /// Returns true if no change of this cluster has concerned `node`. A full history may have dropped one.
+    pub(crate) fn never_changed(&self, node: NodeId) -> bool {
+        self.done().count() < MAX_DONE && self.changes.iter().all(|it| it.node != Some(node))
+    }
+
     /// Adds what `other` knows, if it is about the same cluster.
     pub(crate) fn merge(&mut self, other: Self) {
         if other.cluster_id != self.cluster_id || self.cluster_id.is_none() {

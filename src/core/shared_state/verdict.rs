@@ -36,6 +36,9 @@ pub struct Verdict {
     /// The names of the failed voters for which a request to replace them would be carried out, if there are any.
     #[n(6)]
     pub replaceable: Option<Vec<String>>,
+    /// The time since the last known commit, if it is recent and the check of the writes has failed without a refusal.
+    #[n(7)]
+    pub commit_age_ms: Option<u64>,
     /// The version at which the cluster operates, if this kind of server has one.
     #[n(30)]
     pub cluster_version: Option<MinorVersion>,
@@ -182,10 +185,25 @@ impl MemberVerdict {
         if is_in_doubt { MemberState::Unverified } else { self.state }
     }
 
+    /// Returns true if the quorum can rely on this member when another one fails or restarts.
+    pub(crate) fn is_dependable(&self, agents: &Membership) -> bool {
+        self.state_now(agents) == MemberState::Current && self.node.is_none_or(|it| can_reconnect(agents, it))
+    }
+
     /// Returns what identifies the member's host. Agents on loopback stand for separate hosts.
     pub(crate) fn host(&self, agents: &Membership) -> Option<String> {
         host_of(agents, self.node?)
     }
+}
+
+/// Returns false if the host's server works only as long as its open connections last.
+pub(crate) fn can_reconnect(agents: &Membership, node: NodeId) -> bool {
+    condition_code(agents, node) != Some(Code::CertificateExpired)
+}
+
+/// Returns the code of the most serious fault that an agent announces for its host.
+fn condition_code(agents: &Membership, node: NodeId) -> Option<Code> {
+    ReservedTag::Condition.of(&agents.members.get(&node)?.tags)?.split(' ').next().map(Code::named)
 }
 
 /// Returns the host that an agent announces, or else its address; `None` if that is on loopback or unknown.
@@ -244,10 +262,11 @@ impl Verdict {
         names
     }
 
-    /// Returns true if the two verdicts differ at most in the time left until the next step.
+    /// Returns true if the two verdicts differ at most in the times since the last commit and until the next step.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let timeless = |it: &Self| Self {
             next: it.next.clone().map(|it| NextStep { due_in_ms: 0, ..it }),
+            commit_age_ms: None,
             ..it.clone()
         };
         timeless(self) == timeless(other)
@@ -266,10 +285,14 @@ impl Verdict {
     }
 
     fn failures_tolerated(&self, agents: &Membership) -> usize {
-        let current = self.voters().filter(|voter| voter.state_now(agents) == MemberState::Current);
+        let current = self.voters().filter(|voter| voter.is_dependable(agents));
         let by_voters =
             hosts_to_spare(current.map(|voter| voter.host(agents)), self.voters().count() / 2 + 1);
-        let failed_since = self.members.iter().filter(|it| it.state_now(agents) != it.state).count();
+        let failed_since = self
+            .members
+            .iter()
+            .filter(|it| it.state == MemberState::Current && !it.is_dependable(agents))
+            .count();
         self.data_tolerance.map_or(by_voters, |by_data| by_voters.min(by_data.saturating_sub(failed_since)))
     }
 }

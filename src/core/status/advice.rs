@@ -51,6 +51,10 @@ pub enum Task {
     FreeSpace,
     CheckDisk,
     CheckPorts,
+    CheckLoad,
+    /// The same, for a server that may hang.
+    CheckHang,
+    RestoreAddress,
     InstallVersion,
     ReadLog,
     SeeStatus,
@@ -187,10 +191,17 @@ impl Platform {
                 format!("check the disk on {hosts}, and if it is failing, copy the data to a working volume")
             }
             Task::CheckPorts => format!("if this persists, check the network and the firewall of {hosts}"),
+            Task::CheckLoad => format!("if this persists, check the CPU, memory and disk load on {hosts}"),
+            Task::CheckHang => format!(
+                "check the CPU, memory and disk load on {hosts}, and restart a server only if its host is not overloaded"
+            ),
+            Task::RestoreAddress => {
+                format!("restore the former address of {hosts}, and restart the agent and the server")
+            }
             Task::InstallVersion => format!("install an accepted version of the server on {hosts}"),
             Task::ReadLog => format!("read the server's log on {hosts}"),
             Task::Correct => format!("correct the error that is shown for {hosts}"),
-            Task::ShareKey => format!("give {hosts} and this host the same --encrypt-key-file"),
+            Task::ShareKey => format!("give {hosts} and this host the same --encrypt-key-file and --cluster"),
             Task::SeeStatus => format!("follow the advice of `chronik-agent status` on {hosts}"),
         }
     }

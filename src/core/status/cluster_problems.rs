@@ -34,6 +34,16 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
                 && !situation.facts.bootstrap.decision.reasons().contains(&Reason::Alone);
             silent_seeds(situation, Code::NoContact).filter(|_| is_hidden)
         }),
+        Phase::Unconfirmed => Some(
+            Problem::new(
+                Code::HealthUnconfirmed,
+                None,
+                "the servers are slow to answer, or are electing a leader",
+            )
+            .with_fix(
+                "wait a few seconds; if this recurs, check the CPU, memory and disk load on the voters",
+            ),
+        ),
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
         Phase::Quorate | Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
@@ -45,7 +55,7 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
     let problem = if quorum.stale {
-        let message = "this agent has no contact with any other agent";
+        let message = "this agent has no contact with a majority of the voters";
         silent_seeds(situation, Code::NoContact)
             .unwrap_or_else(|| Problem::new(Code::NoContact, Some(&situation.own_name), message))
     } else if situation.voters.is_empty() || situation.needed() == 0 {
@@ -62,12 +72,12 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     }
     let down =
         || situation.voters.iter().filter(|it| !it.is_available && (it.is_in_contact || it.held.is_some()));
-    let lacking = situation.needed().saturating_sub(down().filter(|it| has_usable_data(it)).count());
+    let lacking = situation.needed().saturating_sub(down().filter(|it| it.has_usable_data()).count());
     let suspects = down().filter(|it| it.has_condition(&[Code::CrashLoop, Code::DiskFailing]));
     let suspects = Vec::from_iter(suspects.map(|it| it.name.clone()));
     // A server that only waits for the others needs nothing. Nor does one that is stopped for the comparison of the disks.
     let is_compared = |it: &VoterState| {
-        lacking > suspects.len() && it.is_ranked && it.condition.is_none() && has_usable_data(it)
+        lacking > suspects.len() && it.is_ranked && it.condition.is_none() && it.has_usable_data()
     };
     let active = down().filter(|it| !it.has_condition(&[Code::StartDelayed]) && !is_compared(it));
     let steps = active.filter_map(|voter| {
@@ -96,6 +106,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         .with(other_key)
         .with((quorum.stale || situation.may_be_cut_off()).then_some(Advice::CheckOwnNetwork))
         .with(Advice::merge(steps))
+        .with(situation.readdressing())
         .with((lacking > 0 && !unseen.is_empty()).then(|| Advice::BringBack(lacking, unseen.clone())))
         .with((is_hopeless && lacks_store).then_some(Advice::RepairStore))
         .with(is_hopeless.then(|| last_resort(situation)).flatten().map(|step| Advice::LastResort {
@@ -112,13 +123,16 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     if situation.voters.iter().any(|it| it.has_agent() && !it.is_in_contact) {
         return None;
     }
+    if survivors::is_majority_ejected(situation.facts.membership, situation.facts.bootstrap) {
+        return None;
+    }
     if situation.facts.store().is_some_and(|store| store.can_restore) && situation.facts.has_key() {
         return Some(LastResort::Restore);
     }
     let facts = situation.facts;
     let support = facts.server.as_ref().map_or(Support::None, |server| server.recovery);
     let is_damaged = |id| situation.voters.iter().any(|it| it.id == Some(id) && it.may_be_damaged());
-    let has_sound_copy = situation.voters.iter().any(|it| it.is_in_contact && has_usable_data(it));
+    let has_sound_copy = situation.voters.iter().any(|it| it.is_in_contact && it.has_usable_data());
     match survivors::choose((facts.membership, facts.bootstrap, facts.quorum), support, None) {
         Ok(keep) | Err(Refusal::Running { keep, .. } | Refusal::Uncompared(keep)) if is_damaged(keep.id) => {
             Some(if has_sound_copy { LastResort::GiveUp(keep.name.to_string()) } else { LastResort::Manual })
@@ -127,7 +141,13 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
         Err(Refusal::Unsupported) => Some(LastResort::ServerProcedure),
         Err(Refusal::Running { other, .. }) => Some(LastResort::StopSurvivors(vec![other.name.to_string()])),
         Err(Refusal::NoData | Refusal::Uncompared(_) | Refusal::Unchecked(_)) => Some(LastResort::Manual),
-        Err(Refusal::Preempted | Refusal::NoCluster | Refusal::HasLeader | Refusal::Behind(_)) => None,
+        Err(
+            Refusal::Preempted
+            | Refusal::Ejected
+            | Refusal::NoCluster
+            | Refusal::HasLeader
+            | Refusal::Behind(_),
+        ) => None,
     }
 }
 
@@ -184,6 +204,7 @@ pub(super) fn other_findings(situation: &Situation<'_>) -> Vec<Problem> {
     let findings = situation.findings().filter(|(code, finding)| !is_about_voter(situation, code, finding));
     let problems = findings.filter_map(|(code, finding)| match code {
         Code::NoLeader if situation.phase == Phase::NoQuorum && situation.needed() > 0 => None,
+        Code::NoLeader | Code::WritesFailing if situation.phase == Phase::Unconfirmed => None,
         Code::NoLeader | Code::WritesFailing => {
             Some(Problem { is_first: situation.needed() == 0, ..finding.into() })
         }
@@ -277,9 +298,4 @@ pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Prob
     );
     let message = format!("no seed is responding: {}", list(&seeds));
     Some(Problem::new(code, Some(&situation.own_name), message).with_fix(fix))
-}
-
-/// Returns true unless the voter's data is lost, outdated or possibly damaged.
-fn has_usable_data(voter: &VoterState) -> bool {
-    voter.server != ServerStatus::DataLost && voter.held.is_none() && !voter.may_be_damaged()
 }

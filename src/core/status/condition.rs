@@ -36,16 +36,23 @@ impl Condition {
             self.code,
             Code::Fault
                 | Code::LocalServer
+                | Code::ServerSlow
                 | Code::DiskNearlyFull
                 | Code::QuotaNearlyFull
                 | Code::DefragBlocked
                 | Code::Defragmenting
+                | Code::NextStartFails
                 | Code::CertificateExpired
                 | Code::CertificateExpiring
                 | Code::TlsFailing
                 | Code::TlsIncomplete
                 | Code::Other(_)
         )
+    }
+
+    /// Returns true if the server does not start until someone corrects this.
+    pub(super) fn needs_operator(&self) -> bool {
+        self.is_obstacle() && self.code != Code::StartDelayed
     }
 
     /// Describes the condition of the host `name`, on that host itself or on another.
@@ -60,6 +67,7 @@ impl Condition {
             Code::IncompatibleVersion => {
                 (format!("the server of {name} is incompatible"), Task::InstallVersion)
             }
+            Code::ServerSlow => (format!("the server of {name} does not answer in time"), Task::CheckLoad),
             Code::CrashLoop => (format!("the server of {name} keeps failing"), Task::ReadLog),
             Code::StartRefused => (format!("`exec` does not start the server of {name}"), Task::Correct),
             Code::StartDelayed => (format!("the server of {name} may not start yet"), Task::SeeStatus),
@@ -99,25 +107,33 @@ pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
     // Faults in the data have a tag of their own, which earlier releases read too.
     let is_held = facts.is_voter() && facts.server_view().is_none() && HeldBack::of_reasons(waits).is_none();
     let wait = waits.iter().find(|it| is_held && degrades(it)).map(|it| (Code::StartDelayed, it.sentence()));
+    let is_recovering = is_held && facts.bootstrap.decision.group().is_some_and(|it| it.recovers);
+    let wait = wait
+        .or_else(|| is_recovering.then(|| (Code::StartDelayed, "`voters recover` is under way".to_owned())));
     let fault = facts.bootstrap.fault.as_ref().map(|fault| (Code::Fault, fault.sentence()));
     // Without replication, no verdict shows what is wrong with a server that is up.
     let is_unreplicated = facts.verdict.is_some_and(|it| it.replicates_nothing());
-    let unchecked = facts
-        .server
-        .as_ref()
-        .filter(|it| it.probe != Probe::Down && (it.probe != Probe::Up || is_unreplicated));
+    let unchecked = facts.server.as_ref().filter(|it| {
+        !matches!(it.probe, Probe::Down | Probe::Slow | Probe::Hung)
+            && (it.probe != Probe::Up || is_unreplicated)
+    });
     let error = unchecked.and_then(|it| Some((Code::LocalServer, it.errors.first()?.clone())));
     let note = |code| facts.standalone.iter().find(|it| it.code == code).map(|it| (code, it.message.clone()));
-    let tls = [Code::CertificateExpired, Code::TlsFailing].into_iter().find_map(note);
+    let is_slow = facts.is_established()
+        && facts.server.as_ref().is_some_and(|it| matches!(it.probe, Probe::Slow | Probe::Hung));
+    let error =
+        error.or(is_slow.then(|| (Code::ServerSlow, "it is overloaded, starting or hung".to_owned())));
+    // No lesser fault of a running server may hide an expiry, because the tolerance depends on it.
+    let fault = note(Code::CertificateExpired).or(fault).or(note(Code::TlsFailing));
     let warnings = [
         Code::DiskNearlyFull,
+        Code::NextStartFails,
         Code::CertificateExpiring,
         Code::DefragBlocked,
         Code::QuotaNearlyFull,
         Code::TlsIncomplete,
     ];
     let warning = warnings.into_iter().find_map(note);
-    let (code, detail) =
-        note(Code::Defragmenting).or(obstacle).or(wait).or(fault).or(tls).or(error).or(warning)?;
+    let (code, detail) = note(Code::Defragmenting).or(obstacle).or(wait).or(fault).or(error).or(warning)?;
     Some(Condition { code, detail })
 }

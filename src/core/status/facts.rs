@@ -32,6 +32,8 @@ pub struct Facts<'a> {
     pub encryption: &'a EncryptionStatus,
     /// The planners' verdict, unless it is outdated.
     pub verdict: Option<&'a Verdict>,
+    /// When writes were last known to commit, unless the server has refused one since.
+    pub committed_at: Option<Instant>,
     /// The only live agent that says that its server leads.
     pub claimed_leader: Option<NodeId>,
     /// The voters whose agents have confirmed that their data is lost.
@@ -65,6 +67,8 @@ pub struct LocalServer {
     pub recovers_on_start: bool,
     /// True if `exec` reads its data, instead of counting its starts.
     pub has_readable_data: bool,
+    /// The names under which agents announce its peer address.
+    pub peer_endpoints: &'static [&'static str],
     pub probe: Probe,
     pub responds: bool,
     pub has_leader: bool,
@@ -81,6 +85,10 @@ pub struct LocalServer {
 pub enum Probe {
     Up,
     Down,
+    /// The poll has timed out, but the server has answered recently.
+    Slow,
+    /// The polls keep timing out.
+    Hung,
     WrongCluster,
     LoginRefused,
     #[default]
@@ -109,6 +117,11 @@ impl Facts<'_> {
     /// Returns the local server, if its last poll succeeded.
     pub(super) fn server_view(&self) -> Option<&LocalServer> {
         self.server.as_ref().filter(|server| server.responds)
+    }
+
+    /// Returns true if the local server names a leader, or has only just stopped answering in time.
+    pub(super) fn may_follow_leader(&self) -> bool {
+        self.server.as_ref().is_some_and(|it| it.has_leader || it.probe == Probe::Slow)
     }
 
     pub(super) fn store(&self) -> Option<&ControllerState> {

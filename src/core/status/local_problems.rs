@@ -104,6 +104,10 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         // It is listed with the voter, in the words that the other agents use.
         Reason::ServerStateLost { .. } if facts.data_lost.contains(&facts.me) => return None,
         Reason::ServerStateLost { .. } if facts.server.is_some() => None,
+        // A spare has this reason whenever the leader's agent is late to confirm that it is a member.
+        Reason::RemovedVoter { .. } if facts.bootstrap.admits.is_none() && facts.may_follow_leader() => {
+            return None;
+        }
         Reason::Alone if !facts.silent_seeds.is_empty() => {
             return silent_seeds(situation, Code::named(reason.code()));
         }
@@ -140,7 +144,7 @@ fn server_problems(situation: &Situation<'_>, server: &LocalServer) -> Vec<Probl
         _ if facts.standalone.iter().any(|it| it.code == Code::Defragmenting) => false,
         Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
         Probe::Inconclusive => may_start || is_forming,
-        Probe::Down => may_start && !is_forming && facts.obstacle.is_none(),
+        Probe::Down | Probe::Slow | Probe::Hung => may_start && !is_forming && facts.obstacle.is_none(),
     };
     if is_unexpected && situation.phase != Phase::Recovering {
         let needs_secret = server.probe == Probe::LoginRefused && facts.settings.platform == Platform::Pod;

@@ -6,7 +6,7 @@ use crate::{
     membership::{Membership, held_back::HeldBack},
     node::{NodeId, Role},
     quorum::Quorum,
-    survivors::Position,
+    survivors::{self, Position},
 };
 
 pub(super) const DIVERGED_FIX: &str = "keep that data, and see \"Split brain\" in runbook.md";
@@ -74,6 +74,9 @@ impl<'a> ReasonContext<'a> {
             (Reason::ServerBehind { .. }, false) => format!("move its data directory aside, and {replace}"),
             (Reason::ServerBehind { .. } | Reason::RemovedVoter { .. }, true) => format!("unless `exec` does so itself, {}", reason.remedy()),
             (Reason::ClusterGivenUp { .. }, true) if self.bootstrap.replaced_data().is_some() => "keep that data; `exec` moves it aside once the recovered cluster works, or says why not".to_owned(),
+            (Reason::ClaimUnconfirmed { .. }, _) if survivors::lost_successor(self.membership, self.bootstrap).is_some() => {
+                "start one of them; if they are permanently gone, the last copy may be a backup or in .chronik-old-data: see \"A recovered cluster is lost again\" in runbook.md".to_owned()
+            }
             (Reason::NobodyAdmits, _) if self.quorum.has_quorum() => "if this persists, check that the voters' agents have --server".to_owned(),
             (Reason::TooFewServers { have, need }, _) => self.enlist_running_agents(need.saturating_sub(*have)).unwrap_or_else(|| reason.remedy()),
             (Reason::Unanswered { missing, .. }, _) => {

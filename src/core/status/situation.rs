@@ -1,12 +1,21 @@
 //! Works out the cluster's phase, on which the problems and their advice depend.
 
-use super::{advice::Advice, facts::Facts, voters::VoterState};
+use super::{
+    advice::Advice,
+    condition::condition_of,
+    facts::Facts,
+    voters::{ServerStatus, VoterState},
+};
 use crate::{
     bootstrap::{Attestation, Reason, WaitCause},
     disaster_recovery::Hold,
+    membership::MemberStatus,
     problem_code::Code,
     quorum::QuorumStatus,
-    shared_state::verdict::{Finding, NextStep},
+    shared_state::{
+        TIMEOUT_GRACE,
+        verdict::{Finding, NextStep},
+    },
     survivors,
 };
 
@@ -29,6 +38,8 @@ pub(super) enum Phase {
     DiscoveryOnly,
     Forming,
     Quorate,
+    /// The checks fail, but writes have just committed, and a majority of the voters may be merely slow.
+    Unconfirmed,
     /// A majority of the voters is available, but writes fail.
     NotWritable,
     NoQuorum,
@@ -47,7 +58,7 @@ impl<'a> Situation<'a> {
         let available = voters.iter().filter(|voter| voter.is_available).count();
         let rivals =
             Vec::from_iter(survivors::second_cluster(facts.membership).iter().map(|it| it.name.to_string()));
-        let phase = if rivals.is_empty() { phase(facts, available) } else { Phase::Conflict };
+        let phase = if rivals.is_empty() { phase(facts, &voters, available) } else { Phase::Conflict };
         Self { facts, own_name: facts.own_name(), phase, voters, available, rivals }
     }
 
@@ -71,6 +82,29 @@ impl<'a> Situation<'a> {
     /// Returns true if the local voter names a leader, so that an outage may already be over.
     pub(super) fn has_local_leader(&self) -> bool {
         self.facts.is_voter() && self.facts.server_view().is_some_and(|server| server.has_leader)
+    }
+
+    /// Returns true if writes fail, and too few voters have kept their addresses to register the new ones of the others.
+    pub(super) fn is_stranded(&self) -> bool {
+        let unmoved = self.voters.iter().filter(|it| it.moved.is_none()).count();
+        matches!(self.phase, Phase::NoQuorum | Phase::NotWritable)
+            && !self.has_local_leader()
+            && unmoved < self.facts.quorum.required
+    }
+
+    /// Returns the way to keep the new addresses, if every voter's data can be compared, so that it loses nothing.
+    pub(super) fn readdressing(&self) -> Option<Advice> {
+        let is_intact = |it: &VoterState| it.is_in_contact && it.has_usable_data();
+        let how = if self.facts.store().is_some_and(|it| it.can_restore) && self.facts.has_key() {
+            "run `chronik-agent backup restore`, which rebuilds the cluster from the most advanced voter"
+        } else {
+            "follow \"Changing addresses\" in servers/etcd.md"
+        };
+        (self.is_stranded() && self.voters.iter().all(is_intact)).then(|| {
+            Advice::Text(format!(
+                "to keep the new addresses instead, {how}; neither way loses an acknowledged write"
+            ))
+        })
     }
 
     /// Returns the advice to wait while a recovered cluster grows back. Any other would disturb it.
@@ -111,6 +145,7 @@ impl<'a> Situation<'a> {
         let waiting = self.facts.membership.active_servers().filter(|it| {
             self.voters.iter().all(|voter| voter.id != Some(it.id))
                 && (it.founding.attestation == Attestation::Blank || is_learner(it.id))
+                && !condition_of(self.facts, it).is_some_and(|it| it.needs_operator())
         });
         let names = Vec::from_iter(waiting.map(|it| it.name.to_string()));
         names.iter().min().filter(|_| names.len() >= self.voters.len() - self.available).cloned()
@@ -127,11 +162,11 @@ impl<'a> Situation<'a> {
     }
 
     fn follows_verdict(&self) -> bool {
-        matches!(self.phase, Phase::Quorate | Phase::NotWritable | Phase::NoQuorum)
+        matches!(self.phase, Phase::Quorate | Phase::Unconfirmed | Phase::NotWritable | Phase::NoQuorum)
     }
 }
 
-fn phase(facts: &Facts<'_>, available: usize) -> Phase {
+fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     let Facts { quorum, bootstrap, .. } = facts;
     let is_writable = facts.is_writable();
     // The servers can keep their quorum while most agents are down.
@@ -152,10 +187,28 @@ fn phase(facts: &Facts<'_>, available: usize) -> Phase {
         _ if is_discovery_only(facts) => Phase::DiscoveryOnly,
         Some(Hold::ClusterExists | Hold::Replaced) if is_forming => Phase::Unreached,
         _ if is_forming => Phase::Forming,
+        _ if (!has_quorum || is_writable == Some(false)) && may_be_slow(facts, voters) => Phase::Unconfirmed,
         _ if !has_quorum => Phase::NoQuorum,
         _ if is_writable == Some(false) => Phase::NotWritable,
         _ => Phase::Quorate,
     }
+}
+
+/// Returns true if slow hosts or an election can explain the failed checks.
+fn may_be_slow(facts: &Facts<'_>, voters: &[VoterState]) -> bool {
+    // A silent agent says nothing about its server, unless the local server has lost its leader too.
+    let may_follow = facts.may_follow_leader();
+    let may_run = |it: &&VoterState| match it.server {
+        _ if it.is_available => true,
+        ServerStatus::DataLost => false,
+        ServerStatus::Up | ServerStatus::Starting | ServerStatus::Down | ServerStatus::Unknown => {
+            it.responds_locally
+                || it.has_condition(&[Code::ServerSlow])
+                || may_follow && !it.is_in_contact && it.agent != Some(MemberStatus::Left)
+        }
+    };
+    facts.committed_at.is_some_and(|at| facts.now < at + TIMEOUT_GRACE)
+        && voters.iter().filter(may_run).count() >= facts.quorum.required
 }
 
 fn is_discovery_only(Facts { bootstrap, server, membership, .. }: &Facts<'_>) -> bool {

@@ -34,12 +34,15 @@ pub(super) fn voter_problems(situation: &Situation<'_>) -> Vec<Problem> {
     }
     let is_listed = |voter: &&VoterState| match situation.phase {
         Phase::DiscoveryOnly | Phase::Conflict | Phase::Quarantine | Phase::Recovering => false,
-        Phase::NoQuorum if situation.facts.quorum.stale => {
+        Phase::NoQuorum | Phase::Unconfirmed if situation.facts.quorum.stale => {
             voter.is_in_contact || voter.server == ServerStatus::DataLost
         }
-        Phase::Forming | Phase::Unreached | Phase::Quorate | Phase::NotWritable | Phase::NoQuorum => {
-            voter.is_available || !explained.contains(&voter.name)
-        }
+        Phase::Forming
+        | Phase::Unreached
+        | Phase::Quorate
+        | Phase::Unconfirmed
+        | Phase::NotWritable
+        | Phase::NoQuorum => voter.is_available || !explained.contains(&voter.name),
     };
     situation
         .voters
@@ -65,18 +68,33 @@ fn finding(situation: &Situation<'_>, voter: &VoterState, codes: &[Code]) -> Opt
     found.map(|(_, finding)| finding.into())
 }
 
+fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    situation.facts.membership.members.get(&voter.id?).filter(|agent| crate::survivors::is_ejected(agent))?;
+    let (code, state) = if voter.is_available {
+        (Code::AgentDown, "runs without an agent")
+    } else {
+        (Code::VoterFailed, "is down or does not accept this cluster's current certificates")
+    };
+    let message = format!("{} is ejected, and its server {state}", voter.name);
+    let fix = "check etcd on that host; then eject the other hosts too, or see \"Return to the agents\" in eject.md";
+    Some(Problem::new(code, Some(&voter.name), message).with_fix(fix))
+}
+
 fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
     let (name, next) = (&voter.name, situation.next_step_for(&voter.name));
     if let Some(condition) = voter.condition.as_ref().filter(|it| it.code == Code::Defragmenting) {
         let degrades = is_down(voter) || voter.progress != Some(Progress::Current);
         return Some(Problem { degrades, ..condition.describe(name, false) });
     }
+    if let Some(problem) = ejected(situation, voter) {
+        return Some(Problem { next, ..problem });
+    }
     if voter.has_other_key {
         let code = if voter.is_available { Code::AgentDown } else { Code::VoterFailed };
         let problem = Problem::new(
             code,
             Some(name),
-            format!("an agent on {name} has another gossip key than this one"),
+            format!("an agent on {name} has another gossip key or cluster name than this one"),
         );
         return Some(
             Problem { cause: Some(Code::GossipKey), next, ..problem }.with([Task::ShareKey.on(name)]),
@@ -92,7 +110,13 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
                 .with([Task::StartAgent.on(name)]),
         );
     }
+    if let Some(problem) = changed_address(situation, voter) {
+        return Some(problem);
+    }
     if !is_down(voter) {
+        if let Some(slow) = voter.condition.as_ref().filter(|it| it.code == Code::ServerSlow) {
+            return Some(Problem { next, ..slow.describe(name, false) });
+        }
         // Without a quorum, nothing replicates.
         let is_telling =
             |it: &Problem| it.code != Code::VoterUnverified || situation.phase != Phase::NoQuorum;
@@ -101,7 +125,8 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
             .map(|symptom| Problem { next, ..symptom });
     }
     let cause = Problem { next, ..root_cause(situation, voter) };
-    let is_plain = cause.cause.is_none() && matches!(cause.code, Code::VoterFailed | Code::ServerDown);
+    let is_plain = matches!(cause.cause, None | Some(Code::ServerSlow))
+        && matches!(cause.code, Code::VoterFailed | Code::ServerDown);
     if is_plain
         && situation.phase == Phase::Quorate
         && finding(situation, voter, &[Code::MaintenanceTurn]).is_some()
@@ -116,6 +141,25 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
         }
         None => cause.with(otherwise(situation, voter)),
     })
+}
+
+fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    // A server that is told to listen on its former address exits.
+    let has_other_fault = voter.held.is_some()
+        || voter.server == ServerStatus::DataLost
+        || voter.condition.as_ref().is_some_and(|it| it.needs_operator() && it.code != Code::CrashLoop);
+    let (old, new) = voter
+        .moved
+        .as_ref()
+        .filter(|_| situation.is_stranded() && voter.is_in_contact && !has_other_fault)?;
+    let message = format!(
+        "the address of {} has changed from {old} to {new}, and no quorum can register that",
+        voter.name
+    );
+    let problem = Problem::new(Code::AddressChanged, Some(&voter.name), message)
+        .with([Task::RestoreAddress.on(&voter.name)]);
+    // A lost quorum has this advice itself.
+    Some(problem.with(situation.readdressing().filter(|_| situation.phase == Phase::NotWritable)))
 }
 
 /// Returns why a voter is down, with the harmless step that brings it back.
@@ -159,6 +203,11 @@ fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
             let message =
                 format!("the server of {name} responds to its agent, but not to the other hosts ({ports})");
             Problem { cause: Some(Code::ServerUnreachable), ..problem(down, message, Task::CheckPorts) }
+        }
+        _ if voter.has_condition(&[Code::ServerSlow]) => {
+            let message = format!("the server of {name} keeps timing out, but its agent is alive");
+            let task = if situation.phase == Phase::Unconfirmed { Task::CheckLoad } else { Task::CheckHang };
+            Problem { cause: Some(Code::ServerSlow), ..problem(down, message, task) }
         }
         _ if voter.server == ServerStatus::Starting => {
             problem(down, format!("the server of {name} does not respond yet"), Task::StartFirstServer)

@@ -15,7 +15,7 @@ use crate::{
     node::{Endpoints, NodeId},
     problem_code::Code,
     shared_state::verdict::{MemberState, MemberVerdict},
-    survivors::Position,
+    survivors::{Position, Support},
 };
 
 #[derive(Debug, Clone)]
@@ -39,6 +39,8 @@ pub struct VoterState {
     /// True if its host sends gossip with another key.
     pub(super) has_other_key: bool,
     pub(super) endpoints: Endpoints,
+    /// The recorded and the announced peer address, if they differ and the server cannot adopt the new one by itself.
+    pub(super) moved: Option<(String, String)>,
 }
 
 /// The state of a voter's server.
@@ -78,12 +80,24 @@ pub enum Progress {
 }
 
 impl VoterState {
+    /// Returns true if it counts towards the failures tolerated.
+    pub fn is_dependable(&self) -> bool {
+        self.is_available
+            && self.progress == Some(Progress::Current)
+            && !self.has_condition(&[Code::CertificateExpired])
+    }
+
     pub(super) fn has_condition(&self, codes: &[Code]) -> bool {
         self.condition.as_ref().is_some_and(|condition| codes.contains(&condition.code))
     }
 
     pub(super) fn may_be_damaged(&self) -> bool {
         self.has_condition(&[Code::DataUnreadable, Code::DiskFailing, Code::CrashLoop])
+    }
+
+    /// Returns true unless its data is lost, outdated or possibly damaged.
+    pub(super) fn has_usable_data(&self) -> bool {
+        self.server != ServerStatus::DataLost && self.held.is_none() && !self.may_be_damaged()
     }
 
     pub(super) fn has_agent(&self) -> bool {
@@ -121,6 +135,13 @@ impl Facts<'_> {
         })
     }
 
+    fn moved(&self, voter: &Voter) -> Option<(String, String)> {
+        let names = self.server.as_ref().filter(|it| it.recovery == Support::Ranked)?.peer_endpoints;
+        let (name, old) = voter.endpoints.iter().find(|(name, _)| names.contains(&name.as_str()))?;
+        let new = self.membership.agent_of(voter)?.endpoints.get(name)?;
+        (old != new).then(|| (old.clone(), new.clone()))
+    }
+
     fn voter(&self, voter: &Voter) -> VoterState {
         let Self { membership, quorum, .. } = self;
         let agent = membership.agent_of(voter);
@@ -145,11 +166,11 @@ impl Facts<'_> {
         // The last report of an agent that is gone or out of contact says nothing about its server now.
         let is_silent = missing.is_some_and(|it| quorum.stale || it.status == Some(MemberStatus::Suspect));
         let reporter = agent.filter(|agent| agent.id == self.me || agent.status.is_active() && !is_silent);
-        let reported = reporter.and_then(|agent| agent.founding.server_up);
         let condition = reporter.and_then(|agent| condition_of(self, agent));
+        let is_slow = condition.as_ref().is_some_and(|it| it.code == Code::ServerSlow);
+        let reported = reporter.and_then(|agent| agent.founding.server_up).filter(|is_up| !is_up || !is_slow);
         // Without a driver or a heartbeat, only `exec` knows that the server does not run.
-        let is_blocked =
-            condition.as_ref().is_some_and(|it| it.is_obstacle() && it.code != Code::StartDelayed);
+        let is_blocked = condition.as_ref().is_some_and(Condition::needs_operator);
         let server = match [reported, is_up].into_iter().flatten().min().or(is_blocked.then_some(false)) {
             _ if id.is_some_and(|id| self.data_lost.contains(&id)) => ServerStatus::DataLost,
             Some(true) => ServerStatus::Up,
@@ -176,6 +197,7 @@ impl Facts<'_> {
             progress,
             is_leader: server == ServerStatus::Up && is_leader,
             is_available: is_alive && progress != Some(Progress::Stalled),
+            moved: self.moved(voter),
             down_since: missing.and_then(|missing| missing.since),
             held: if missing.is_some() && !quorum.stale { held } else { None },
             is_in_contact: reporter.is_some(),

@@ -13,7 +13,7 @@ const LEASE: Duration = Duration::from_secs(10);
 /// Time from the offer within which its grant must arrive. The evidence for a later one is too old.
 const GRANT_WINDOW: Duration = Duration::from_secs(25);
 /// Time that clients and load balancers get to move to the other servers.
-const DRAIN_TIME: Duration = Duration::from_secs(3);
+pub const DEFAULT_DRAIN_TIME: Duration = Duration::from_secs(3);
 /// Time for which a command's turn is kept if its server has not stopped, as after `systemctl restart --no-block`.
 const STOP_GRACE: Duration = Duration::from_secs(15);
 
@@ -63,6 +63,10 @@ pub struct HostTurn {
     ledger: Ledger,
     claim: Option<Claim>,
     last_id: u64,
+    /// The last requests whose command, and whose server, have failed.
+    failed_command: Option<u64>,
+    failed: Option<u64>,
+    drain_time: Option<Duration>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -100,7 +104,12 @@ impl HostTurn {
         let held = held.filter(|(_, ask)| ask.until != Until::Reboot || is_reboot_pending);
         let stage = Stage::Running(Restarted::Agent);
         let claim = held.map(|(id, ask)| Claim { ask, id, stage, since: now, renewed_at: now });
-        Self { ledger: Ledger::default(), claim, last_id: first_id }
+        Self { claim, last_id: first_id, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn with_drain_time(self, time: Duration) -> Self {
+        Self { drain_time: Some(time), ..self }
     }
 
     /// Asks for the turn, or renews the request. It has no effect while another owner's request is open.
@@ -117,7 +126,9 @@ impl HostTurn {
             }
             Some(claim) if claim.ask.owner == ask.owner => {
                 (claim.ask.until, claim.renewed_at) = (ask.until, now);
-                if claim.stage == Stage::Draining && now >= claim.since + DRAIN_TIME {
+                if claim.stage == Stage::Draining
+                    && now >= claim.since + self.drain_time.unwrap_or(DEFAULT_DRAIN_TIME)
+                {
                     claim.enter(Stage::Running(Restarted::Nothing), now);
                 }
             }
@@ -135,6 +146,13 @@ impl HostTurn {
 
     pub fn is_granted(&self, owner: &str) -> bool {
         self.claim.as_ref().is_some_and(|it| it.ask.owner == owner && matches!(it.stage, Stage::Running(_)))
+    }
+
+    /// Records that the command of `owner` has failed.
+    pub fn fail(&mut self, owner: &str) {
+        if self.is_granted(owner) {
+            self.failed_command = self.claim.as_ref().map(|claim| claim.id);
+        }
     }
 
     /// Gives up the turn or the request of `owner`, if it has one.
@@ -180,11 +198,21 @@ impl HostTurn {
         }
     }
 
+    /// Marks this host's turn as failed until it ends, if the server is broken, or is down after a failed command.
+    pub fn observe_outcome(&mut self, me: NodeId, is_server_up: bool, is_broken: bool) {
+        let own = self.ledger.turn.as_ref().filter(|it| it.node == me && it.is_granted && it.was_member);
+        let id = own.filter(|it| it.request.purpose == Purpose::Restart).map(|it| it.request.id);
+        if is_broken || !is_server_up && id == self.failed_command {
+            self.failed = id;
+        }
+    }
+
     pub fn report(&self, now: Instant) -> Report {
         let claim = |is_waiting| self.claim.as_ref().filter(|it| it.is_waiting() == is_waiting);
         Report {
             ledger: self.ledger.clone(),
             waiting: claim(true).map(|it| (it.request(), now.saturating_duration_since(it.since).as_secs())),
+            failed: self.failed,
             active: claim(false).map(Claim::request),
         }
     }

@@ -69,6 +69,9 @@ pub struct Report {
     /// The granted request under which the server may stop at any moment.
     #[n(2)]
     pub(crate) active: Option<Request>,
+    /// The id of the last request in whose turn the server has failed. It is not in the ledger, which earlier releases must echo.
+    #[n(3)]
+    pub(crate) failed: Option<u64>,
 }
 
 impl Ledger {

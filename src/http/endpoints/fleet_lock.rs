@@ -28,8 +28,8 @@ pub(crate) const PATHS: [&str; 2] = ["/v1/pre-reboot", "/v1/steady-state"];
 const BODY_HINT: &str = r#"send {"client_params":{"id":"node-1","group":"default"}}"#;
 /// The protocol has no other field for consent.
 const CONSENT_GROUP: &str = "i-will-lose-data";
-/// Time for which a request waits while nothing is in its way. Clients retry only after minutes.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(25);
+/// Time for which a request waits while nothing is in its way, apart from `--drain-time`. Clients retry only after minutes.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(22);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn lock(
@@ -44,7 +44,7 @@ pub(crate) async fn lock(
         until: Until::Released,
         i_will_lose_data: group == CONSENT_GROUP,
     };
-    let deadline = now() + GRANT_TIMEOUT;
+    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.draft.drain_time();
     loop {
         let status = turn::request(&api, request.clone()).map_err(|it| it.for_fleet_lock("turn_refused"))?;
         if status.state == TurnState::Granted {

@@ -129,6 +129,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
             backup_record_only: config.draft.backup.is_record_only,
             auto_recover: config.draft.backup.auto_recover,
         },
+        drain_time: humantime::format_duration(config.draft.drain_time()).to_string(),
         auto_defrag: config.draft.auto_defrag,
         datacenter: config.draft.datacenter.clone(),
         metrics: config.draft.metrics,

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{bootstrap::ForgetRefused, node::NodeId};
+use chronik_core::{bootstrap::ForgetRefused, node::NodeId, survivors};
 
 use crate::{
     api,
@@ -54,6 +54,16 @@ pub(crate) async fn forget(
     let forgotten: NodeId = id
         .parse()
         .map_err(|error| Problem::bad_request(format!("{error}; `chronik-agent members` lists the ids")))?;
+    let snapshot = api.handle.snapshot();
+    if let Some(cluster) = survivors::lost_successor(&snapshot.membership, &snapshot.founding)
+        && cluster.has_voter(forgotten)
+    {
+        return Err(Problem::conflict(&format!(
+            "{forgotten} is a voter of the recovered cluster {}, and without it the other hosts could bootstrap an empty \
+             one: see \"A recovered cluster is lost again\" in runbook.md",
+            cluster.id
+        )));
+    }
     match api.handle.forget(forgotten, by).await {
         Ok(counts) => Ok(ok_response(json(&api::ForgetResponse { forgotten, counts }))),
         Err(HandleError::Refused(refused @ ForgetRefused::Unknown(_))) => {

@@ -433,7 +433,7 @@ fn write_backup_metrics(page: &mut MetricsPageWriter<'_>, status: Option<&Backup
     page.gauge("backup_overdue", help, status.map(|it| (NO_LABELS, i64::from(it.overdue))))?;
     let help = "1 if the backup store belongs to another cluster, so that this one is not backed up.";
     page.gauge("backup_conflict", help, status.map(|it| (NO_LABELS, i64::from(it.conflict))))?;
-    let help = "1 if the backup store's record can be read and written.";
+    let help = "1 if the backup store's record can be read and written, and backups are not refused.";
     page.gauge("backup_store_up", help, status.map(|it| (NO_LABELS, i64::from(it.store_up))))?;
     page.gauge(
         "last_recovery_timestamp_seconds",

@@ -11,7 +11,7 @@ use chronik_core::{
     node::Role,
     planner::Finding,
     status::Code,
-    turn::{self, Ask, Purpose},
+    turn::{self, Ask, Purpose, Until},
 };
 
 use crate::{
@@ -32,6 +32,8 @@ use crate::{
 
 const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
 const MAX_OWNER_BYTES: usize = 256;
+const NEEDED: &str =
+    "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
 const RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and can \
                             stay unreadable after a restart; `chronik-agent status` names that data: accept this with \
                             --i-will-lose-data, or with the FleetLock group i-will-lose-data";
@@ -47,10 +49,13 @@ pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) 
 }
 
 pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
-    let query = Query::parse(&uri, &["owner", "node"])?;
+    let query = Query::parse(&uri, &["owner", "node", "failed"])?;
+    if let Some(owner) = query.one("failed")? {
+        api.handle.state.update(|state| state.turn.fail(owner));
+    }
     match query.one("node")? {
         Some(name) => dismiss(&api, name)?,
-        None => release(&api, query.one("owner")?),
+        None => release(&api, query.one("owner")?.or(query.one("failed")?)),
     }
     Ok(ok_response(json(&status(&api))))
 }
@@ -81,9 +86,10 @@ pub(super) fn request(
             ..status(api)
         });
     }
-    if !i_will_lose_data && risks_data(api) && !api.handle.state.get().turn.is_granted(&owner) {
+    let is_repeated = api.handle.state.get().turn.is_granted(&owner);
+    if !is_repeated && let Some(refusal) = refusal(api, i_will_lose_data) {
         release(api, Some(&owner));
-        return Err(Problem::conflict(&RESTART_COST));
+        return Err(Problem::conflict(&refusal));
     }
     let ask = Ask { owner: owner.clone(), purpose: Purpose::Restart, timeout, until };
     let snapshot = api.handle.snapshot();
@@ -101,6 +107,10 @@ pub(super) fn request(
         });
         return Ok(TurnStatus { state: turn::State::Waiting, reason, ..status });
     }
+    // The host keeps the turn, because it may already be acting on the first answer.
+    if is_repeated && until == Until::Released && is_needed(api) {
+        return Ok(TurnStatus { state: turn::State::Waiting, reason: Some(NEEDED.to_owned()), ..status });
+    }
     match finding(api, &Code::TurnRefused).filter(|_| status.state == turn::State::Waiting) {
         Some(refusal) => {
             release(api, Some(&owner));
@@ -108,6 +118,25 @@ pub(super) fn request(
         }
         None => Ok(status),
     }
+}
+
+/// Returns why a request must not even wait for a turn.
+fn refusal(api: &Api, i_will_lose_data: bool) -> Option<String> {
+    let state = api.handle.state.get();
+    match state.shared.failed_turn(api.handle.snapshot().about.id, state.turn.ledger()) {
+        Some(Finding { message, .. }) => Some(format!(
+            "{message}; this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe"
+        )),
+        None => (!i_will_lose_data && risks_data(api)).then(|| RESTART_COST.to_owned()),
+    }
+}
+
+/// Returns true if stopping the local server now could cost the quorum.
+fn is_needed(api: &Api) -> bool {
+    let (snapshot, state) = (api.handle.snapshot(), api.handle.state.get());
+    state.server_health.state != LocalServerState::Down
+        && (state.verdict.current.is_none()
+            || state.shared.depends_on(snapshot.about.id, &snapshot.membership))
 }
 
 /// Returns true if the local server may be serving the only copy of some data, which it may not serve after a restart.

@@ -157,6 +157,7 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
     match refusal {
         Refusal::Unsupported => "this agent cannot recover its server as a single-node cluster: use the server's own tool".to_owned(),
         Refusal::Preempted => "a recovery through the backup store has begun: see \"A recovery that cannot finish\" in runbook.md".to_owned(),
+        Refusal::Ejected => survivors::EJECTED_MAJORITY.to_owned(),
         Refusal::NoCluster => "this agent knows no cluster that has formed: see `chronik-agent bootstrap`".to_owned(),
         Refusal::HasLeader => {
             let leader = seen.and_then(|seen| seen.leader.as_ref()?.name.as_ref());

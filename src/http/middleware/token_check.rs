@@ -31,7 +31,7 @@ pub(crate) fn reject_if_unauthorized(
                   or run the command as a user who can read that file, with --http-token-file FILE";
     let mut refused = if fleet_lock::PATHS.contains(&request.uri().path()) {
         let detail =
-            "this request needs the token in the agent's --http-token-file as the password in the URL";
+            "this request needs the output of `chronik-agent maintenance token` as the password in the URL";
         Problem::new(StatusCode::UNAUTHORIZED, detail).for_fleet_lock("unauthorized").into_response()
     } else {
         Problem::new(StatusCode::UNAUTHORIZED, detail).into_response()
@@ -51,11 +51,12 @@ fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
 fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposure) -> bool {
     let Some(token) = token else { return exposure == ListenerExposure::Local };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();
-    // A FleetLock client takes only a URL, in which the token can be the password.
-    let allows_basic = fleet_lock::PATHS.contains(&request.uri().path());
+    if !fleet_lock::PATHS.contains(&request.uri().path()) {
+        return given.any(|given| token.matches_header(given.as_bytes()));
+    }
+    // A FleetLock client takes only a URL, which can have a password.
     given.any(|given| {
-        let converted = basic_to_bearer(given.as_bytes()).filter(|_| allows_basic);
-        token.matches_header(converted.as_deref().unwrap_or(given.as_bytes()))
+        token.allows_turns(basic_to_bearer(given.as_bytes()).as_deref().unwrap_or(given.as_bytes()))
     })
 }
 

@@ -1,5 +1,5 @@
-//! Sends HTTP requests to a server, with time and size limits. Each request uses a new connection, and redirects are
-//! not followed.
+//! Sends HTTP requests to a server, with time and size limits. Only a `GET` request reuses a connection, and redirects
+//! are not followed.
 
 use std::{error::Error as _, io, time::Duration};
 
@@ -17,17 +17,22 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    task::JoinSet,
 };
 
 use super::{
+    pool::{Connection, Pool, Reads},
     tls::{self, TlsFiles},
     url::Url,
 };
-use crate::servers::{
-    admin_credential,
-    driver::{Fault, ServerRequestError},
+use crate::{
+    os::clock::now,
+    servers::{
+        admin_credential,
+        driver::{Fault, ServerRequestError},
+    },
 };
+
+type Sender = http1::SendRequest<Full<Bytes>>;
 
 /// Maximum size of a response body. A list of a hundred members with long names takes a tenth of this.
 pub(crate) const MAX_BODY_BYTES: usize = 256 << 10;
@@ -48,6 +53,9 @@ pub(crate) struct Client {
     url: Url,
     tls: TlsFiles,
     credential: RequestCredential,
+    pub(crate) reads: Reads,
+    idle: Pool<Sender>,
+    pub(crate) idle_grpc: Pool<h2::client::SendRequest<Bytes>>,
 }
 
 /// The credential that the client sends with each request.
@@ -71,7 +79,14 @@ enum BodyReadMode {
 
 impl Client {
     pub(crate) fn new(url: Url, tls: TlsFiles) -> Self {
-        Self { url, tls, credential: RequestCredential::Anonymous }
+        Self {
+            url,
+            tls,
+            credential: RequestCredential::Anonymous,
+            reads: Reads::default(),
+            idle: Pool::new(),
+            idle_grpc: Pool::new(),
+        }
     }
 
     /// Returns a client that sends the server's admin credential in this header.
@@ -86,8 +101,12 @@ impl Client {
 
     /// Returns a client for another host and port, with the same scheme and certificates. It sends no credential.
     pub(crate) fn for_address(&self, host: Host, port: u16) -> Self {
-        let url = Url { host, port, ..self.url.clone() };
-        Self { url, tls: self.tls.clone(), credential: RequestCredential::Anonymous }
+        self.for_url(Url { host, port, ..self.url.clone() })
+    }
+
+    /// Like [`Self::for_address`], with any scheme.
+    pub(crate) fn for_url(&self, url: Url) -> Self {
+        Self { url, credential: RequestCredential::Anonymous, ..self.clone() }
     }
 
     /// Reads the server's admin credential, if a secret file is configured.
@@ -172,7 +191,7 @@ impl Client {
         content: (Method, Bytes),
         read_mode: BodyReadMode,
     ) -> Result<Reply, Fault> {
-        let Self { url, tls, credential } = self;
+        let Self { url, credential, .. } = self;
         let mut request = request(url, path, content);
         let auth_header = match credential {
             RequestCredential::Anonymous => None,
@@ -183,13 +202,9 @@ impl Client {
             RequestCredential::Token(token) => Some((AUTHORIZATION, token.clone())),
         };
         request.headers_mut().extend(auth_header);
-        // This also resolves a host name, within the same timeout.
-        let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
-        let reply = if url.is_secure {
-            exchange(tls::connect_tls(stream, url, tls).await?, request, read_mode).await
-        } else {
-            exchange(stream, request, read_mode).await
-        };
+        let (client, is_read) = (self.clone(), request.method() == Method::GET);
+        let delivery = Box::pin(async move { client.deliver(request, read_mode).await });
+        let reply = if is_read { self.reads.run(delivery).await } else { delivery.await };
         match reply {
             // If the credential is missing, the server's error names the header that it expects.
             Err(Fault::Refused(message)) if matches!(credential, RequestCredential::Secret(header) if mentions_header(&message, header)) => {
@@ -197,6 +212,31 @@ impl Client {
             }
             reply => reply,
         }
+    }
+
+    async fn deliver(&self, request: Request<Full<Bytes>>, read_mode: BodyReadMode) -> Result<Reply, Fault> {
+        let Self { url, tls, idle, .. } = self;
+        let is_read = request.method() == Method::GET;
+        if is_read
+            && let Some(mut connection) = idle.take(url, now())
+            && connection.sender.ready().await.is_ok()
+            && let Ok(reply) = exchange(&mut connection.sender, request.clone(), read_mode).await
+        {
+            idle.put(connection);
+            return Ok(reply);
+        }
+        // This also resolves a host name, within the same timeout.
+        let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
+        let mut connection = if url.is_secure {
+            handshake(url, tls::connect_tls(stream, url, tls).await?).await?
+        } else {
+            handshake(url, stream).await?
+        };
+        let reply = exchange(&mut connection.sender, request, read_mode).await?;
+        if is_read {
+            idle.put(connection);
+        }
+        Ok(reply)
     }
 }
 
@@ -229,15 +269,19 @@ pub(crate) fn unreachable(error: &io::Error) -> Fault {
     Fault::Unreachable(text.split(" (os error").next().unwrap_or(&text).to_lowercase())
 }
 
-async fn exchange(
+async fn handshake(
+    url: &Url,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<Connection<Sender>, Fault> {
+    let (sender, io) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    Ok(Connection::new(url, sender, io))
+}
+
+async fn exchange(
+    sender: &mut Sender,
     request: Request<Full<Bytes>>,
     read_mode: BodyReadMode,
 ) -> Result<Reply, Fault> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // Dropping the set at the end of this function closes the connection.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
     let response = sender.send_request(request).await.map_err(broken)?;
     let (head, body) = response.into_parts();
     match head.status {
@@ -306,7 +350,41 @@ fn refusal(status: StatusCode, body: &[u8]) -> Fault {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
     use super::*;
+
+    #[tokio::test]
+    async fn only_reads_reuse_a_connection_and_survive_its_loss() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let server = async {
+            let mut open = Vec::new();
+            // Each request's connection, and whether it is answered.
+            for (number, answers) in [(0, true), (0, true), (1, true), (0, false), (2, true)] {
+                if number == open.len() {
+                    open.push(listener.accept().await.unwrap().0);
+                }
+                assert_ne!(open[number].read(&mut [0; 1024]).await.unwrap(), 0);
+                if answers {
+                    let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}");
+                    open[number].write_all(reply.as_bytes()).await.unwrap();
+                } else {
+                    open[number].shutdown().await.unwrap();
+                }
+            }
+        };
+        let client = Client::new(url, TlsFiles::default());
+        let requests = async {
+            for (body, number) in [(None, "0"), (None, "0"), (Some(Bytes::new()), "1"), (None, "2")] {
+                assert_eq!(client.send("/", body, Duration::from_secs(30)).await.unwrap().body, number);
+            }
+        };
+        tokio::join!(server, requests);
+    }
 
     #[test]
     fn http_error_includes_server_message() {

@@ -1,5 +1,5 @@
 //! TLS connections to a server, and diagnosis of TLS mismatches. Certificates are read for each connection, so renewed
-//! ones take effect immediately.
+//! ones need no restart.
 
 #[cfg(feature = "tls")]
 pub(crate) mod connector;

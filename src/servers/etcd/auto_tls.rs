@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-const CONFLICTS: [&str; 9] = [
+pub(super) const CONFLICTS: [&str; 9] = [
     "config-file",
     "cert-file",
     "client-cert-file",
@@ -32,6 +32,16 @@ pub(super) fn flags(
         return Err(config_error(
             format!("{own}, but the agent has --tls-ca-file"),
             "configure etcd with flags or variables and without certificates, or unset --tls-ca-file",
+        ));
+    }
+    if let Some(own) =
+        get("listen-client-http-urls").filter(|it| tls["allow_plain"] == true && !it.value.is_empty())
+    {
+        return Err(config_error(
+            format!(
+                "{own}, with which etcd serves no plain gRPC clients beside TLS, but the agent has --tls-allow-plain"
+            ),
+            "remove that setting of etcd until the move to TLS is complete",
         ));
     }
     let client: &[&str] = if tls["allow_plain"] == true { &["http", "https"] } else { &["https"] };

@@ -1,20 +1,27 @@
-//! gRPC calls with one response or a stream of them, one connection each.
+//! gRPC calls with one response or a stream of them. Only reads reuse a connection.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use hyper::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    task::JoinSet,
 };
 
-use crate::servers::{
-    client::{
-        http::{Client, MAX_BODY_BYTES, unreachable},
-        tls,
+use super::messages::is_read;
+use crate::{
+    os::clock::now,
+    servers::{
+        client::{
+            http::{Client, MAX_BODY_BYTES, unreachable},
+            pool::Connection,
+            tls,
+            url::Url,
+        },
+        driver::Fault,
     },
-    driver::Fault,
 };
+
+type Sender = h2::client::SendRequest<Bytes>;
 
 const GRPC: &str = "application/grpc";
 /// How far the server may send ahead of the reader. The default of 64 KiB would stall a snapshot every two messages.
@@ -27,8 +34,7 @@ pub(super) struct Response {
     headers: HeaderMap,
     body: h2::RecvStream,
     received: BytesMut,
-    /// Dropping the set closes the connection.
-    _connection: JoinSet<Result<(), h2::Error>>,
+    connection: Connection<Sender>,
 }
 
 impl Response {
@@ -47,6 +53,12 @@ impl Response {
                 return self.received.is_empty().then_some(None).ok_or_else(invalid_framing);
             }
         }
+    }
+
+    /// Returns the only message.
+    async fn single(&mut self) -> Result<Bytes, Fault> {
+        while self.receive().await? {}
+        unframe(&self.trailers().await?, self.received.split().freeze())
     }
 
     /// Buffers the next chunk of the body. Returns false at its end.
@@ -74,9 +86,26 @@ pub(super) async fn call(
     metadata: HeaderMap,
     message: &[u8],
 ) -> Result<Bytes, Fault> {
+    if !is_read(path, message) {
+        return open(client, path, metadata, message).await?.single().await;
+    }
+    let (owned, path, message) = (client.clone(), path.to_owned(), message.to_vec());
+    client.reads.run(Box::pin(async move { read(&owned, &path, metadata, &message).await })).await
+}
+
+async fn read(client: &Client, path: &str, metadata: HeaderMap, message: &[u8]) -> Result<Bytes, Fault> {
+    let (url, idle) = (client.url(), &client.idle_grpc);
+    if let Some(connection) = idle.take(url, now())
+        && let Ok(mut response) = exchange(connection, request(url, path, metadata.clone())?, message).await
+        && let Ok(reply) = response.single().await
+    {
+        idle.put(response.connection);
+        return Ok(reply);
+    }
     let mut response = open(client, path, metadata, message).await?;
-    while response.receive().await? {}
-    unframe(&response.trailers().await?, response.received.freeze())
+    let reply = response.single().await?;
+    idle.put(response.connection);
+    Ok(reply)
 }
 
 /// Like [`call`], but returns as soon as the response's body begins.
@@ -87,32 +116,38 @@ pub(super) async fn open(
     message: &[u8],
 ) -> Result<Response, Fault> {
     let url = client.url();
+    let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
+    stream.set_nodelay(true).map_err(|error| unreachable(&error))?;
+    let stream: Box<dyn Stream> = if url.is_secure {
+        // Offering HTTP/1.1 too lets the handshake succeed on a port that only serves the gateway.
+        Box::new(tls::secured_with_alpn(stream, url, client.tls(), &["h2", "http/1.1"]).await?)
+    } else {
+        Box::new(stream)
+    };
+    let mut builder = h2::client::Builder::new();
+    builder.enable_push(false).max_header_list_size(16 << 10);
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+    let (sender, io) = builder.handshake(stream).await.map_err(broken)?;
+    exchange(Connection::new(url, sender, io), request(url, path, metadata)?, message).await
+}
+
+fn request(url: &Url, path: &str, metadata: HeaderMap) -> Result<Request<()>, Fault> {
     let request = Request::post(format!("{url}{path}")).header(CONTENT_TYPE, GRPC).header("te", "trailers");
     let mut request = request.body(()).map_err(Fault::not_understood)?;
     request.headers_mut().extend(metadata);
-    let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
-    stream.set_nodelay(true).map_err(|error| unreachable(&error))?;
-    if url.is_secure {
-        // Offering HTTP/1.1 too lets the handshake succeed on a port that only serves the gateway.
-        let stream = tls::secured_with_alpn(stream, url, client.tls(), &["h2", "http/1.1"]).await?;
-        exchange(Box::new(stream), request, message).await
-    } else {
-        exchange(Box::new(stream), request, message).await
-    }
+    Ok(request)
 }
 
 /// A plain or TLS connection. Boxing it keeps a second copy of the HTTP/2 client out of the binary.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-async fn exchange(stream: Box<dyn Stream>, request: Request<()>, message: &[u8]) -> Result<Response, Fault> {
-    let mut builder = h2::client::Builder::new();
-    builder.enable_push(false).max_header_list_size(16 << 10);
-    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-    let (sender, connection) = builder.handshake(stream).await.map_err(broken)?;
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
-    let mut sender = sender.ready().await.map_err(broken)?;
+async fn exchange(
+    connection: Connection<Sender>,
+    request: Request<()>,
+    message: &[u8],
+) -> Result<Response, Fault> {
+    let mut sender = connection.sender.clone().ready().await.map_err(broken)?;
     let (response, mut upload) = sender.send_request(request, false).map_err(broken)?;
     upload.send_data(frame(message), true).map_err(broken)?;
     let (head, body) = response.await.map_err(broken)?.into_parts();
@@ -121,8 +156,7 @@ async fn exchange(stream: Box<dyn Stream>, request: Request<()>, message: &[u8])
     if head.status != StatusCode::OK || !is_grpc {
         return Err(Fault::Broken(format!("HTTP {} instead of a gRPC response", head.status)));
     }
-    let mut response =
-        Response { headers: head.headers, body, received: BytesMut::new(), _connection: tasks };
+    let mut response = Response { headers: head.headers, body, received: BytesMut::new(), connection };
     if !response.receive().await? {
         check_status(&response.trailers().await?)?;
         return Err(invalid_framing());

@@ -9,7 +9,7 @@
 //!
 //! A learner whose peer port rejects the agent lists only itself. The password never goes to another member.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::bootstrap::ServerId;
 use tokio::{
@@ -23,13 +23,21 @@ use super::{
     peer_client::EtcdPeerClient,
     status_from_metrics::Metrics,
 };
-use crate::servers::{
-    client::url::Url,
-    driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
+use crate::{
+    os::clock::now,
+    servers::{
+        client::url::Url,
+        driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
+    },
 };
 
 /// Timeout for one read request. Three of them fit into the timeout for a poll.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(1_300);
+/// The same for a member that has served clients. Its peer port is read at the same time, if at all.
+const SERVING_TIMEOUT: Duration = Duration::from_millis(3_500);
+/// Time after an answer for which silence means that the member is slow, and not that it has restarted and waits for a
+/// leader. With one more poll, it is shorter than the time after which a silent server counts as down.
+const SERVING_TIME: Duration = Duration::from_secs(11);
 pub(super) const METRICS: &str = "/metrics";
 const NO_LEADER: &str = "it has no leader: start a majority of the members, and look at its log";
 
@@ -46,6 +54,8 @@ pub(super) struct LocalEtcdMember {
     pub(super) data_version: watch::Sender<u64>,
     /// True if the member had no leader at the latest poll. Some polls cannot name the leader that it has.
     pub(super) is_leaderless: watch::Sender<bool>,
+    /// The time of the last poll that the client port served, if all later ones have timed out.
+    pub(super) served_at: watch::Sender<Option<Instant>>,
 }
 
 impl LocalEtcdMember {
@@ -56,7 +66,26 @@ impl LocalEtcdMember {
         &self,
         known: &[ServerId],
     ) -> Result<ServerPollResult, ServerRequestError> {
-        match self.read_from_api().await {
+        let silence = self.served_at.borrow().map(|at| now() - at);
+        let may_have_restarted = silence.is_some_and(|it| it >= SERVING_TIME);
+        let (result, from_peer_port) = tokio::join!(Box::pin(self.read_from_api()), async {
+            let unserved = self.error(STATUS.grpc, Fault::Silent(SERVING_TIMEOUT));
+            if may_have_restarted {
+                Box::pin(self.read_from_peer_port(unserved)).await
+            } else {
+                Err(unserved)
+            }
+        });
+        match &result {
+            Err(ServerRequestError { fault: Fault::Silent(_), .. }) if silence.is_some() => {
+                return from_peer_port;
+            }
+            // The peer port may have answered last.
+            Ok(poll) => self.is_leaderless.send_modify(|it| *it = poll.leader.is_none()),
+            Err(_) => {}
+        }
+        self.served_at.send_replace(result.is_ok().then(now));
+        match result {
             Err(error)
                 if error.path == LOGIN.grpc
                     && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless) =>
@@ -74,10 +103,14 @@ impl LocalEtcdMember {
         }
     }
 
+    fn read_timeout(&self) -> Duration {
+        if self.served_at.borrow().is_some() { SERVING_TIMEOUT } else { READ_TIMEOUT }
+    }
+
     /// Reads the local etcd member's state through the v3 API. The applied index is read before the member list, so the
     /// list is at least as recent as that index.
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let status: Status = self.session.call(STATUS, &Empty {}, READ_TIMEOUT).await?;
+        let status: Status = self.session.call(STATUS, &Empty {}, self.read_timeout()).await?;
         let identity = self.identity(STATUS, &status.header)?;
         self.data_version.send_replace(status.header.revision.wrapping_add(status.header.raft_term));
         self.database_bytes.send_replace(Some(status.database_bytes));
@@ -172,7 +205,7 @@ impl LocalEtcdMember {
     }
 
     async fn voter_members(&self, identity: &Identity) -> Result<Vec<ServerMember>, ServerRequestError> {
-        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
+        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, self.read_timeout()).await?;
         let other = self.identity(LIST, &list.header)?;
         if *identity != other {
             return Err(self.error(LIST.grpc, Fault::TwoServers(describe(identity), describe(&other))));

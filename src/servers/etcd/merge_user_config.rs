@@ -23,7 +23,7 @@ use crate::servers::{
 /// The name of the merged copy of the user's configuration file, which is written to the data directory.
 pub(super) const MERGED_FILE_NAME: &str = ".chronik-etcd.yml";
 /// Other ways to find the initial members, which etcd rejects together with `initial-cluster`.
-const DISCOVERY_KEYS: &[&str] =
+pub(super) const DISCOVERY_KEYS: &[&str] =
     &["discovery", "discovery-srv", "discovery-endpoints", "discovery-token", "discovery-config"];
 const PEER_ENDPOINT_EXPR: &str = "endpoint(node, 'etcd-peer', 'peer')";
 
@@ -396,12 +396,12 @@ fn rendered_flag_value<'a>(context: &'a ConfigMergeContext<'_>, key: &str) -> &'
         .unwrap_or_default()
 }
 
-fn split_flag(flag: &str) -> (&str, Option<&str>) {
+pub(super) fn split_flag(flag: &str) -> (&str, Option<&str>) {
     let flag = flag.trim_start_matches('-');
     flag.split_once('=').map_or((flag, None), |(key, value)| (key, Some(value)))
 }
 
-fn env_variable_name(key: &str) -> String {
+pub(super) fn env_variable_name(key: &str) -> String {
     format!("ETCD_{}", key.to_uppercase().replace('-', "_"))
 }
 

@@ -52,6 +52,11 @@ const fn method(grpc: &'static str, gateway: &'static str) -> Method {
     Method { grpc, gateway }
 }
 
+/// Returns true for the gRPC calls of a poll, which change nothing and so are safe to repeat.
+pub(super) fn is_read(path: &str, request: &[u8]) -> bool {
+    [STATUS.grpc, LIST.grpc].contains(&path) || path == ALARM.grpc && request.is_empty()
+}
+
 /// Formats an id as etcd prints it.
 pub(super) fn hex(id: u64) -> String {
     format!("{id:x}")

@@ -116,7 +116,7 @@ impl EtcdPeerClient {
         }
         let answer = async {
             let url = self.parse(member.addresses.first()?).ok()?;
-            Some(read_versions(&Client::new(url, self.client.tls().clone())).await?.server)
+            Some(read_versions(&self.client.for_url(url)).await?.server)
         };
         let version = answer.await.or_else(|| self.known_version(member));
         self.versions.send_modify(|known| known.extend([(member.member.clone(), (now(), version))]));
@@ -133,7 +133,7 @@ impl EtcdPeerClient {
     }
 
     async fn members(&self, url: Url, limit: Duration) -> Result<(String, Vec<Member>), ServerRequestError> {
-        let client = Client::new(url, self.client.tls().clone());
+        let client = self.client.for_url(url);
         let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
         let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));
         let cluster = cluster_of(&reply).ok_or_else(|| invalid("the response has no cluster id"))?;

@@ -16,12 +16,12 @@ use super::{
     authenticated_client::Session,
     local_member::READ_TIMEOUT,
     messages::{Empty, EtcdMemberListResponse, LIST, Member, MemberRequest, UPDATE},
-    peer_client::read_versions,
+    peer_client::{EtcdPeerClient, read_versions},
     takeover::api_urls,
 };
 use crate::servers::{
     client::{http::Client, tls::TlsFiles, url::Url},
-    driver::{CHANGE_TIMEOUT, ServerDataDirs, ServerRequestError},
+    driver::{CHANGE_TIMEOUT, ServerDataDirs, ServerMember, ServerRequestError},
 };
 
 /// A member that is about to start.
@@ -118,6 +118,17 @@ impl StartingMember<'_> {
     fn client(&self, url: Url) -> Client {
         Client::new(Url { is_secure: true, ..url }, self.files.clone())
     }
+}
+
+/// Returns the cluster id and the members that the peer port of `voter` reports, in either scheme.
+pub(crate) async fn etcd_members_at(
+    voter: &Endpoints,
+    files: &TlsFiles,
+) -> Option<(String, Vec<ServerMember>)> {
+    let (_, address) = PEER.of(voter)?;
+    let url = Url { is_secure: files.cert.is_some(), ..Url::of_port(address).ok()? };
+    let peers = EtcdPeerClient::new(Client::new(url, files.clone()));
+    Box::pin(peers.local(address, READ_TIMEOUT)).await.ok()
 }
 
 fn has_tls(urls: &[String]) -> bool {

@@ -66,6 +66,8 @@ fn parse(text: &str) -> Option<Database> {
         samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     };
     let downloads = |name| sum(name, r#"grpc_method="Snapshot""#);
+    let version: Vec<u32> =
+        Metrics::parse(text)?.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
     Some(Database {
         file_bytes: number(text, "etcd_mvcc_db_total_size_in_bytes")?,
         used_bytes: number(text, "etcd_mvcc_db_total_size_in_use_in_bytes")?,
@@ -76,15 +78,10 @@ fn parse(text: &str) -> Option<Database> {
         is_defragmenting: number(text, "etcd_disk_defrag_inflight") == Some(1),
         has_snapshot: RAFT_SNAPSHOTS.iter().any(|name| sum(name, "") > 0.0)
             || downloads("grpc_server_started_total") > downloads("grpc_server_handled_total"),
-        is_version_unsafe: is_unsafe(&Metrics::parse(text)?.version),
+        // These lack etcd's pull requests 11613 and 14733. They include the versions in which an alarm query is unsafe.
+        is_version_unsafe: matches!(version[..], [3, 4, ..4] | [3, 5, ..6]),
+        has_snapshot_race: matches!(version[..], [3, 4, ..38] | [3, 5, ..23] | [3, 6, ..5]),
     })
-}
-
-/// Returns true without the fixes of etcd pull requests 11613 and 14733. That includes the versions in which an alarm
-/// query is unsafe.
-fn is_unsafe(version: &str) -> bool {
-    let parts: Vec<u32> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-    matches!(parts[..], [3, 4, ..4] | [3, 5, ..6])
 }
 
 #[cfg(test)]
@@ -110,7 +107,12 @@ grpc_server_started_total{grpc_method="Watch"} 8"#;
 
     #[test]
     fn every_kind_of_snapshot_and_an_unsafe_version_are_noticed() {
-        let idle = Database { file_bytes: 16_000_000, used_bytes: 20_480, ..Database::default() };
+        let idle = Database {
+            file_bytes: 16_000_000,
+            used_bytes: 20_480,
+            has_snapshot_race: true,
+            ..Database::default()
+        };
         assert_eq!(parse(TEXT), Some(idle));
         for line in TEXT.lines().filter(|line| line.contains("_snapshot_") || line.ends_with(" 3")) {
             let busy = TEXT.replace(line, &format!("{line}1"));
@@ -120,5 +122,11 @@ grpc_server_started_total{grpc_method="Watch"} 8"#;
             parse(&TEXT.replace("3.5.6", "3.5.5")),
             Some(Database { is_version_unsafe: true, ..idle })
         );
+        for versions in
+            [["3.4.37", "3.4.38"], ["3.5.22", "3.5.23"], ["3.6.4", "3.6.5"], ["3.6.0-rc.1", "3.7.0"]]
+        {
+            let found = versions.map(|it| parse(&TEXT.replace("3.5.6", it)).unwrap().has_snapshot_race);
+            assert_eq!(found, [true, false], "{versions:?}");
+        }
     }
 }

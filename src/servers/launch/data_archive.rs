@@ -18,7 +18,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir};
+use super::data_dir::{ARCHIVE_DIR, EJECTED_FILE, create_dir_inheriting_owner, parent_dir};
 use crate::os::{
     atomic_file::{self, sync_dir},
     mounts,
@@ -137,6 +137,13 @@ impl DataEntries {
     /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
     /// Checks those preconditions of a move that do not need the server to be stopped.
     pub(crate) fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
+        let marker = self.dir.join(EJECTED_FILE);
+        if exists(&marker) {
+            return Err(io::Error::other(format!(
+                "the server has run without its agent since `eject`, and may have writes that the cluster lacks; to give those up, delete {}",
+                marker.display()
+            )));
+        }
         let needed: Vec<PathBuf> = needed.iter().filter_map(|path| fs::canonicalize(path).ok()).collect();
         for (root, entry) in &self.moved {
             let device = fs::metadata(root)?.dev();

@@ -20,7 +20,7 @@ use rand::RngExt as _;
 use super::{error::ExecError, template::sanitize_name};
 use crate::{
     os::atomic_file,
-    servers::driver::{Driver, ServerDataDirs},
+    servers::driver::{Driver, Identity, ServerDataDirs},
 };
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
@@ -37,8 +37,16 @@ const START_COUNTER_FILE: &str = ".chronik-server-starts";
 const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 /// The directory that holds data that was moved aside, in one subdirectory for each move.
 pub(crate) const ARCHIVE_DIR: &str = ".chronik-old-data";
+/// The file from which a voter can restart without its agent.
+pub(crate) const RESUME_FILE: &str = ".chronik-resume.json";
+/// Marks data that a server has used without its agent since `eject`. It may have writes that no agent knows of.
+pub(crate) const EJECTED_FILE: &str = ".chronik-ejected";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
-const IGNORED_ENTRIES: [&str; 6] = [
+const IGNORED_ENTRIES: [&str; 10] = [
+    EJECTED_FILE,
+    ".chronik-ejected.chronik-agent",
+    RESUME_FILE,
+    ".chronik-resume.json.chronik-agent",
     ARCHIVE_DIR,
     ID_FILE,
     ".chronik-server-id.chronik-agent",
@@ -150,6 +158,11 @@ impl DataDir {
                 })
             }
         }
+    }
+
+    /// Returns the cluster and the member that the data names, if a driver can read them.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        if let Self::DriverInspected { driver, dirs, .. } = self { driver.look(dirs).ok()? } else { None }
     }
 
     /// Returns true if the server's id is its name, and it has data although `exec` has never started it.

@@ -2,7 +2,14 @@
 
 use chronik_core::wire::Key;
 
-use super::{super::host::UnitState, *};
+use super::{
+    super::{
+        host::UnitState,
+        rotation::{self, Host, Lag, ROTATED},
+    },
+    *,
+};
+use crate::{fingerprints::Fingerprints, os::clock::wall_time};
 
 const STARTED: UnitState = UnitState { is_enabled: true, is_running: true };
 
@@ -127,6 +134,89 @@ fn gossip_key_rotates_only_step_by_step() {
             assert_eq!(is_accepted, from.abs_diff(to) <= 1, "{from} to {to}");
         }
     }
+}
+
+#[test]
+fn host_catches_up_from_any_revision_and_never_goes_back() {
+    for scope in [&ROTATED[..], &[Secret::Gossip], &[Secret::Ca], &[Secret::Backup]] {
+        let files = revisions(scope);
+        for (from, installed) in files.iter().enumerate() {
+            let host = run(debian(), installed, usize::MAX);
+            assert!(files[..from].iter().all(|older| steps(&host, older).is_err()), "{scope:?} {from}");
+            for later in &files[from..] {
+                let complete = run(debian(), later, usize::MAX);
+                for count in 0..4 {
+                    assert!(run(run(host.clone(), later, count), later, usize::MAX).files == complete.files);
+                }
+            }
+        }
+        assert!(steps(&run(debian(), &secrets(9), usize::MAX), files.last().unwrap()).is_err());
+    }
+}
+
+#[test]
+fn each_revision_works_with_the_hosts_and_the_saved_copy_of_the_previous_one() {
+    let is_safe = |old: &Secrets, new: &Secrets| {
+        let reads = |one: &Secrets, other: &Secrets| one.gossip.get(other.gossip.sending().id()).is_some();
+        reads(old, new)
+            && reads(new, old)
+            && new.authority.can_follow(&old.authority)
+            && old.backup_keys.contains(new.backup_keys.lines().next().unwrap())
+            && old.backup_keys.lines().all(|key| new.backup_keys.contains(key))
+            && old.admin_key() == new.admin_key()
+    };
+    let files = revisions(&ROTATED);
+    assert!(files.windows(2).all(|pair| is_safe(&pair[0], &pair[1])));
+    let (leaked, replaced) = (&files[0], files[3].fingerprints());
+    assert!(leaked.all_ids().all(|(secret, id)| !replaced.of(secret).contains(&id)));
+
+    // Mutants: a step is skipped, the new backup key encrypts at once, or it comes last.
+    assert!(!is_safe(leaked, &files[2]) && !is_safe(&files[1], &files[3]));
+    let (old, new) = (&*leaked.backup_keys, keys::generate().to_string());
+    for keys in [format!("{new}\n{old}"), format!("{old}{new}\n")] {
+        assert!(!is_safe(leaked, &Secrets { backup_keys: keys.into(), ..files[1].clone() }));
+    }
+}
+
+#[test]
+fn rotation_waits_for_every_host_that_it_would_cut_off() {
+    let files = revisions(&ROTATED);
+    let tag = |at: usize, more: &str| Some(format!("{} {more}", files[at].fingerprints().encode().unwrap()));
+    for (tag, is_up, alone, if_excused) in [
+        (tag(3, ""), true, None, None),
+        (tag(2, ""), true, Some(Lag::Behind), Some(Lag::Behind)),
+        (tag(0, ""), true, Some(Lag::Behind), Some(Lag::Behind)),
+        (tag(4, ""), false, Some(Lag::Ahead), Some(Lag::Ahead)),
+        (tag(3, "s=old"), true, Some(Lag::Restart), Some(Lag::Restart)),
+        (tag(3, "b=other"), true, Some(Lag::Foreign(Secret::Backup)), Some(Lag::Foreign(Secret::Backup))),
+        (tag(3, "c=?"), true, Some(Lag::Unknown), None),
+        (tag(3, "s=?"), true, Some(Lag::Unknown), None),
+        (None, true, Some(Lag::Unknown), None),
+        (tag(0, ""), false, Some(Lag::Down), None),
+    ] {
+        let host = |name: &str, is_up, ids| Host { name: name.into(), is_up, is_voter: true, ids };
+        let current = |name| host(name, true, Some(files[3].fingerprints()));
+        let hosts = [host("a", is_up, tag.as_deref().map(Fingerprints::decode)), current("b"), current("c")];
+        let lag = |hosts: &[Host], without: &[String]| {
+            rotation::survey(&files[3], &ROTATED.into(), hosts, without).blocking.first().map(|it| it.0)
+        };
+        assert_eq!((lag(&hosts, &[]), lag(&hosts, &["a".into()])), (alone, if_excused), "{tag:?}");
+        assert!(is_up || lag(&hosts[..2], &["a".into()]).is_some(), "half of the voters cannot be skipped");
+    }
+}
+
+/// Returns a new file, and the file after each step of two rotations.
+fn revisions(scope: &[Secret]) -> Vec<Secrets> {
+    let mut files = vec![secrets(1)];
+    for seed in [2, 3] {
+        let (scope, key) = (scope.iter().copied().collect(), Key::new([seed; Key::LEN].into()));
+        let first = rotation::begin(files.last().unwrap(), &scope, key, wall_time()).unwrap();
+        files.extend(std::iter::successors(Some(first), |file| {
+            let file = Secrets::parse(&file.to_text()).unwrap();
+            Some(rotation::advance(&file, rotation::next_step(&file)?).unwrap())
+        }));
+    }
+    files
 }
 
 fn secrets(seed: u8) -> Secrets {

@@ -63,6 +63,11 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("the agent cannot query the local server: `", Informational),
         ("shows the cluster's progress", Informational),
         ("use the file from `chronik-agent secrets create`", Test("test_secrets_are_private_and_checked")),
+        (
+            "`chronik-agent secrets export FILE`",
+            Test("test_backup_key_added_by_hand_is_reported_and_exported"),
+        ),
+        ("`chronik-agent secrets continue FILE", Test("test_leaked_secrets_are_replaced_with_a_host_down")),
         ("shows any obstacle", Informational),
         ("is a standalone server", Test("test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join")),
         ("or accept the loss with", Test("test_nats_server_that_was_removed_unawares_keeps_its_files")),
@@ -211,6 +216,16 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
         ("`chronik-agent join {seed}` shows why", Informational),
         ("so run `chronik-agent status` and follow its advice", Informational),
+        (
+            "the output of `chronik-agent maintenance token`",
+            Test("turn_password_allows_only_fleet_lock_requests"),
+        ),
+        (
+            "may now depend on its server",
+            Test("test_fleet_lock_drains_first_and_is_checked_again_when_repeated"),
+        ),
+        ("this request is cancelled", Test("test_failed_update_cancels_the_queued_commands")),
+        ("{journal}, and run `chronik-agent --check", Informational),
         ("upgrade it, or use `chronik-agent quorum`", Informational),
     ]
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use chronik_agent::{
+use chronik_core::planner::{Evidence, ListedMember, ServerView};
+use chronik_core::{
     bootstrap::{EstablishedReport, ServerReport, VoterRef, VoterReport},
     membership::Member,
     node::NodeId,
 };
-use chronik_core::planner::{Evidence, ListedMember, ServerView};
 
 use super::{
     Deployment, ServerKind,
@@ -147,7 +147,11 @@ impl Deployment {
 
     /// Returns the results of the probes, and how long they take.
     pub(super) fn probe_members(&self, host: HostIndex, asks_leader: bool) -> (Evidence, Duration) {
-        let mut evidence = Evidence { cluster_version: Some(CLUSTER_VERSION), ..Evidence::default() };
+        let mut evidence = Evidence {
+            cluster_version: Some(CLUSTER_VERSION),
+            has_alarm: self.raft.is_out_of_space,
+            ..Evidence::default()
+        };
         if self.setup.kind == ServerKind::WithoutProgress {
             return (evidence, Duration::ZERO);
         }

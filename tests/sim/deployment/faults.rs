@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use chronik_core::{planner::History, server_version::MinorVersion};
 
 use super::{Deployment, Lifecycle};
@@ -53,6 +53,8 @@ pub(crate) enum FaultKind {
     Maintenance,
     /// The server exits whenever it is started.
     BrokenServer,
+    /// The agent reports an expired certificate, while the server keeps its connections.
+    ExpiredCertificate,
     HungDisk,
     /// A follower's writes take this many seconds.
     SlowDisk(u64),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::bootstrap::{Decision, ServerReport};
+use chronik_core::bootstrap::{Decision, ServerReport};
 use chronik_core::{
     launch::{
         self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle, ObstacleKind,
@@ -62,6 +62,7 @@ impl Deployment {
                     return;
                 }
                 Instruction::AwaitDecision | Instruction::Fail => return,
+                Instruction::StartFromRecord => unreachable!("this launcher keeps no resume record"),
                 Instruction::Start => return self.start_server(host),
                 Instruction::MoveAside(_) => {
                     self.note(format_args!("n{host} moves its data aside"));
@@ -94,6 +95,7 @@ impl Deployment {
             Check::Sync => facts.sync = Some(Ok(())),
             Check::PackageData => facts.package_data = Some(Ok(())),
             Check::Founders => facts.founders = Some(Ok(())),
+            Check::Record => unreachable!("this launcher keeps no resume record"),
             Check::Peers => facts.peers = Some(Ok(())),
         }
     }

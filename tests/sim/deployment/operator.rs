@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use chronik_core::{
     bootstrap::{ClusterId, RecoveryRequest},
     disaster_recovery::Request,
@@ -273,6 +273,9 @@ fn cures(task: Task) -> &'static [FaultKind] {
         Task::Correct
         | Task::InstallVersion
         | Task::ShareKey
+        | Task::CheckLoad
+        | Task::CheckHang
+        | Task::RestoreAddress
         | Task::StopServer
         | Task::FindData
         | Task::RestoreData

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use chronik_core::{
     planner::{Assessment, ChangeRecord, Health, SharedState, Verdict},
     status,

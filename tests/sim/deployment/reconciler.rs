@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::{
+use chronik_core::planner::{
+    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, ServerView, Update, WriteCheck,
+};
+use chronik_core::{
     admission::{Change, JoiningServer, NamedMember},
     membership::ReservedTag,
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResult, ChangeResultKind, Event},
     node::NodeId,
-};
-use chronik_core::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, ServerView, Update, WriteCheck,
 };
 
 use super::{
@@ -41,7 +41,7 @@ pub(super) struct Reconciler {
     /// The version of the configuration whose voters were last reported, and the index of the agents' list then.
     pub(super) reported: Option<(usize, u64)>,
     shrink_target: Option<usize>,
-    successor: Option<chronik_agent::bootstrap::ServerId>,
+    successor: Option<chronik_core::bootstrap::ServerId>,
     /// The responses to the latest survey; `None` while it is in progress.
     reports: Option<BTreeMap<NodeId, AgentStatusReport>>,
 }
@@ -327,7 +327,7 @@ impl Deployment {
         self.world.machine_mut(host).unwrap().council().replica().update(update, now);
     }
 
-    pub(super) fn set_tag(&mut self, host: HostIndex, tag: ReservedTag, value: Option<String>) {
+    pub(crate) fn set_tag(&mut self, host: HostIndex, tag: ReservedTag, value: Option<String>) {
         if tag.of(&self.world.machine(host).gossip().own_metadata().tags) != value.as_deref() {
             self.world.drive_machine(host, |machine, now| machine.set_tag(tag, value.as_deref(), now));
         }

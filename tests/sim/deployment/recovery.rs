@@ -135,7 +135,7 @@ impl Deployment {
             server: Some(self.server_facts(host)),
             is_writable,
             is_in_maintenance: self.suffers(host, &[FaultKind::Maintenance]),
-            odd_voters: Default::default(),
+            odd_voters: self.site.odd_voters.iter().map(|it| self.node_id(*it)).collect(),
         };
         events.into_iter().for_each(|event| controller.handle(event, &view));
         let actions = controller.poll(&view);
@@ -268,6 +268,7 @@ impl Deployment {
         report.is_watching |= self.site.mutant == Some(StoreMutant::AlwaysWatching);
         report.can_export.take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
         report.is_backing_up &= self.site.mutant != Some(StoreMutant::SilentBackups);
+        report.has_odd_data &= self.site.mutant != Some(StoreMutant::HiddenDifference);
         self.check_undisturbed(host);
         self.set_tag(host, ReservedTag::Recovery, serde_json::to_string(&report).ok());
         let by = Author { by: RECOVERY_AUTHOR.parse().ok().map(AuthorName), ..Author::default() };

@@ -1,6 +1,6 @@
 //! Collects a host's facts for the shipped status function, and gossips what only that host knows.
 
-use chronik_agent::{bootstrap::Attestation, membership_rpc::ReportedServerState};
+use chronik_core::{bootstrap::Attestation, membership_rpc::ReportedServerState};
 use chronik_core::{
     launch::{Obstacle, ObstacleKind},
     membership::ReservedTag,
@@ -8,13 +8,14 @@ use chronik_core::{
     survivors::{self, Outlived, Position},
 };
 
-use super::{Deployment, ServerKind, operator::Mutant};
+use super::{Deployment, ServerKind, faults::FaultKind, operator::Mutant};
 use crate::sim::HostIndex;
 
 impl Deployment {
     /// Returns what `status` shows on a host whose agent runs.
     pub(crate) fn assess(&mut self, host: HostIndex) -> Status {
         let verdict = self.status(host).map(|(_, verdict)| verdict);
+        let committed_at = self.world.machine_mut(host).unwrap().council().replica().state().committed_at();
         let (machine, now, has_server) = (self.world.machine(host), self.world.now, host < self.hosts.len());
         let (me, membership) = (machine.me().id, machine.membership());
         let is_lost = |peer: &HostIndex| {
@@ -26,6 +27,11 @@ impl Deployment {
                 && self.world.machine(*peer).account(now).server == ReportedServerState::Lost
         };
         let controller = self.hosts.get(host).and_then(|it| it.recovery.controller.as_ref());
+        let name = format!("n{host}");
+        let notes = self.hosts.get(host).map(|it| it.space.defragmenter.notes(&name, now));
+        let expiry = self
+            .suffers(host, &[FaultKind::ExpiredCertificate])
+            .then(|| status::Problem::new(status::Code::CertificateExpired, Some(&name), "expired"));
         status::assess(&Facts {
             me,
             now,
@@ -36,6 +42,7 @@ impl Deployment {
             verdict: verdict
                 .as_ref()
                 .filter(|it| !machine.quorum().stale || it.author == me || !it.is_writable),
+            committed_at,
             claimed_leader: None,
             data_lost: self.voters().into_iter().filter(is_lost).map(|peer| self.node_id(peer)).collect(),
             server: has_server.then(|| self.local_server(host)),
@@ -47,11 +54,7 @@ impl Deployment {
             }),
             silent_seeds: Vec::new(),
             settings: Settings { repairs: self.setup.repairs, ..Settings::default() },
-            standalone: self
-                .hosts
-                .get(host)
-                .map(|it| it.space.defragmenter.notes(&format!("n{host}"), now))
-                .unwrap_or_default(),
+            standalone: notes.into_iter().flatten().chain(expiry).collect(),
         })
     }
 

@@ -48,6 +48,8 @@ pub(crate) struct Site {
     pub(crate) keys: BTreeMap<HostIndex, Vec<String>>,
     /// How often each host has read the record or listed the backups.
     pub(crate) polls: BTreeMap<HostIndex, usize>,
+    /// The voters that a comparison has found to differ from the majority.
+    pub(crate) odd_voters: Vec<HostIndex>,
     pub(crate) mutant: Option<StoreMutant>,
 }
 
@@ -63,6 +65,8 @@ pub(crate) enum StoreMutant {
     NoRenewals,
     /// No host says that it is taking a backup.
     SilentBackups,
+    /// No host says that its data differs.
+    HiddenDifference,
 }
 
 #[derive(Clone)]
@@ -100,6 +104,7 @@ impl Site {
             can_measure: true,
             keys: BTreeMap::new(),
             polls: BTreeMap::new(),
+            odd_voters: Vec::new(),
             mutant: None,
         }
     }

@@ -25,11 +25,12 @@ pub(super) struct Job {
     effect: FaultKind,
     lasts: Duration,
     granted_at: Option<Duration>,
+    is_cancelled: bool,
 }
 
 impl Deployment {
     pub(crate) fn ask_to_reboot(&mut self, host: HostIndex, effect: FaultKind, lasts: Duration) {
-        self.hosts[host].job = Some(Job { effect, lasts, granted_at: None });
+        self.hosts[host].job = Some(Job { effect, lasts, granted_at: None, is_cancelled: false });
     }
 
     /// Returns the hosts with a running agent that have yet to reboot.
@@ -61,6 +62,8 @@ impl Deployment {
         let (me, now) = (self.world.machine(host).me().id, self.world.now);
         let ledger = &self.world.machine_mut(host).unwrap().council().replica().state().turns;
         self.hosts[host].turn.observe(me, ledger, is_server_up, now);
+        let is_broken = self.hosts[host].launcher.history.is_broken(now);
+        self.hosts[host].turn.observe_outcome(me, is_server_up, is_broken);
     }
 
     pub(super) fn seems_needed(&mut self, host: HostIndex) -> bool {
@@ -71,7 +74,19 @@ impl Deployment {
     }
 
     pub(super) fn run_job(&mut self, host: HostIndex) {
-        let Some(job) = self.hosts[host].job.filter(|_| self.has_agent(host)) else { return };
+        let Some(job) = self.hosts[host].job.filter(|it| !it.is_cancelled && self.has_agent(host)) else {
+            return;
+        };
+        let (me, turn) = (self.node_id(host), &mut self.hosts[host].turn);
+        let shared = self.world.machine_mut(host).unwrap().council().replica().state();
+        if !turn.is_granted(OWNER)
+            && shared.failed_turn(me, turn.ledger()).is_some()
+            && self.setup.mutant != Some(Safeguard::StoppedRollout)
+        {
+            turn.release(OWNER, self.world.now);
+            self.hosts[host].job = Some(Job { is_cancelled: true, ..job });
+            return;
+        }
         let ask = Ask {
             owner: OWNER.to_owned(),
             purpose: Purpose::Restart,

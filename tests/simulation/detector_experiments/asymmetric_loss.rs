@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_agent::membership::MemberStatus::Failed;
+use chronik_core::membership::MemberStatus::Failed;
 use serde_json::json;
 
 use super::{SECOND, print_result};

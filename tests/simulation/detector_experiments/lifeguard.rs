@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, num::NonZeroU8, time::Duration};
 
-use chronik_agent::{gossip::Timing, membership::MemberStatus::Failed};
+use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
 use foca::Config;
 use serde_json::json;
 

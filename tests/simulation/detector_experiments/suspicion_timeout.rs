@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::{gossip::Timing, membership::MemberStatus::Failed};
+use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
 use serde_json::json;
 
 use super::{SECOND, print_result};

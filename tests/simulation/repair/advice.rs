@@ -86,6 +86,13 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
 }
 
 #[test]
+fn spare_with_a_full_disk_is_not_named_as_the_successor() {
+    let (setup, strikes) = random_case(92);
+    let run = operate(92, &setup, &strikes, None);
+    assert!(run.oracle.violations.is_empty(), "{}", run.log);
+}
+
+#[test]
 fn obedient_operator_loses_nothing_and_is_never_refused() {
     let seeds = environment::range("ADVICE_SEEDS", 0..seed_count::scaled(24));
     let (mut failed, mut steps) = (Vec::new(), BTreeMap::<_, u32>::new());

@@ -270,6 +270,33 @@ fn check_catches(mutant: StoreMutant, setup: &Setup, scenario: impl Fn(&mut Depl
     assert!(!scenario(run), "{}", run.log);
 }
 
+#[test]
+fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
+    check_catches(StoreMutant::HiddenDifference, &setup(3, 0), |run| {
+        run.site.odd_voters = vec![2];
+        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+        if run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some()).is_some() {
+            return false;
+        }
+        let plan = run.restore(2, Request::default()).unwrap();
+        plan.warnings.iter().any(|it| it.contains("differed from the majority's")) && recovers(run)
+    });
+}
+
+#[test]
+fn recovery_ends_the_turn_of_a_lost_host() {
+    check(&setup(3, 0), |run| {
+        run.ask_to_reboot(1, FaultKind::HostLoss, FOREVER);
+        run.run_until(RECOVERY_LIMIT, |run| run.working_voters().len() == 2).unwrap();
+        run.inject(FaultKind::Termination, 0, SECOND);
+        run.run_for(40 * SECOND);
+        run.restore(2, Request::default()).unwrap();
+        assert!(recovers(run), "{}", run.describe());
+        run.ask_to_reboot(2, FaultKind::Shutdown, 5 * SECOND);
+        run.run_until(RECOVERY_LIMIT, |run| run.has_turn(2)).is_some()
+    });
+}
+
 /// Gives each host its keys, and returns the keys of the backups that follow; "-" for none.
 fn keys_in_use(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<String> {
     let files = files.into_iter().map(|file| Vec::from_iter(file.chars().map(String::from)));

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership_rpc::ChangeOperation;
-use chronik_core::planner::{Health, Safeguard};
+use chronik_core::membership_rpc::ChangeOperation;
+use chronik_core::{
+    planner::{Health, Safeguard},
+    status,
+};
 
 use crate::sim::{
     HostIndex,
@@ -324,4 +327,29 @@ pub(super) fn reaches(run: &mut Deployment, voters: &[HostIndex], limit: Duratio
 pub(super) fn keeps_voters(run: &mut Deployment, time: Duration) -> bool {
     let before = run.oracle.changes.len();
     run.run_until(time, |run| run.oracle.changes.len() > before).is_none()
+}
+
+#[test]
+fn host_that_stays_off_after_a_power_failure_is_not_called_shut_down() {
+    let mut run = Deployment::new(1, &Setup::etcd(3, 1));
+    (0..4).for_each(|host| run.inject(FaultKind::PowerCut, host, if host == 2 { FOREVER } else { SECOND }));
+    run.run_for(60 * SECOND);
+    let delay = run.status(0).unwrap().1.next.unwrap().delay.unwrap();
+    assert!(delay.contains("may still be starting"), "{delay}");
+}
+
+#[test]
+fn slow_commits_are_no_outage_but_a_hang_or_an_alarm_is() {
+    let is_unavailable = |run: &mut Deployment, host| run.assess(host).health == status::Health::Unavailable;
+    for fault in [FaultKind::HungDisk, FaultKind::NoSpaceAlarm] {
+        let mut run = Deployment::new(1, &Setup::etcd(3, 0));
+        (1..3).for_each(|host| run.inject(FaultKind::SlowDisk(3), host, FOREVER));
+        let outage = run.run_until(40 * SECOND, |run| (0..3).any(|host| is_unavailable(run, host)));
+        assert!(outage.is_none(), "{}", run.describe());
+        assert_eq!(run.assess(0).is_writable, None, "the checks must time out");
+        (1..3).for_each(|host| run.inject(fault, host, FOREVER));
+        run.run_for(DETECTION_DELAY);
+        assert!((0..3).all(|host| is_unavailable(&mut run, host)), "{}", run.describe());
+        assert!(run.oracle.violations.is_empty(), "{}", run.log);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use chronik_core::planner::Safeguard;
 
 use crate::{
@@ -83,7 +83,40 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
         assert_eq!(run.voters(), [0, 2, 3, 4, 5], "{}", run.log);
         assert_eq!(run.awaiting_reboot().is_empty(), mutant.is_some(), "{}", run.log);
         run.dismiss(3, 1);
+        run.run_for(seconds(10));
+        run.ask_to_reboot(2, FaultKind::Shutdown, seconds(10));
         finish(&mut run);
+    }
+}
+
+#[test]
+fn rollback_does_not_release_the_queued_update() {
+    for mutant in [None, Some(Safeguard::StoppedRollout)] {
+        let mut run = Deployment::new(1, &Setup { mutant, ..Setup::etcd(3, 0) });
+        run.ask_to_reboot(1, FaultKind::BrokenServer, seconds(30));
+        run.run_until(seconds(30), |it| it.has_turn(1)).unwrap();
+        run.ask_to_reboot(2, FaultKind::BrokenServer, seconds(30));
+        let next = run.run_until(TURN_TIMEOUT + seconds(60), |it| it.has_turn(2));
+        assert_eq!(next.is_some(), mutant.is_some(), "{}", run.log);
+        run.ask_to_reboot(2, FaultKind::Shutdown, seconds(10));
+        finish(&mut run);
+    }
+}
+
+#[test]
+fn no_turn_relies_on_a_voter_that_could_not_reconnect() {
+    for (voters, host, mutant, is_granted) in [
+        (3, 1, None, false),
+        (3, 2, None, true),
+        (5, 1, None, true),
+        (3, 1, Some(Safeguard::TurnTolerance), true),
+    ] {
+        let mut run = Deployment::new(1, &Setup { mutant, ..Setup::etcd(voters, 0) });
+        run.inject(FaultKind::ExpiredCertificate, 2, seconds(100));
+        run.run_for(seconds(5));
+        assert_eq!(run.assess(0).failures_tolerated, Some(voters / 2 - 1));
+        run.ask_to_reboot(host, FaultKind::Shutdown, seconds(10));
+        assert_eq!(run.run_until(seconds(30), |it| it.has_turn(host)).is_some(), is_granted, "{}", run.log);
     }
 }
 

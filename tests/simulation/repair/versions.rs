@@ -1,6 +1,6 @@
 //! Runs servers of other versions in a cluster of version 3.5.
 
-use chronik_agent::membership_rpc::ChangeOperation;
+use chronik_core::membership_rpc::ChangeOperation;
 use chronik_core::{planner::Safeguard, status::Code};
 
 use super::scenarios::{FOREVER, SECOND, check, check_needs, keeps_voters, reaches};

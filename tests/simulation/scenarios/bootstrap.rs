@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{BallotTiming, DisplayList, Reason, SeedGate},
     gossip::Timing,
 };

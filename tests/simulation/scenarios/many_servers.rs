@@ -1,6 +1,6 @@
 //! Tests bootstrap with `--bootstrap-expect 3` and six or more servers, among which two sets of three need not overlap.
 
-use chronik_agent::bootstrap::Reason;
+use chronik_core::bootstrap::Reason;
 
 use super::{SECOND, all_decided, assert_invariants};
 use crate::sim::{HostIndex, Simulation};

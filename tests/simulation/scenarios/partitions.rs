@@ -1,7 +1,7 @@
 //! Tests pauses, and partitions before and after bootstrap: a minority never has quorum, and no second cluster is
 //! bootstrapped.
 
-use chronik_agent::{bootstrap::Decision, quorum::QuorumStatus};
+use chronik_core::{bootstrap::Decision, quorum::QuorumStatus};
 
 use super::{SECOND, ServerBehaviour, all_decided, assert_invariants, bootstrapped_cluster};
 use crate::sim::Simulation;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::Reason,
     node::{Epoch, NodeId},
     quorum::QuorumStatus,

@@ -15,9 +15,10 @@ use serde::Deserialize;
 
 use super::source::{AgentSettings, Failure, KeyFlag, SourceFlag, describe};
 use crate::{
-    backup_store::source::OpenedSource,
+    backup_store::{KeyFile, source::OpenedSource},
     cli::{
         api_flags::ApiFlags,
+        client::Client,
         output::{Outcome, Output},
     },
     os::mounts::free_bytes,
@@ -38,6 +39,9 @@ pub(super) struct VerifyArgs {
     from: SourceFlag,
     #[command(flatten)]
     keys: KeyFlag,
+    /// Check that this saved secrets file is current, and decrypt with it; a pipe or env:NAME works too
+    #[arg(long, value_name = "FILE", conflicts_with = "backup_key_file")]
+    secrets: Option<PathBuf>,
 }
 
 pub(super) async fn run(
@@ -89,13 +93,48 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
         let url = agent.backup.as_ref().ok_or_else(|| "the agent has no --backup: pass --from".to_owned())?;
         (url.parse().map_err(|why| format!("the agent's --backup {why}"))?, agent)
     };
-    let source = source.open(&agent.cluster, args.backup.as_deref(), &args.keys.or_agents(&agent)).await?;
+    let keys = match &args.secrets {
+        // With --from, the local agent may belong to another cluster.
+        Some(path) => saved_keys(path, args.from.parse()?.is_none().then_some(&client)).await?,
+        None => args.keys.or_agents(&agent),
+    };
+    if args.secrets.is_some() {
+        Box::pin(source.check_keys(&agent.cluster, &keys)).await?;
+    }
+    let source = source.open(&agent.cluster, args.backup.as_deref(), &keys).await?;
     if let Some(hooks @ ServerFlag::Hooks(_)) = agent.server.and_then(|server| server.parse().ok()) {
         return Ok((source, hooks, client.get_json::<Node>("/v1/self").await?.endpoints));
     }
     // The restored member is never started.
     let peer = ("peer".parse().expect("the name is valid"), "127.0.0.1:2380".to_owned());
     Ok((source, "etcd".parse()?, [peer].into()))
+}
+
+/// Returns the backup keys of a secrets file, unless the `agent` knows a host that has moved on from it.
+#[cfg(all(feature = "tls", feature = "backup"))]
+async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Failure> {
+    use chronik_core::membership::ReservedTag;
+
+    use crate::{api::Members, fingerprints::Fingerprints, setup::secrets::Secrets};
+    let saved = Secrets::read("--secrets", path)?;
+    if let Some(agent) = agent {
+        for host in agent.get_json::<Members>("/v1/members").await?.members {
+            let ids = ReservedTag::Secrets.of(&host.tags).filter(|_| host.status.is_active());
+            if ids.is_some_and(|ids| saved.is_older_than(&Fingerprints::decode(ids))) {
+                return Err(Failure::Source(format!(
+                    "--secrets {} lacks the current secrets of {}: save the current file, which `secrets export` writes there",
+                    path.display(),
+                    host.name
+                )));
+            }
+        }
+    }
+    Ok(KeyFile::of_text(path.to_owned(), saved.backup_keys))
+}
+
+#[cfg(not(all(feature = "tls", feature = "backup")))]
+fn saved_keys(_: &Path, _: Option<&Client>) -> std::future::Ready<Result<KeyFile, Failure>> {
+    std::future::ready(Err("--secrets needs a build with the features `tls` and `backup`".to_owned().into()))
 }
 
 /// A private directory that is deleted on drop.

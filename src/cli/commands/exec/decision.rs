@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, ffi::OsString, process::Command};
 
-use chronik_core::{launch::Permission, node::Endpoints};
+use chronik_core::{
+    launch::{Permission, without_agent::Assessment},
+    node::Endpoints,
+};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,14 +18,15 @@ use crate::{
         data_dir::{DataDir, DataDirInspection},
         template::TemplateRenderer,
     },
+    servers::running_settings::Values,
 };
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct Decision {
     pub(super) response: Bootstrap,
     /// The same for templates, which may use the fields of a newer agent.
-    values: Value,
+    pub(super) values: Value,
 }
 
 /// The fields of `/v1/self` that `exec` needs, which every release has.
@@ -76,6 +80,19 @@ impl Decision {
             DecisionName::Resume => Permission::Resume,
             DecisionName::Wait | DecisionName::Conflict => {
                 Permission::of_wait(self.response.reasons.first().map(|it| &*it.code))
+            }
+        }
+    }
+
+    pub(super) fn assessment(&self) -> Assessment {
+        let Bootstrap { decision, established, recover, cluster_id, .. } = self.response;
+        let reasons = self.values["reasons"].as_array().into_iter().flatten();
+        let causes = Vec::from_iter(reasons.filter_map(|it| it["cause"].as_str().or(it["code"].as_str())));
+        match decision {
+            DecisionName::Resume if established && !recover => Assessment::Confirmed,
+            DecisionName::Wait => Assessment::of_wait(&causes, cluster_id.is_some()),
+            DecisionName::Resume | DecisionName::Bootstrap | DecisionName::Join | DecisionName::Conflict => {
+                Assessment::Rejected
             }
         }
     }
@@ -138,9 +155,21 @@ impl Decision {
         let own: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
         let node =
             Node::deserialize(&own).map_err(|it| client.invalid_response("/v1/self", it.to_string()))?;
+        let previous = data.and(Some(configuration.outputs()));
+        let running = running_settings::collect(client, &self.response, previous, waiting).await?;
+        self.render((configuration, words), (node, own, running), variables, data, waiting)
+    }
+
+    /// The part of [`Self::prepare`] that needs no agent. `own` is the response from which `node` was parsed.
+    pub(super) fn render(
+        &self,
+        (configuration, words): (&ServerConfigArgs, &[OsString]),
+        (node, own, running): (Node, Value, Values),
+        variables: &[(&str, Value)],
+        data: Option<&DataDir>,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<Prepared, CliError> {
         let (mut values, outputs) = (self.values.clone(), configuration.outputs());
-        let running =
-            running_settings::collect(client, &self.response, data.and(Some(outputs)), waiting).await?;
         values["running"] = running.into_iter().collect();
         let mut renderer = TemplateRenderer::new(values, own, configuration.set());
         variables.iter().for_each(|(key, value)| renderer.set(key, value.clone()));

@@ -10,7 +10,10 @@ use std::{
 };
 
 use chronik_core::{
-    launch::{self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, Permission},
+    launch::{
+        self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, Permission,
+        without_agent::{Assessment, Findings},
+    },
     server_version::MinorVersion,
 };
 
@@ -22,12 +25,14 @@ use super::{
     old_data::{self, OldDataCheck},
     preconditions,
     recovery::Restorer,
+    resume_record::{Recorder, ResumeRecord, is_other_kind},
     running_settings,
     server_config::ServerConfigArgs,
     space,
     supervisor::Supervised,
     symptoms,
     tls::{self, ServerTls},
+    without_agent::{AgentTimeout, Countdown, RecordedServer},
 };
 use crate::{
     api::server_disk::{DiskReport, DiskVerdict},
@@ -39,7 +44,7 @@ use crate::{
     },
     servers::{
         launch::{
-            data_dir::{DataDirInspection, write_join_file},
+            data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE, write_join_file},
             error::ExecError,
         },
         snapshots::Snapshots,
@@ -49,6 +54,8 @@ use crate::{
 /// The longest pause between rounds. The agent trusts a report of an empty directory for only three seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause before an agent that may be starting is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How the wait of `exec` ends.
 pub(super) enum End {
@@ -63,6 +70,10 @@ pub(super) struct Launcher<'a, 'b, 'c> {
     pub(super) command: &'a [OsString],
     pub(super) configuration: &'a ServerConfigArgs,
     pub(super) condition: Condition,
+    pub(super) agent_timeout: AgentTimeout,
+    pub(super) countdown: Countdown,
+    /// True if the agent last said that a volume is missing. Any record is then that of a copy which the volume hides.
+    pub(super) is_volume_missing: bool,
     /// Remembers the installed server's version from one round to the next.
     pub(super) installation: Option<Arc<dyn Snapshots>>,
     pub(super) waiting: &'a mut WaitProgress<'b, 'c>,
@@ -90,6 +101,9 @@ struct Round {
     join_files: Vec<(PathBuf, Vec<u8>)>,
     installed_version: Option<MinorVersion>,
     stored_version: Option<MinorVersion>,
+    /// Why the agent gives no decision, and the server that may start without one.
+    agent_problem: String,
+    recorded: Option<RecordedServer>,
 }
 
 impl Round {
@@ -114,45 +128,101 @@ impl Launcher<'_, '_, '_> {
     pub(super) async fn run(mut self) -> Result<End, CliError> {
         let (mut opened, mut round) = (None::<Opened>, Round::default());
         loop {
-            let next = match (launch::decide(&round.facts), &mut opened) {
-                (Instruction::Check(Check::Disk), opened) => {
-                    self.check_disk(opened.as_mut(), &mut round).await?
+            match Box::pin(self.step(&mut opened, &mut round)).await {
+                Ok(Next::Check) => {}
+                Ok(Next::Round) => round = Round::default(),
+                Ok(Next::Reopen) => (opened, round) = (None, Round::default()),
+                Ok(Next::End(end)) => return Ok(end),
+                Err(CliError::Client(error)) if self.waiting.fails_fast && !self.waiting.is_expired() => {
+                    (round.facts.is_agent_unusable, round.agent_problem) = (true, error.to_string());
                 }
-                // Nothing may touch the directory of a missing volume.
-                (Instruction::Wait(obstacle), _) if round.facts.data.is_none() => {
-                    self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await?
-                }
-                (_, None) => {
-                    let opened = opened.insert(self.open(&round.verdict).await?);
-                    self.await_decision(opened, &round).await?
-                }
-                (Instruction::Check(check), Some(opened)) => {
-                    Box::pin(self.check(check, opened, &mut round)).await?
-                }
-                (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, &round).await?,
-                (Instruction::Wait(obstacle), Some(opened))
-                    if opened.found.is_ok() || !self.waiting.is_expired() =>
-                {
-                    self.wait(obstacle, opened, &round).await?
-                }
-                (Instruction::Wait(_) | Instruction::Fail, opened) => {
-                    opened.take().map(|it| it.found).transpose()?;
-                    Next::Reopen
-                }
-                (Instruction::MoveAside(evidence), Some(opened)) => {
-                    let moved = opened.old_data.move_aside(&opened.server, &evidence, self.waiting);
-                    round.facts.old_data = moved.err().map(Err);
-                    if round.facts.old_data.is_some() { Next::Check } else { Next::Reopen }
-                }
-                (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, &round)).await?,
-            };
-            match next {
-                Next::Check => {}
-                Next::Round => round = Round::default(),
-                Next::Reopen => (opened, round) = (None, Round::default()),
-                Next::End(end) => return Ok(end),
+                Err(error) => return Err(error),
             }
         }
+    }
+
+    async fn step(&mut self, opened: &mut Option<Opened>, round: &mut Round) -> Result<Next, CliError> {
+        Ok(match (launch::decide(&round.facts), opened) {
+            (Instruction::Check(Check::Disk), opened) => self.check_disk(opened.as_mut(), round).await?,
+            (Instruction::Check(Check::Record), _) => Box::pin(self.check_record(round)).await?,
+            (Instruction::StartFromRecord, _) => Box::pin(self.start_from_record(round)).await?,
+            (Instruction::Wait(obstacle), _) if round.facts.is_agent_unusable => {
+                let detail = format!("{}; {}", round.agent_problem, obstacle.detail);
+                let is_checking = self.countdown.is_check_due(self.waiting.elapsed());
+                let time =
+                    if is_checking || round.decision.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
+                self.pause(Obstacle { detail, ..obstacle }, time, Next::Round).await?
+            }
+            // Nothing may touch the directory of a missing volume.
+            (Instruction::Wait(obstacle), _) if round.facts.data.is_none() => {
+                self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await?
+            }
+            (_, opened @ None) => {
+                let opened = opened.insert(self.open(&round.verdict).await?);
+                self.await_decision(opened, round).await?
+            }
+            (Instruction::Check(check), Some(opened)) => Box::pin(self.check(check, opened, round)).await?,
+            (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, round).await?,
+            (Instruction::Wait(obstacle), Some(opened))
+                if opened.found.is_ok() || !self.waiting.is_expired() =>
+            {
+                self.wait(obstacle, opened, round).await?
+            }
+            (Instruction::Wait(_) | Instruction::Fail, opened) => {
+                opened.take().map(|it| it.found).transpose()?;
+                Next::Reopen
+            }
+            (Instruction::MoveAside(evidence), Some(opened)) => {
+                let moved = opened.old_data.move_aside(&opened.server, &evidence, self.waiting);
+                round.facts.old_data = moved.err().map(Err);
+                if round.facts.old_data.is_some() { Next::Check } else { Next::Reopen }
+            }
+            (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, round)).await?,
+        })
+    }
+
+    async fn check_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
+        let findings = round.facts.record.insert(Findings::default());
+        if !self.countdown.is_check_due(self.waiting.elapsed()) {
+            return Ok(Next::Check);
+        }
+        old_data::finish_move(self.dir, self.waiting)?;
+        round.recorded = RecordedServer::open(self.dir, self.command, self.configuration)?;
+        match &round.recorded {
+            Some(it) if !self.agent_timeout.applies_to(&it.server)? => ResumeRecord::revoke(self.dir),
+            Some(it) => {
+                let found = self.waiting.report_during(Box::pin(it.examine())).await;
+                *findings = self.countdown.complete(found, self.waiting.elapsed());
+            }
+            None => findings.is_other_data = true,
+        }
+        Ok(Next::Check)
+    }
+
+    async fn start_from_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
+        let Some(recorded) = round.recorded.take() else { return Ok(Next::Round) };
+        let RecordedServer { server, decision, .. } = &recorded;
+        let files = match preconditions::peers(server, &server.data.inspect()?, decision).await {
+            Ok(files) => files,
+            Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
+        };
+        files.iter().try_for_each(|(path, bytes)| write_join_file(path, bytes))?;
+        let why = &round.agent_problem;
+        self.waiting.note(&format!("warning: restarting the server without the agent's decision: {why}"));
+        let (prepared, supervised) = recorded.prepare(self.waiting).await?;
+        Ok(Next::End(End::Start(prepared.command, Some(supervised))))
+    }
+
+    /// Reports the data, and applies the agent's decision to the resume record.
+    async fn request_decision(&mut self, found: &DataDirInspection) -> Result<Decision, CliError> {
+        let decision = Decision::request(self.client, found, false, self.waiting).await?;
+        if decision.assessment().revokes_record() || self.agent_timeout == AgentTimeout::Never {
+            ResumeRecord::revoke(self.dir);
+            self.waiting.fails_fast = false;
+        } else if decision.assessment() == Assessment::Pending {
+            self.countdown.restart(self.waiting.elapsed());
+        }
+        Ok(decision)
     }
 
     async fn locate(&mut self) -> Result<Location, CliError> {
@@ -167,10 +237,11 @@ impl Launcher<'_, '_, '_> {
     async fn open(&mut self, verdict: &DiskVerdict) -> Result<Opened, CliError> {
         old_data::finish_move(self.dir, self.waiting)?;
         let server = Arc::new(self.locate().await?.open(self.command)?);
+        self.agent_timeout.applies_to(&server)?;
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
         let found = server.data.inspect();
         if let Ok(found) = &found {
-            Decision::request(self.client, found, false, self.waiting).await?;
+            self.request_decision(found).await?;
         }
         Ok(Opened {
             restorer: Restorer::new(server.clone(), verdict.can_recover),
@@ -182,11 +253,40 @@ impl Launcher<'_, '_, '_> {
         })
     }
 
+    /// Returns `None` if the agent manages the server that was opened, and whose data is in the directory.
+    async fn check_agent(
+        &mut self,
+        opened: Option<&Opened>,
+        round: &mut Round,
+    ) -> Result<Option<Next>, CliError> {
+        let record = ResumeRecord::read(self.dir)
+            .filter(|_| self.agent_timeout != AgentTimeout::Never && !self.is_volume_missing);
+        self.waiting.fails_fast = record.is_some();
+        let client = self.client;
+        let info: serde_json::Value = self.waiting.retry(async || client.get_json("/v1/info").await).await?;
+        let flag = &info["config"]["server"];
+        if record.is_some_and(|it| it.info["config"]["server"] != *flag)
+            && let Ok(Some(recorded)) = RecordedServer::open(self.dir, self.command, self.configuration)
+            && is_other_kind(&recorded.server, &info)
+        {
+            round.facts.is_agent_unusable = true;
+            round.agent_problem = format!(
+                "the agent's --server {flag} does not match the data: correct it, or if it is right, delete {}",
+                self.dir.join(RESUME_FILE).display()
+            );
+            return Ok(Some(Next::Check));
+        }
+        Ok(opened.filter(|it| it.server.info.config.server.as_deref() != flag.as_str()).map(|_| Next::Reopen))
+    }
+
     async fn check_disk(
         &mut self,
         mut opened: Option<&mut Opened>,
         round: &mut Round,
     ) -> Result<Next, CliError> {
+        if let Some(next) = self.check_agent(opened.as_deref(), round).await? {
+            return Ok(next);
+        }
         let (dirs, report) = match &mut opened {
             Some(opened) => (opened.server.dirs.clone(), mem::take(&mut opened.report)),
             None => {
@@ -201,6 +301,7 @@ impl Launcher<'_, '_, '_> {
         }
         let report = round.with_versions(report);
         round.verdict = disk_report::send(self.client, &dirs, report, self.waiting).await?;
+        self.is_volume_missing = round.verdict.missing_volume.is_some();
         round.facts.disk = Some(round.verdict.disk());
         if let Some(restorer) = opened.and_then(|it| it.restorer.as_mut()) {
             restorer.has_store = round.verdict.can_recover;
@@ -246,7 +347,10 @@ impl Launcher<'_, '_, '_> {
                 facts.tasks = result.or(Some(Ok(())));
             }
             (Check::Permission, Some(found), _) => {
-                let decision = round.decision.insert(Decision::request(client, found, false, waiting).await?);
+                let decision = round.decision.insert(self.request_decision(found).await?);
+                facts.is_agent_unusable =
+                    self.waiting.fails_fast && decision.assessment() == Assessment::Unknown;
+                round.agent_problem = decision.response.why();
                 let is_replaced = round.verdict.is_replaced && found.has_state;
                 facts.permission = Some(permission(decision, opened.is_condition_met, is_replaced));
                 if !found.has_state || facts.permission != Some(Permission::DataIsOld) {
@@ -387,11 +491,16 @@ impl Launcher<'_, '_, '_> {
             Some(restorer) if found.has_state => restorer.discard_unused(),
             _ => {}
         }
-        let mut restorer =
-            Restorer::new(server.clone(), verdict.can_recover).filter(|_| verdict.has_recovery_tasks());
+        // The agent has accepted this data, and watches it from here on.
+        std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
+        let has_store = verdict.has_recovery_tasks().then_some(verdict.can_recover);
+        let mut restorer = has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
         restorer.iter_mut().for_each(|it| it.is_in_place = last.response.recover);
-        let supervised = (restorer.is_some() || verdict.can_defragment || tls.is_some())
-            .then(|| Supervised { server: server.clone(), restorer: restorer.map(Box::new), tls });
+        let recorder =
+            self.agent_timeout.applies_to(server)?.then(|| Recorder::new(server.clone(), has_store, true));
+        let supervised =
+            (restorer.is_some() || recorder.is_some() || verdict.can_defragment || tls.is_some())
+                .then(|| Supervised { server: server.clone(), restorer, tls, recorder });
         Ok(Next::End(End::Start(prepared.command, supervised)))
     }
 }

@@ -109,11 +109,15 @@ impl Location {
         })
     }
 
+    /// Returns true if a driver can read this server's data.
+    pub(super) fn is_inspected(&self) -> bool {
+        self.driver.as_ref().is_some_and(|it| it.kind().facts().data.is_some())
+    }
+
     /// Returns true if the driver finds data, which writes nothing.
     pub(super) fn has_data(&self) -> bool {
-        self.driver
-            .as_ref()
-            .is_some_and(|it| it.kind().facts().data.is_some() && matches!(it.look(&self.dirs), Ok(Some(_))))
+        self.is_inspected()
+            && self.driver.as_ref().is_some_and(|it| matches!(it.look(&self.dirs), Ok(Some(_))))
     }
 
     pub(super) fn snapshots(&self) -> Option<Arc<dyn Snapshots>> {
@@ -140,6 +144,10 @@ impl LocalServer {
     /// Returns the agent's `--server`.
     pub(super) fn flag(&self) -> Option<ServerFlag> {
         self.info.config.server.as_ref()?.parse().ok()
+    }
+
+    pub(super) fn is_etcd(&self) -> bool {
+        self.flag().is_some_and(|it| it.kind() == Kind::Etcd)
     }
 
     pub(super) fn tls_files(&self) -> TlsFiles {

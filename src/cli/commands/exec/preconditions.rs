@@ -9,16 +9,18 @@ use chronik_core::{
     },
     node::Endpoints,
 };
+use futures_util::future::join_all;
 
 use super::{
     decision::{Decision, Node},
     local_server::LocalServer,
+    resume_record::{DataIdentity, ResumeRecord},
 };
 use crate::{
-    api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
+    api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse, Voter},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::{
-        ServerDataDirs,
+        ServerDataDirs, etcd_members_at,
         launch::data_dir::{self, DataDir, DataDirInspection},
     },
 };
@@ -26,6 +28,8 @@ use crate::{
 /// How long `exec` may delay the server's start after the agent has started, so that the agent can learn of membership
 /// changes made while it was down. Learning them takes two seconds on a busy host.
 const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
+/// How long a voter that is down may delay the start.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits for an agent that started only seconds ago. It may not know yet that this server was removed, or that peer
 /// addresses have changed. The delay is bounded even if the wall clock jumps.
@@ -132,6 +136,33 @@ pub(super) async fn peers(
             return Ok(Vec::new());
         }
     }
+    if let Some(name) = Box::pin(recovered_voter(server, decision)).await {
+        return Err(Refused.because(format!(
+            "{name} runs another etcd cluster, as after a recovery, so this server could cause a split brain: give this agent \
+             the gossip key and --cluster of {name}, and check port 7946; to keep this cluster instead, stop that server"
+        )));
+    }
     delay(server.data.restart_blocker(&server.command, &decision.voter_endpoints()).await)?;
     server.data.join_files(&voters, true).await.map_err(|why| Delayed.because(why))
+}
+
+/// Returns a voter whose etcd belongs to another cluster. An agent that cannot gossip with it would not know.
+///
+/// The name must match too, because an unrelated deployment may have taken over the address.
+async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<String> {
+    let me = server.data.identity().filter(|_| server.is_etcd())?;
+    // Under a wrong --cluster, the agent knows only the voters that share the mistake.
+    let recorded = ResumeRecord::read(&server.dirs.dir)
+        .filter(|it| Some(&it.data) == DataIdentity::of(server).as_ref())
+        .and_then(|it| Decision::try_from(it.decision).ok())
+        .filter(|it| it.response.cluster_id != decision.response.cluster_id && !decision.response.recover);
+    let voters = recorded.iter().chain([decision]).flat_map(|it| it.response.voters.iter().flatten());
+    let files = server.tls_files();
+    let check = async |voter: &Voter| {
+        let name = voter.name.as_ref().filter(|it| **it != server.info.config.node_name)?.to_string();
+        let (cluster, members) =
+            tokio::time::timeout(PEER_TIMEOUT, etcd_members_at(&voter.endpoints, &files)).await.ok()??;
+        (cluster != me.group && members.iter().any(|it| it.name == name)).then_some(name)
+    };
+    join_all(voters.map(check)).await.into_iter().flatten().next()
 }

@@ -383,12 +383,15 @@ impl Restorer {
         let dir = &self.server.dirs.dir;
         RestoreJournal::clear(dir)?;
         let download = restore_journal::download_path(dir)?;
-        let login = match client.post_slow("/v1/server/recovery/login", &restoration).await {
-            // An earlier agent has no such route.
-            Err(ClientError::Refused { status: 404, .. }) => None,
-            // The server's own data has the agent's user.
-            _ if restoration.is_local() => None,
-            login => Some(login.map_err(io::Error::other)?),
+        // The server's own data has the agent's user.
+        let login = if restoration.is_local() {
+            None
+        } else {
+            match client.post_slow("/v1/server/recovery/login", &restoration).await {
+                // An earlier agent has no such route.
+                Err(ClientError::Refused { status: 404, .. }) => None,
+                login => Some(login.map_err(io::Error::other)?),
+            }
         };
         if let Some(id) = &restoration.backup {
             let file = File::options().write(true).create_new(true).mode(0o600).open(&download)?;

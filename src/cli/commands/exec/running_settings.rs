@@ -12,26 +12,40 @@ use crate::{
     },
 };
 
-/// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
-/// `None` for an empty one.
+pub(super) const SERVERS_PATH: &str = "/v1/members?role=server";
+
+/// Returns the result of [`of`] for the agent's present members.
 pub(super) async fn collect(
     client: &Client,
     decision: &api::bootstrap::Bootstrap,
     previous: Option<&[PathBuf]>,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Values, CliError> {
-    let (Some(voters), None | Some([])) = (&decision.voters, decision.founders.as_deref()) else {
-        return Ok(Values::new());
-    };
-    let servers = servers(client, waiting).await?;
+    let servers =
+        if adopted_voters(decision).is_some() { servers(client, waiting).await? } else { Vec::new() };
+    Ok(of(&servers, decision, previous))
+}
+
+fn adopted_voters(decision: &api::bootstrap::Bootstrap) -> Option<&[api::bootstrap::Voter]> {
+    decision.voters.as_deref().filter(|_| decision.founders.as_ref().is_none_or(Vec::is_empty))
+}
+
+/// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
+/// `None` for an empty one.
+pub(super) fn of(
+    servers: &[api::Member],
+    decision: &api::bootstrap::Bootstrap,
+    previous: Option<&[PathBuf]>,
+) -> Values {
+    let Some(voters) = adopted_voters(decision) else { return Values::new() };
     let is_voter = |server: &&api::Member| voters.iter().any(|voter| voter.id == Some(server.id));
     let shared = servers.iter().filter(is_voter).map(|voter| Announcement::of(&voter.tags).settings.shared);
     let shared: Vec<Values> = shared.filter(|values| !values.is_empty()).collect();
     let common = shared.iter().max_by_key(|one| shared.iter().filter(|other| other == one).count()).cloned();
-    let Some(previous) = previous else { return Ok(common.unwrap_or_default()) };
+    let Some(previous) = previous else { return common.unwrap_or_default() };
     let mut values = common.or_else(|| read_comment(previous)).unwrap_or_default();
-    values.extend(local(&servers).own);
-    Ok(values)
+    values.extend(local(servers).own);
+    values
 }
 
 /// Makes the name under which the server ran its id, if `exec` has never started it.
@@ -49,7 +63,7 @@ pub(super) async fn keep_name(
 }
 
 async fn servers(client: &Client, waiting: &mut WaitProgress<'_, '_>) -> Result<Vec<api::Member>, CliError> {
-    let list: api::Members = waiting.retry(async || client.get_json("/v1/members?role=server").await).await?;
+    let list: api::Members = waiting.retry(async || client.get_json(SERVERS_PATH).await).await?;
     Ok(list.members)
 }
 

@@ -9,7 +9,7 @@ use tokio::{
 
 use super::local_server::LocalServer;
 use crate::{
-    cli::api_flags::ApiFlags,
+    cli::{api_flags::ApiFlags, client::KeepAlive},
     disk_space::{DefragStage, OldCopies, SpaceInstruction, SpaceReport, VolumeSpace},
     os::systemd,
     servers::{Kind, OfflineDefrag, ServerDataDirs, launch::data_archive},
@@ -37,6 +37,7 @@ pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
 pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentation {
     let tool = server.flag().filter(|it| it.kind() == Kind::Etcd).map(|_| Arc::new(OfflineDefrag::default()));
     let (mut stored_bytes, mut most_bytes) = (None, None);
+    let keep_alive = KeepAlive::default();
     loop {
         for round in 0..LISTING_PERIOD {
             sleep(REPORT_INTERVAL).await;
@@ -61,7 +62,7 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
                 systemd::extend_timeout(START_EXTENSION);
             }
             most_bytes = most_bytes.max(stored_bytes);
-            if send(api, &report).await.is_some_and(|it| it.defragment)
+            if send(api, &keep_alive, &report).await.is_some_and(|it| it.defragment)
                 && let Ok(Some(command)) = command
             {
                 return Defragmentation { command, volumes: report.volumes };
@@ -78,8 +79,9 @@ impl Defragmentation {
             ..SpaceReport::default()
         };
         let reporting = async {
+            let keep_alive = KeepAlive::default();
             loop {
-                send(api, &report).await;
+                send(api, &keep_alive, &report).await;
                 sleep(REPORT_INTERVAL).await;
             }
         };
@@ -88,7 +90,7 @@ impl Defragmentation {
             never = reporting => never,
         };
         (report.defrag, report.error) = (Some(DefragStage::Finished), result.err());
-        send(api, &report).await;
+        send(api, &KeepAlive::default(), &report).await;
     }
 }
 
@@ -97,6 +99,7 @@ fn all(dirs: &ServerDataDirs) -> impl Iterator<Item = &PathBuf> {
 }
 
 /// A new client reads the API token again, which may have been rotated.
-async fn send(api: &ApiFlags, report: &SpaceReport) -> Option<SpaceInstruction> {
-    timeout(REPORT_TIMEOUT, Box::pin(api.client().ok()?.put("/v1/server/space", report))).await.ok()?.ok()
+async fn send(api: &ApiFlags, keep_alive: &KeepAlive, report: &SpaceReport) -> Option<SpaceInstruction> {
+    let client = api.client().ok()?.with_keep_alive(keep_alive);
+    timeout(REPORT_TIMEOUT, Box::pin(client.put("/v1/server/space", report))).await.ok()?.ok()
 }

@@ -4,7 +4,7 @@
 use std::{
     convert::Infallible,
     ffi::OsString,
-    io,
+    io::{self, Write as _},
     os::{
         linux::net::SocketAddrExt as _,
         unix::{
@@ -34,10 +34,11 @@ use tokio::{
 use super::{
     local_server::LocalServer,
     recovery::Restorer,
+    resume_record::{Recorder, ResumeRecord},
     space,
     tls::{ServerTls, has_started_badly},
 };
-use crate::cli::{api_flags::ApiFlags, output::Output};
+use crate::cli::{api_flags::ApiFlags, client::KeepAlive, output::Output};
 
 const FORWARDED: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
@@ -57,6 +58,7 @@ pub(super) struct Supervised {
     pub(super) server: Arc<LocalServer>,
     pub(super) restorer: Option<Box<Restorer>>,
     pub(super) tls: Option<Box<ServerTls>>,
+    pub(super) recorder: Option<Box<Recorder>>,
 }
 
 /// The server's process, and the signals that are meant for it.
@@ -97,22 +99,11 @@ pub(super) async fn run(
 impl Server {
     async fn supervise(
         mut self,
-        Supervised { server, mut restorer, tls }: Supervised,
+        Supervised { server, mut restorer, tls, recorder }: Supervised,
         api: &ApiFlags,
         output: &mut Output<'_>,
     ) -> io::Result<ExitStatus> {
-        let recovery = async {
-            let Some(restorer) = &mut restorer else { return std::future::pending().await };
-            loop {
-                // A new client reads the API token again, which may have been rotated.
-                if let Ok(client) = api.client()
-                    && Box::pin(restorer.watch(&client)).await
-                {
-                    return restorer.snapshots().stop_timeout();
-                }
-                sleep(restorer.report_interval()).await;
-            }
-        };
+        let recovery = Box::pin(await_objection(&server, restorer.as_deref_mut(), recorder, api));
         let renewed = tls.zip(self.child.id());
         let renewal = async {
             let Some((tls, pid)) = renewed else { return std::future::pending().await };
@@ -223,6 +214,42 @@ impl Server {
             }
         }
     }
+}
+
+/// Waits until a recovery or the agent's decision requires the server to stop, and returns the time that it has for that.
+async fn await_objection(
+    server: &LocalServer,
+    restorer: Option<&mut Restorer>,
+    recorder: Option<Box<Recorder>>,
+    api: &ApiFlags,
+) -> Duration {
+    let recovery = async {
+        let Some(restorer) = restorer else { return std::future::pending().await };
+        let keep_alive = KeepAlive::default();
+        loop {
+            // A new client reads the API token again, which may have been rotated.
+            if let Ok(client) = api.client()
+                && Box::pin(restorer.watch(&client.with_keep_alive(&keep_alive))).await
+            {
+                return restorer.snapshots().stop_timeout();
+            }
+            sleep(restorer.report_interval()).await;
+        }
+    };
+    let recording = async {
+        let Some(mut recorder) = recorder else { return std::future::pending().await };
+        let why = Box::pin(recorder.run(api)).await;
+        writeln!(io::stderr(), "chronik-agent: stopping the server, because {}", shown(&why)).ok();
+        SPARE_STOP_TIMEOUT
+    };
+    let stop_timeout = tokio::select! {
+        time = recovery => time,
+        time = recording => time,
+    };
+    let dir = server.dirs.dir.clone();
+    // A hung disk must not keep the server running.
+    timeout(FAREWELL_TIMEOUT, tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir))).await.ok();
+    stop_timeout
 }
 
 async fn next_signal(listeners: &mut [unix::Signal]) -> Signal {

@@ -20,7 +20,7 @@ use crate::{
     cli::{api_flags::ApiFlags, output::Output},
     pki::{
         authority::{find_anchor, read_certificates},
-        certificate::Certificate,
+        certificate::{Certificate, key_ids},
         finding::{Finding, TlsReport},
         host::{HostCertificate, server_names},
     },
@@ -50,7 +50,7 @@ fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostC
     let mut names = server_names(&config.cluster, endpoints);
     names.extend(settings.names.iter().cloned().chain(local).chain([config.node_name.to_string()]));
     // Any other server would go on presenting its first certificate.
-    let is_reloaded = is_etcd(server) || server.configuration.tls_reload.is_some();
+    let is_reloaded = server.is_etcd() || server.configuration.tls_reload.is_some();
     let dir = std::path::absolute(&server.dirs.dir).unwrap_or_else(|_| server.dirs.dir.clone());
     Some(HostCertificate::new(
         settings.ca_file.clone()?,
@@ -60,18 +60,19 @@ fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostC
     ))
 }
 
-fn is_etcd(server: &LocalServer) -> bool {
-    server.flag().is_some_and(|it| it.kind() == Kind::Etcd)
-}
-
 /// Provides a certificate for the checks before the start, some of which connect to other servers.
 pub(super) fn ensure_certificate(server: &LocalServer) {
-    if let Some(mut certificate) =
-        host_certificate(server, &Endpoints::new()).filter(|it| !it.is_usable(now()))
-    {
+    let Some(mut certificate) = host_certificate(server, &Endpoints::new()) else { return };
+    if !certificate.is_usable(now()) {
         // The start reports a failure.
         certificate.refresh(|_| true, now());
+        return;
     }
+    // After a rotation that this host has missed, the others reject its certificate.
+    let [last, chain] = [0, 1].map(|at| read_certificates(&certificate.files()[at]));
+    certificate.kept.clone_from(&last);
+    certificate
+        .refresh(|ca| ca.is_trusted_by(&last) && find_anchor(ca.certificates(), &chain).is_none(), now());
 }
 
 /// Returns true if an etcd with `--tls-allow-plain` has come up without serving its plain clients.
@@ -109,7 +110,7 @@ impl ServerTls {
         let [ca, cert, key] = certificate.files().map(|it| it.display().to_string());
         let files = json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
         let mut tls = Self { certificate, plain: None, template_variables: vec![("auto_tls", files)] };
-        if is_etcd(server) {
+        if server.is_etcd() {
             let is_new = decision.response.decision == DecisionName::Bootstrap;
             let voters = &if is_new { Vec::new() } else { decision.voter_endpoints() };
             let member = StartingMember {
@@ -165,7 +166,7 @@ impl ServerTls {
             }
             last.clone_from(&findings);
             if let Ok(client) = api.client() {
-                let report = TlsReport { findings };
+                let report = TlsReport { findings, trusted: key_ids(&self.certificate.kept) };
                 timeout(REPORT_TIMEOUT, Box::pin(client.put::<Value>("/v1/server/tls", &report))).await.ok();
             }
             sleep(server.settings.tls.lifetime.check_interval()).await;

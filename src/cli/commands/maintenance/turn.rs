@@ -141,11 +141,18 @@ pub(super) async fn run(
             say(output, "the turn lasts until this host has rebooted and its server is current");
             return Ok(Outcome::Done);
         }
+        if code != 0 {
+            // An agent of an earlier release rejects this, and takes the next request.
+            client.delete::<TurnStatus>(&with_query(PATH, [("failed", request.owner.clone())])).await.ok();
+        }
         retry(async || client.delete(&own_turn).await).await?;
         if code == 0 {
             return await_end(&client, output).await;
         }
-        say(output, "the command failed; the next host gets its turn once this server is current");
+        say(
+            output,
+            "the command failed; if this server is down, the commands that wait on other hosts are cancelled",
+        );
         Ok(Outcome::Failed)
     };
     let outcome = tokio::select! {

@@ -19,6 +19,7 @@ use crate::{
         ownership,
         request::{Accepted, Plan, Request, Wanted},
     },
+    survivors,
 };
 
 /// The time for which a recovery is not replaced, because a second request is more likely a colleague's than a correction.
@@ -190,6 +191,9 @@ impl Command {
             records.write(evidence.record.with_order(None), self.token, view, out);
             return Ok(Phase::Writing(None));
         };
+        if survivors::is_majority_ejected(view.membership, view.bootstrap) {
+            return Err(survivors::EJECTED_MAJORITY.to_owned());
+        }
         request.anticipate_import(&mut evidence);
         let Accepted { closed, source, plan } =
             request.decide(&evidence).map_err(|why| lost_contact(view).unwrap_or(why))?;

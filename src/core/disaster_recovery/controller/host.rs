@@ -118,6 +118,7 @@ impl Host {
                 version: last.and_then(|it| it.version),
                 can_prepare: last.is_some_and(|it| it.can_prepare),
                 can_export: Some(last.is_some_and(|it| it.can_export)),
+                has_odd_data: data.is_some() && view.odd_voters.contains(&view.me),
                 ..HostReport::default()
             },
             staged: launcher.and_then(|it| it.staged.clone()),

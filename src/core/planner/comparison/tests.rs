@@ -167,3 +167,23 @@ fn every_mutant_is_caught() {
         assert!((0..SEEDS).any(|seed| simulate(seed, Some(rule)) == Err(expected)), "{rule:?}");
     }
 }
+
+#[test]
+fn health_is_unconfirmed_until_the_first_result_or_failure() {
+    for (seed, fails) in (0..200).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let (mut world, mut comparator) = (World::new(seed), Comparator::default());
+        world.rates = (world.rates.0.floor(), 0.0, 0.0);
+        let (ids, start, mut hashes) = (Vec::from_iter((0..MEMBERS).map(member)), start(), None);
+        for number in 0..CALM_ROUNDS {
+            let subject = Subject { is_voter: true, is_ready: true, applied: Some(number) };
+            let (members, result) = (ids.iter().map(|id| (id, subject)).collect(), hashes.take());
+            let now = start + Duration::from_secs(number);
+            let round =
+                Round { me: &ids[0], members, commits: true, hashes: result.as_ref(), now, unix_ms: 0 };
+            hashes =
+                comparator.advance(&round).map(|it| if fails { Hashes::default() } else { world.pass(&it) });
+            let is_open = if fails { number == 0 } else { comparator.result.is_none() };
+            assert_eq!(comparator.is_unconfirmed(), is_open, "seed {seed}, round {number}");
+        }
+    }
+}

@@ -154,6 +154,7 @@ fn verdict(state: MemberState, finding: Option<&str>) -> Verdict {
         cluster_version: None,
         members: (1..=3).map(member).collect(),
         is_writable: true,
+        commit_age_ms: None,
         data_tolerance: None,
         replaceable: None,
         findings: finding.into_iter().collect(),

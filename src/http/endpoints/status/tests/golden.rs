@@ -115,6 +115,24 @@ impl Case {
         })
     }
 
+    /// Makes the check of the writes time out, this long after the last commit.
+    fn timed_out(self, seconds: u64) -> Self {
+        let mut case = self.found(MemberState::Unknown, "writes_failing");
+        let verdict = case.verdict.as_mut().unwrap();
+        (verdict.is_writable, verdict.commit_age_ms) = (false, Some(seconds * 1_000));
+        case
+    }
+
+    fn moved(mut self, nodes: &[u8]) -> Self {
+        for node in nodes {
+            let at = |net| [("peer".parse().unwrap(), format!("10.0.{net}.{node}:2380"))].into();
+            let voters = &mut Arc::make_mut(&mut self.snapshot.founding).cluster.as_mut().unwrap().voters;
+            voters.iter_mut().find(|it| it.id == Some(fixture::id(*node))).unwrap().endpoints = at(0);
+            self = self.edit(*node, |it| it.endpoints = at(1));
+        }
+        self.stopped(&[1, 2, 3])
+    }
+
     fn keyless(mut self) -> Self {
         self.snapshot.encryption.keys.clear();
         self
@@ -140,6 +158,7 @@ impl Case {
         let state = if answers { LocalServerState::Up } else { LocalServerState::Down };
         api.handle.state.update(|it| it.server_health.state = state);
         api.handle.state.update(|it| it.data_loss.confirmed.extend(lost.into_iter().map(fixture::id)));
+        api.handle.state.update(|it| it.shared.latest = verdict.clone().map(|it| (it, snapshot.taken)));
         api.handle.state.update(|it| it.verdict.current = verdict.map(|it| (it, snapshot.taken)));
         Arc::make_mut(&mut api.handle).links.backup =
             backup.map(|state| crate::handle::backup_link::BackupLink {
@@ -203,6 +222,16 @@ fn cases() -> Vec<(&'static str, Case)> {
         ("two disks lost", new().lost(&[2, 3])),
         ("all disks lost", new().lost(&[1, 2, 3])),
         ("all servers stopped", new().stopped(&[1, 2, 3])),
+        ("write check timed out", new().timed_out(14)),
+        ("write checks keep timing out", new().timed_out(15)),
+        ("two servers have just stopped", new().stopped(&[2, 3]).timed_out(1)),
+        ("two servers slow", condition(new().timed_out(5), &[2, 3], "server_slow")),
+        ("two servers hung", condition(new().stopped(&[2, 3]), &[2, 3], "server_slow")),
+        ("certificate expired", condition(new(), &[3], "certificate_expired (detail)")),
+        ("all servers stopped, one address changed", new().moved(&[3])),
+        ("all addresses changed", new().moved(&[1, 2, 3])),
+        ("all addresses changed, with a store", new().moved(&[1, 2, 3]).store(|it| it.can_restore = true)),
+        ("all addresses changed, one host failed", new().moved(&[1, 2, 3]).failed(&[3]).stopped(&[1, 2])),
         ("two hosts failed", new().failed(&[2, 3])),
         ("old majority runs", new().tag(3, "chronik.position", "second_cluster")),
         ("isolated", new().isolated()),

@@ -1,0 +1,104 @@
+//! Decides whether a voter may restart while its agent is missing, or cannot tell whether it may.
+//!
+//! The launcher keeps a *resume record* beside the data while the agent confirms the voter, and deletes it as soon as the
+//! agent objects. An objection thus outlasts the agent, and needs no free space.
+
+#[cfg(test)]
+mod model_check;
+
+use super::obstacle::{Obstacle, ObstacleKind};
+use crate::bootstrap::WaitCause;
+
+/// The reasons that count against the data even if the agent has no usable state.
+const EVIDENCE: [&str; 10] = [
+    WaitCause::STATE_COPIED.code,
+    WaitCause::STATE_DISPLACED.code,
+    WaitCause::RECOVERING.code,
+    WaitCause::CLUSTER_REPLACED.code,
+    WaitCause::SNAPSHOT_RESTORED.code,
+    "cluster_given_up",
+    "duplicate_id",
+    "removed_voter",
+    "server_state_old",
+    "two_clusters",
+];
+/// The reasons that say only that the agent lacks its peers, its store or its disk.
+const NO_INFORMATION: [&str; 4] =
+    [WaitCause::ROLLBACK_CHECK.code, WaitCause::STORE_UNREAD.code, "claim_unconfirmed", "saving"];
+/// The waits that end by themselves.
+const BOUNDED: [&str; 3] = [WaitCause::RECOVERY_CHECK.code, "another_server", "settling"];
+
+/// What the bootstrap decision says about restarting on the present data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Assessment {
+    /// The server is a voter of an established cluster: write the record.
+    Confirmed,
+    /// The agent will know shortly.
+    Pending,
+    /// The agent cannot tell, which is no different from a missing agent.
+    Unknown,
+    /// Delete the record.
+    Rejected,
+    /// The same, and a server that has started from it must stop, because its peers would not notice the fault.
+    Unsafe,
+}
+
+/// What a launcher that has a resume record finds by itself.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Findings {
+    /// True once the agent has had its time to decide.
+    pub is_due: bool,
+    /// True unless the directory is the recorded one, and holds readable data of the recorded server.
+    pub is_other_data: bool,
+    pub is_other_host: bool,
+    /// True if something accepts connections at the server's own endpoints.
+    pub is_running: bool,
+    /// True if another cluster responds at a voter's address, as after a recovery.
+    pub is_replaced: bool,
+    /// True if other voters respond, and none of them lists this server.
+    pub is_removed: bool,
+    /// True unless the hosts of a majority respond. A start would gain nothing, and the others may return with evidence.
+    pub is_isolated: bool,
+}
+
+impl Assessment {
+    /// Interprets a decision to wait by the causes of its reasons. One of a later release counts as an objection.
+    pub fn of_wait(causes: &[&str], knows_cluster: bool) -> Self {
+        let has_any = |codes: &[&str]| causes.iter().any(|it| codes.contains(it));
+        if has_any(&["server_state_old", WaitCause::STATE_COPIED.code]) {
+            Self::Unsafe
+        } else if has_any(&EVIDENCE) {
+            Self::Rejected
+        } else if !knows_cluster || has_any(&["fault", "old_record"]) || has_any(&NO_INFORMATION) {
+            Self::Unknown
+        } else if has_any(&BOUNDED) {
+            Self::Pending
+        } else {
+            Self::Rejected
+        }
+    }
+
+    pub fn revokes_record(self) -> bool {
+        matches!(self, Self::Rejected | Self::Unsafe)
+    }
+}
+
+impl Findings {
+    /// Returns the reason why the server must not start without the agent's decision.
+    pub(super) fn obstacle(self) -> Option<Obstacle> {
+        let evidence = [
+            (self.is_other_data, "its data is missing, unreadable or a copy"),
+            (self.is_other_host, "its data was last used on another machine or address"),
+            (self.is_running, "another process listens on its ports"),
+            (self.is_replaced, "another cluster runs at a voter's address, as after a recovery"),
+            (self.is_removed, "the other voters no longer list it"),
+            (self.is_isolated, "most voters' hosts are out of reach"),
+        ];
+        let detail = match evidence.into_iter().find(|(applies, _)| *applies) {
+            Some((_, why)) => format!("the server does not restart without the agent, because {why}"),
+            None if self.is_due => return None,
+            None => "an intact voter restarts without the agent after --agent-timeout".to_owned(),
+        };
+        Some(ObstacleKind::Delayed.because(detail))
+    }
+}

@@ -1,0 +1,33 @@
+//! Asks systemd about a unit.
+
+use std::{path::Path, process::Command};
+
+/// The drop-in with which `eject` takes `exec` out of etcd's unit. While it exists, the agent does not start.
+pub(crate) const EJECTED: &str = "/etc/systemd/system/etcd.service.d/zz-plain.conf";
+/// Exists while `eject` stops the agent, which then tells the other members why it leaves.
+pub(crate) const EJECTING: &str = "/run/chronik-agent.ejecting";
+
+/// The output of `systemctl show`.
+pub(crate) struct UnitProperties(pub(crate) String);
+
+impl UnitProperties {
+    /// Returns `None` if systemd does not run or does not have this unit.
+    pub(crate) fn read(unit: &str) -> Option<Self> {
+        if !Path::new("/run/systemd/system").is_dir() {
+            return None;
+        }
+        let output = Command::new("systemctl").args(["show", unit]).output().ok()?;
+        Some(Self(String::from_utf8_lossy(&output.stdout).into()))
+            .filter(|it| it.get("LoadState") == "loaded")
+    }
+
+    /// A property with commands occurs once for each.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once('='))
+    }
+
+    /// Returns an empty string for a property that is not set.
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.all().find(|(key, _)| *key == name).map_or("", |(_, value)| value)
+    }
+}

@@ -1,0 +1,79 @@
+//! Issues the last certificates of a host that leaves automatic TLS, and splits the CA file for use with OpenSSL.
+
+use std::{collections::BTreeSet, net::IpAddr, path::Path, time::SystemTime};
+
+use x509_parser::{extensions::GeneralName, parse_x509_certificate};
+use zeroize::Zeroizing;
+
+use super::{
+    authority::{Authority, Credential, encode, parse_certificates, read_certificates},
+    certificate::{Certificate, HOST_NAME, Request, Usage},
+    host,
+    settings::parse_name,
+    x509,
+};
+
+/// All of it is PEM. Both certificates last as long as the CA, because nothing renews them.
+pub(crate) struct TlsExport {
+    pub(crate) server: Credential,
+    pub(crate) root: Credential,
+    pub(crate) trusted: String,
+    /// True if the server trusts a CA that the CA file has dropped. It stays trusted, because a peer may need it.
+    pub(crate) has_retired_ca: bool,
+    /// The signing certificate and its key.
+    pub(crate) issuer: Zeroizing<String>,
+    /// What must follow each certificate that the issuer signs.
+    pub(crate) chain: String,
+}
+
+impl TlsExport {
+    /// The names are those of the certificate in `data_dir`, which may have expired, and `peer_hosts`.
+    pub(crate) fn new(
+        authority: &Authority,
+        data_dir: &Path,
+        peer_hosts: &[&str],
+        now: SystemTime,
+    ) -> Result<Self, String> {
+        let [ca_file, cert_file, _] = host::files(data_dir);
+        let mut loaded = read_certificates(&ca_file);
+        let mut names = read_certificates(&cert_file).first().and_then(names).ok_or_else(|| {
+            format!("{} is not a certificate: restart etcd while its agent runs", cert_file.display())
+        })?;
+        if !authority.is_trusted_by(&loaded) {
+            let path = ca_file.display();
+            return Err(format!(
+                "--ca-file is not the CA that etcd trusts in {path}: give this cluster's file"
+            ));
+        }
+        names.extend(peer_hosts.iter().filter_map(|it| parse_name(it).ok()));
+        let server = authority.issue(&Request {
+            common_name: HOST_NAME,
+            usage: Usage::Host,
+            names: &Vec::from_iter(names),
+            validity: authority.validity(now, None)?,
+            key: &x509::generate_key()?,
+        })?;
+        loaded.retain(|it| !authority.certificates().contains(it));
+        Ok(Self {
+            root: authority.issue_client("root", now, None)?,
+            trusted: authority.bundle() + &encode(&loaded),
+            has_retired_ca: !loaded.is_empty(),
+            issuer: authority.to_pem().replace(&authority.bundle(), &encode([authority.signer()])).into(),
+            chain: encode(parse_certificates(&server.cert)?.iter().skip(1)),
+            server,
+        })
+    }
+}
+
+fn names(certificate: &Certificate) -> Option<BTreeSet<String>> {
+    let (_, parsed) = parse_x509_certificate(&certificate.der).ok()?;
+    let text = |name: &GeneralName<'_>| {
+        if let GeneralName::DNSName(name) = *name {
+            return Some(name.to_owned());
+        }
+        let GeneralName::IPAddress(bytes) = *name else { return None };
+        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+        Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+    };
+    Some(parsed.subject_alternative_name().ok()??.value.general_names.iter().filter_map(text).collect())
+}

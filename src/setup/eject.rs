@@ -1,0 +1,231 @@
+//! Makes etcd's unit start etcd directly, with settings and certificates of its own.
+//!
+//! A running etcd is never stopped, so hosts need no coordination. The one file [`EJECTED`] switches both units. It is
+//! written last, and until then the other files have no effect.
+
+mod process;
+mod unit_files;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use zeroize::Zeroizing;
+
+use self::{
+    process::EtcdProcess,
+    unit_files::{DIR, GROUP},
+};
+use super::{apply::Scratch, host::run, layout::AGENT};
+use crate::{
+    os::{
+        atomic_file,
+        clock::wall_time,
+        systemd_unit::{EJECTED, EJECTING, UnitProperties},
+    },
+    pki::{
+        authority::Authority,
+        certificate::{format_time, unix_seconds},
+        export::TlsExport,
+    },
+    servers::{PlainSettings, launch::data_dir::EJECTED_FILE},
+};
+
+const AGENT_DROP_IN: &str = "/etc/systemd/system/chronik-agent.service.d/ejected.conf";
+
+/// A host that has passed the checks.
+pub(crate) struct Ejection {
+    /// `None` if an earlier run has switched the units. The files then belong to the operator.
+    plan: Option<Plan>,
+    _lock: Scratch,
+}
+
+struct Plan {
+    process: EtcdProcess,
+    /// The name in [`DIR`], the text and the mode.
+    files: Vec<(&'static str, Zeroizing<String>, u32)>,
+    drop_in: String,
+    data_dir: PathBuf,
+    summary: Vec<String>,
+}
+
+impl Ejection {
+    pub(crate) fn prepare(ca_file: &Path, may_start: bool) -> Result<Self, String> {
+        if !rustix::process::geteuid().is_root() || UnitProperties::read("etcd").is_none() {
+            return Err(
+                "eject changes etcd.service: run it as root, on a systemd host that has this unit".into()
+            );
+        }
+        let lock = Scratch::lock()?;
+        let plan = (!Path::new(EJECTED).exists()).then(|| Plan::new(ca_file, may_start)).transpose()?;
+        Ok(Self { plan, _lock: lock })
+    }
+
+    /// Returns what the user must confirm, unless the host is already ejected.
+    pub(crate) fn summary(&self) -> Option<&[String]> {
+        self.plan.as_ref().map(|plan| &plan.summary[..])
+    }
+
+    /// Returns the last line for the user.
+    pub(crate) fn apply(&self) -> Result<&'static str, String> {
+        if let Some(plan) = &self.plan {
+            plan.switch()?;
+        }
+        run("systemctl", &["daemon-reload"])?;
+        stop_agent()?;
+        Ok(match EtcdProcess::find(&etcd_unit()?) {
+            // `exec` always adds arguments.
+            Ok(process) if process.is_running && process.arguments.is_empty() => {
+                "ejected; etcd runs with its own settings"
+            }
+            Ok(process) if process.is_running => {
+                "ejected; now restart etcd on one host at a time, as in how-to/eject.md"
+            }
+            // This `exec` would wait for the agent indefinitely.
+            Ok(_) => {
+                run("systemctl", &["restart", "--no-block", "etcd"])?;
+                "ejected; etcd is starting"
+            }
+            Err(_) => "ejected, but etcd is not running; see `systemctl status etcd`",
+        })
+    }
+}
+
+impl Plan {
+    fn new(ca_file: &Path, may_start: bool) -> Result<Self, String> {
+        let unit = etcd_unit()?;
+        if unit.get("NeedDaemonReload") == "yes" {
+            return Err("etcd.service has changed on disk: run `systemctl daemon-reload`".into());
+        }
+        unit_files::check(&unit)?;
+        let process = EtcdProcess::find(&unit)?;
+        let mut settings = PlainSettings::load(&process.arguments, &process.environment)?;
+        if !process.is_running && !may_start {
+            return Err("`exec` has not started etcd, and its data may be outdated: see why in `journalctl -u etcd`; if \
+                        only the agent is at fault, add --start"
+                .into());
+        }
+        let program = process.locate()?;
+        let summary = vec![
+            format!("etcd.service will run {program} directly, with its settings in {DIR}."),
+            if process.is_running {
+                "The running etcd is not restarted."
+            } else {
+                "etcd will start on its data."
+            }
+            .into(),
+            "The agent will stop: this host gets no more repairs, backups, defragmentation or renewals."
+                .into(),
+        ];
+        let mut plan = Self {
+            process,
+            files: Vec::new(),
+            drop_in: String::new(),
+            data_dir: settings.data_dir()?,
+            summary,
+        };
+        let tls_files = ["ca.crt", "server.crt", "server.key"].map(|name| format!("{DIR}/{name}"));
+        if settings.replace_auto_tls(tls_files, plan.process.is_running)? {
+            plan.add_certificates(ca_file, &settings)?;
+        }
+        let (variables, file) = settings.render(format!("{DIR}/etcd.yml"));
+        let (environment, source) =
+            (unit_files::environment(&variables), run("systemctl", &["cat", "etcd"])?);
+        plan.drop_in =
+            unit_files::etcd_drop_in(&unit, &source, &program, file.as_ref().unwrap_or(&environment));
+        plan.files.push(("etcd.env", environment.into(), 0o640));
+        plan.files.extend(file.map(|text| ("etcd.yml", text.into(), 0o640)));
+        Ok(plan)
+    }
+
+    fn add_certificates(&mut self, ca_file: &Path, settings: &PlainSettings) -> Result<(), String> {
+        let authority = Authority::read(ca_file)
+            .map_err(|error| format!("{error}; give the CA file or the secrets file with --ca-file"))?;
+        let peers =
+            Vec::from_iter(settings.tls_addresses("initial-advertise-peer-urls").iter().map(|it| it.0));
+        let tls = TlsExport::new(&authority, &settings.data_dir()?, &peers, wall_time())?;
+        let end = format_time(unix_seconds(tls.server.expires));
+        self.summary.push(format!("The new certificates expire with the CA, at {end}."));
+        if tls.has_retired_ca {
+            self.summary.push(
+                "Warning: etcd will go on trusting a retired CA, unless you finish the rotation first."
+                    .into(),
+            );
+        } else if authority.certificates().len() > 1 {
+            self.summary.push("Warning: etcd will go on trusting every CA in the file; if you are rotating it, finish that first.".into());
+        }
+        let (host, port) = settings.tls_addresses("listen-client-urls").first().copied().unwrap_or_default();
+        let host = match host.trim_matches(['[', ']']) {
+            "0.0.0.0" | "::" => "127.0.0.1".to_owned(),
+            ip if ip.contains(':') => format!("[{ip}]"),
+            host => host.to_owned(),
+        };
+        let etcdctl = format!(
+            "export ETCDCTL_ENDPOINTS=https://{host}:{port}\nexport ETCDCTL_CACERT={DIR}/ca.crt\n\
+             export ETCDCTL_CERT={DIR}/root.crt\nexport ETCDCTL_KEY={DIR}/root.key\n"
+        );
+        self.files.extend([
+            ("ca.crt", tls.trusted.into(), 0o644),
+            ("chain.crt", tls.chain.into(), 0o644),
+            ("issuer.pem", tls.issuer, 0o600),
+            ("server.crt", tls.server.cert.into(), 0o644),
+            ("server.key", tls.server.key, 0o640),
+            ("root.crt", tls.root.cert.into(), 0o644),
+            ("root.key", tls.root.key, 0o600),
+            ("etcdctl.env", etcdctl.into(), 0o644),
+        ]);
+        Ok(())
+    }
+
+    fn switch(&self) -> Result<(), String> {
+        run("groupadd", &["--system", "--force", GROUP])?;
+        // New files inherit the group, including those of a renewal.
+        run("install", &["-d", "-m", "2750", "-g", GROUP, DIR])?;
+        for (name, text, mode) in &self.files {
+            write(&format!("{DIR}/{name}"), text, *mode)?;
+        }
+        write(AGENT_DROP_IN, &unit_files::agent_drop_in(), 0o644)?;
+        let was_active = UnitProperties::read(AGENT).is_some_and(|it| it.get("ActiveState") == "active");
+        write(EJECTING, "", 0o644)?;
+        let stopped = stop_agent();
+        fs::remove_file(EJECTING).ok();
+        let switched = stopped.and_then(|()| {
+            // Until it stopped, the agent could begin a recovery or have the data moved aside.
+            if EtcdProcess::find(&etcd_unit()?)? != self.process {
+                return Err("etcd has just started or stopped".to_owned());
+            }
+            write(&self.data_dir.join(EJECTED_FILE).to_string_lossy(), "", 0o644)?;
+            write(EJECTED, &self.drop_in, 0o644)
+        });
+        if switched.is_err() && was_active {
+            run("systemctl", &["start", "--no-block", AGENT]).ok();
+        }
+        switched
+    }
+}
+
+/// Keeps `setup` from reporting changes that would have no effect.
+pub(super) fn check_not_ejected() -> Result<(), String> {
+    if Path::new(EJECTED).exists() {
+        return Err("this host was ejected: see \"Return to the agents\" in how-to/eject.md".to_owned());
+    }
+    Ok(())
+}
+
+fn etcd_unit() -> Result<UnitProperties, String> {
+    UnitProperties::read("etcd").ok_or_else(|| "systemd cannot load etcd.service".to_owned())
+}
+
+fn stop_agent() -> Result<(), String> {
+    UnitProperties::read(AGENT).map_or(Ok(()), |_| run("systemctl", &["stop", AGENT]).map(drop))
+}
+
+/// A new directory must survive a power failure too.
+fn write(path: &str, text: &str, mode: u32) -> Result<(), String> {
+    let dir = Path::new(path).with_file_name("");
+    fs::create_dir_all(&dir)
+        .and_then(|()| atomic_file::sync_dir(&dir.join("..")))
+        .and_then(|()| atomic_file::replace(Path::new(path), text.as_bytes(), mode))
+        .map_err(|error| format!("cannot write {path}: {error}"))
+}

@@ -1,0 +1,17 @@
+//! The simulator and its scenarios. They are a test target of the core, which is optimised, and so run several times as fast.
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "tests panic on errors and print diagnostics"
+)]
+
+mod sim;
+mod simulation;
+#[expect(dead_code, reason = "shared with the agent's tests, which use more of it")]
+mod support {
+    pub(crate) mod environment;
+    pub(crate) mod memory;
+    pub(crate) mod seed_count;
+    pub(crate) mod wait;
+}
