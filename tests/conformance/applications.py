@@ -19,6 +19,12 @@ REQUEST_ERRORS = (AssertionError, OSError, http.client.HTTPException)
 ROUTES = {"dns": "## Patroni", "haproxy": "Or through [HAProxy]"}
 
 
+def recipe(cluster, heading, language="sh"):
+    """Returns a block of the page. The lines for TLS are left out unless the cluster has automatic TLS."""
+    text = documented(PAGE, heading, language)
+    return text if (cluster.dir / "app/app.crt").exists() else re.sub(r".*# TLS\n", "", text)
+
+
 def add_observer(cluster):
     flags, cluster.agent_flags = cluster.agent_flags, documented(PAGE, "## Any other client").strip()
     observer = cluster.add_host(documented(PAGE, "## Run an observer"))
@@ -90,6 +96,7 @@ class Patroni:
         number = len(host.commands)
         self.host, self.name, self.port = host, f"patroni-{route}-{number}", 5500 + number
         home, api, sql = f"/var/lib/{self.name}", f"{host.ip}:{8000 + number}", f"{host.ip}:{self.port}"
+        self.api = api
         self.programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
         postgresql = {
             "listen": sql,
@@ -104,7 +111,7 @@ class Patroni:
         }
         own = {"scope": route, "name": self.name, "postgresql": postgresql, "watchdog": {"mode": "off"}}
         own["restapi"] = {"listen": api, "connect_address": api}
-        text = documented(PAGE, ROUTES[route], "yaml") + documented(PAGE, "Also turn on", "yaml")
+        text = recipe(host.cluster, ROUTES[route], "yaml") + documented(PAGE, "Also turn on", "yaml")
         text += "".join(f"{key}: {json.dumps(value)}\n" for key, value in own.items())
         config = host.write(f"/etc/{self.name}.yml", text)
         host.check(f"install -d -o postgres {home}")
@@ -124,7 +131,8 @@ class Database:
     """A primary and a replica that reach etcd by one of the ROUTES."""
 
     def __init__(self, observer, route):
-        eventually(lambda: call_etcd(observer, "range", key=b"x"), errors=REQUEST_ERRORS)
+        kind = observer.cluster.kind
+        eventually(lambda: observer.check(f"curl -sSf -m 10 {kind.client_flags} {kind.scheme}://127.0.0.1:2379/health"))
         self.primary, self.rows = Patroni(observer, route), 0
         eventually(lambda: "the leader with the lock" in self.primary.log())
         self.primary.sql("create table rows ()")
@@ -146,6 +154,8 @@ class Database:
 
     def fail_over(self):
         """Stops the primary. The replica takes over only if its watch still works."""
+        # In failsafe mode, only a node that the primary has recorded may take over.
+        eventually(lambda: self.replica.name in self.replica.host.check(f"curl -sSf {self.replica.api}/failsafe"))
         self.primary.host.stop(self.primary.name)
         eventually(lambda: self.replica.sql("insert into rows default values"))
         assert self.replica.sql("select count(*) from rows") == str(self.rows + 1)

@@ -287,6 +287,10 @@ class Host:
         """The problems in the status, by code."""
         return {problem["code"]: problem for problem in self.api("/v1/status")["problems"]}
 
+    def hosts_with_problem(self, text):
+        """The names of the hosts about which the status has a message with `text`."""
+        return {problem["node"] for problem in self.api("/v1/status")["problems"] if text in problem["message"]}
+
     def troubles(self):
         return "\n".join((self.api("/v1/self")["driver"] or {}).get("troubles", []))
 

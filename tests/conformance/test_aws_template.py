@@ -189,6 +189,7 @@ def test_updated_stack_discards_history_and_instances_only_by_choice(new_cluster
     host.check(prepare(host, user_data(**tarballs(cluster), **parameters)))
     assert f"ETCD_AUTO_COMPACTION_RETENTION={expected[0]} " in unit_command(host, "server")
     assert f"aws-report-unhealthy = {expected[1]}" in host.check("cat /etc/chronik-agent.toml")
+    assert 'drain-time = "15s"' in host.check("cat /etc/chronik-agent.toml")
     assert f"auto-defrag = {expected[2]}" in host.check("cat /etc/chronik-agent.toml")
 
 

@@ -7,7 +7,8 @@ import socket
 import struct
 
 import pytest
-from applications import PAGE, add_observer, start_haproxy
+import test_tls
+from applications import PAGE, ROUTES, Database, add_observer, recipe, start_haproxy
 from cluster import documented
 from hosts import consistently, eventually
 
@@ -25,7 +26,7 @@ def start(new_cluster):
 
 def start_clients(observer):
     start_haproxy(observer)
-    prometheus = observer.write("/etc/prometheus.yaml", documented(PAGE, "## Prometheus", "yaml"))
+    prometheus = observer.write("/etc/prometheus.yaml", recipe(observer.cluster, "## Prometheus", "yaml"))
     observer.commands["prometheus"] = f"prometheus --config.file {prometheus} --storage.tsdb.path /var/lib/prometheus"
     observer.start()
 
@@ -55,14 +56,16 @@ def dig(host, query):
 
 
 def check_clients(observer, servers):
+    flags, proxy = observer.cluster.kind.client_flags, f"{observer.cluster.kind.scheme}://127.0.0.1"
+
     def status(port):
-        return json.loads(observer.check(f"curl -sSf -m 5 -d {{}} http://127.0.0.1:{port}/v3/maintenance/status"))
+        return json.loads(observer.check(f"curl -sSf -m 5 -d {{}} {flags} {proxy}:{port}/v3/maintenance/status"))
 
     targets = json.loads(observer.check("curl -sSf -m 5 http://127.0.0.1:9090/api/v1/targets"))["data"]["activeTargets"]
     assert {it["labels"]["instance"]: it["health"] for it in targets} == dict.fromkeys(names(servers), "up")
     assert [it["name"] for it in json.loads(observer.check("cat /run/servers.json"))["servers"]] == names(servers)
-    observer.check(documented(PAGE, "## etcdctl"))
-    observer.check("etcdctl --endpoints 127.0.0.1:2379 put through haproxy")
+    observer.check(recipe(observer.cluster, "## etcdctl"))
+    observer.check(f"etcdctl {flags} --endpoints {proxy}:2379 put through haproxy")
     assert len({status(2379)["header"]["member_id"] for _ in range(6)}) == len(servers)
     assert all(it["header"]["member_id"] == it.get("leader") for it in map(status, [2381] * 3))
     (leader,) = [host for host in servers if http_status(host, "/v1/health?for=leader") == 200]
@@ -222,8 +225,27 @@ def test_etcdctl_discovers_servers_with_tls(new_cluster):
     cluster.certificate = lambda *arguments: issue(*arguments, aliases=(ZONE, f"*.ip.{ZONE}"))
     cluster.bootstrap()
     observer = add_observer(cluster)
-    eventually(lambda: observer.check(f"{documented(PAGE, '## etcdctl').strip()} {cluster.kind.client_flags}"))
+    eventually(lambda: observer.check(f"{recipe(cluster, '## etcdctl').strip()} {cluster.kind.client_flags}"))
     assert dig(observer, f"_etcd-client._tcp.{ZONE} SRV")[0] == "NXDOMAIN"
+
+
+@pytest.mark.nightly
+@pytest.mark.needs("patroni", "pg_createcluster")
+def test_recipes_with_automatic_tls(new_cluster):
+    cluster = new_cluster("etcd")
+    servers, observer = test_tls.start(cluster, "--metrics 0.0.0.0:7948"), add_observer(cluster)
+    issue = f"chronik-agent tls issue app --ca-file {cluster.dir}/ca.pem --out /etc/etcd-client"
+    observer.check(f"{issue} && chown -R postgres /etc/etcd-client")
+    start_clients(observer)
+    wait_for_clients(observer, servers)
+    for route in ROUTES:
+        Database(observer, route).fail_over()
+
+    expiry = documented(PAGE, "### An expired certificate")
+    observer.check(f"set -e\n{expiry}{issue} --valid-for 1s")
+    assert "will expire" in observer.run(expiry).text
+    eventually(lambda: "context deadline exceeded" in observer.run(recipe(cluster, "## etcdctl")).text)
+    eventually(lambda: bool(re.search(f"{observer.ip}.*certificate has expired", servers[0].log("server"))))
 
 
 def test_dns_and_checks_without_a_driver(new_cluster):

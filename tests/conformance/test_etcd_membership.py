@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from cluster import documented
 from hosts import REPO, eventually, time_limit
 
 KEY = "--encrypt-key-file /etc/chronik-agent/key"
@@ -362,6 +363,35 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     eventually(lambda: any(host.run(keep(host)).ok for host in (first, second)))
     cluster.wait_for_voters()
     assert first.old_data() and second.old_data()
+
+
+def test_survivor_is_lost_before_the_others_have_copied_its_data(cluster):
+    cluster.bootstrap()
+    first, second, third = cluster.hosts
+    eventually(lambda: cluster.kind.write(first, 1))
+    eventually(lambda: all(cluster.kind.read(host) == {1} for host in cluster.hosts))
+    second.kill()
+    third.kill()
+    first.request_recovery()
+    cluster.wait_for_voters([first])
+    first.drop("tcp dport 2380")
+    for host in (second, third):
+        host.start()
+    eventually(lambda: all(host.old_data() for host in (second, third)))
+    first.destroy()
+    cluster.add_host().start()
+
+    for host in (second, third):
+        eventually(lambda host=host: "A recovered cluster is lost again" in host.run("chronik-agent status").text, 90)
+        assert_fails(host, f"forget {first} --yes", "could bootstrap an empty one")
+    for host in (second, third):
+        host.stop("server")
+    second.check(documented("docs/how-to/runbook.md", "### A recovered cluster is lost again"))
+    second.start()
+    second.request_recovery()
+    third.start()
+    cluster.wait_for_voters()
+    assert all(cluster.kind.read(host) == {1} for host in cluster.hosts)
 
 
 def test_cluster_without_a_driver_is_never_bootstrapped_twice(cluster):

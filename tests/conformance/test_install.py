@@ -145,7 +145,7 @@ SYSTEMCTL = """#!/bin/sh
 case "$*" in
     *is-active*) exec chronik-agent health >/dev/null 2>&1 ;;
     *is-enabled*) exit 1 ;;
-    *daemon-reload*) ;;
+    *daemon-reload* | show*) ;;
     *) echo "$*" >>/run/systemctl.log ;;
 esac
 """
@@ -221,7 +221,11 @@ def test_debian_package_forms_a_cluster_and_purge_keeps_data(new_cluster):
     assert requests == [] and "no-such-key" in output and "keeps running" in output
 
     # The server runs on through a purge. It is then stopped, so that its files can be compared across a second one.
-    assert dpkg(first, "--purge chronik-agent")[1] == ["stop"]
+    first.check("cp /usr/share/doc/chronik-agent/examples/chronik.service /etc/systemd/system/")
+    output, requests = dpkg(first, "--purge chronik-agent")
+    assert requests == ["stop"] and "warning: chronik.service" in output
+    assert config in first.check("cat /etc/chronik-agent/purged.toml")
+    assert re.fullmatch("[0-9a-f]{64}\n", first.check("cat /etc/chronik-agent/token"))
     first.stop("agent")
     first.check(f"test ! -e /usr/bin/chronik-agent -a ! -e {CONFIG} -a ! -L {enabled}")
     writer.wait_for_progress()

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -60,7 +61,7 @@ def test_host_that_does_not_come_back_stops_the_rollout(new_cluster):
     cluster.wait_for_voters()
 
     result = host.run(f"{RUN} --wait 15s -- echo ran")
-    assert (result.returncode, result.stdout) == (3, "")
+    assert (result.returncode, result.stdout) == (1, "")
     assert f"{lost.name} has not come back" in result.stderr
     assert "has no open turn" in host.run("chronik-agent maintenance release --node other").text
     follow_advice(host, "turn_overdue")
@@ -88,6 +89,40 @@ def test_fleet_lock_is_held_until_its_owner_releases_it(new_cluster):
 
     second.check("chronik-agent maintenance acquire --timeout 5s")
     follow_advice(second, "turn_overdue")
+
+
+@pytest.mark.nightly
+def test_fleet_lock_drains_first_and_is_checked_again_when_repeated(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--drain-time 26s"
+    cluster.bootstrap()
+    _, host, other = cluster.leader_first()
+    lock, _ = documented("docs/how-to/maintenance.md", "## Over HTTP").strip().splitlines()
+    eventually(lambda: host.health() == "healthy")
+    began = time.monotonic()
+    host.check(lock)
+    assert time.monotonic() - began > 26
+    other.kill()
+    eventually(lambda: "may now depend on its server" in host.run(lock).stdout)
+    other.start()
+    eventually(lambda: host.check(lock))
+
+
+def test_failed_update_cancels_the_queued_commands(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.bootstrap()
+    _, host, other = cluster.leader_first()
+    with ThreadPoolExecutor() as pool:
+        update = pool.submit(host.run, f"{RUN} -- sh -c 'until [ -e /var/lib/done ]; do sleep .2; done; false'")
+        host.wait_for("/v1/maintenance/turn", state="granted")
+        queued = pool.submit(other.run, f"{RUN} -- echo ran")
+        other.wait_for("/v1/maintenance/turn", state="waiting")
+        host.stop("server")
+        host.check("touch /var/lib/done")
+        assert (update.result().returncode, queued.result().returncode, queued.result().stdout) == (1, 1, "")
+    assert f"{host.name} has failed in its turn" in queued.result().stderr
+    host.start()
+    eventually(lambda: other.check("chronik-agent maintenance acquire") == "")
 
 
 @pytest.mark.nightly

@@ -369,7 +369,10 @@ def test_store_that_fails_during_a_recovery_can_be_given_up(cluster):
     first.check("rm /var/lib/chronik-agent/cluster-record.json")
     first.commands["agent"] += f" {store_flag(cluster)}"
     first.start()
-    eventually(lambda: first.run("chronik-agent status").text.count("must reach the same --backup") == 2)
+    note = "must reach the same --backup"
+    eventually(lambda: first.hosts_with_problem(note) == set(map(str, others)))
+    status = first.run("chronik-agent status").text
+    assert status.count(note) == 1 and any(f"Also on: {host}\n" in status for host in others), status
     assert not record(first)["order"]
 
 

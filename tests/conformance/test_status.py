@@ -2,6 +2,8 @@
 
 import json
 import re
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -199,3 +201,58 @@ def test_concurrent_surveys_each_hear_every_agent(new_cluster):
     with ThreadPoolExecutor(4) as pool:
         for reply in pool.map(follower.api, ["/v1/reachability"] * 80):
             assert reply["from"] and all(agent["answers"] for agent in reply["from"]), reply
+
+
+@NIGHTLY
+def test_idle_agents_reuse_their_connections(new_cluster):
+    hosts = start(new_cluster, "etcd").hosts
+
+    def accepted():
+        return [int(host.check("awk '/^Tcp: [0-9]/ {print $7}' /proc/net/snmp")) for host in hosts]
+
+    before, began = accepted(), time.monotonic()
+    time.sleep(20)
+    rates = [(new - old) / (time.monotonic() - began) for old, new in zip(before, accepted(), strict=True)]
+    assert max(rates) <= 2, rates
+
+
+@NIGHTLY
+@pytest.mark.parametrize("kind", ["etcd", "nats", "redis", "zookeeper"])
+def test_timeouts_are_an_outage_only_if_they_last(new_cluster, kind):
+    hosts = start(new_cluster, kind).hosts
+
+    def send(number):
+        for host in hosts:
+            host.services["server"].send_signal(number)
+
+    def is_patient():
+        for status in [host.api("/v1/status") for host in hosts]:
+            assert status["health"] != "unavailable" and "restart" not in str(status["problems"]), status
+
+    send(signal.SIGSTOP)
+    consistently(is_patient, 9)
+    eventually(lambda: assert_status(hosts, "unavailable", 0, "server_slow"))
+    send(signal.SIGCONT)
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+
+
+@NIGHTLY
+def test_changed_addresses_are_named_and_the_old_ones_bring_the_cluster_back(new_cluster):
+    cluster = start(new_cluster, "etcd")
+    hosts = cluster.hosts
+    hosts[0].change_address("10.0.0.100")
+    eventually(lambda: "10.0.0.100:2380" in cluster.kind.etcdctl(hosts[1], "member list"))
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+    writer, old = cluster.start_writer(), [host.ip for host in hosts]
+
+    def move(addresses):
+        for host in hosts:
+            host.kill()
+        for host, ip in zip(hosts, addresses, strict=True):
+            host.change_address(ip)
+
+    move(["10.0.0.101", "10.0.0.102", "10.0.0.103"])
+    eventually(lambda: assert_status(hosts, "unavailable", 0, "from 10.0.0.100:2380 to 10.0.0.101:2380"))
+    move(old)
+    eventually(lambda: assert_status(hosts, "healthy", 1))
+    writer.verify()

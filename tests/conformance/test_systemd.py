@@ -201,4 +201,4 @@ def test_upgrade_changes_nothing_until_the_advice_is_followed(package, new_clust
         host.check("systemctl restart etcd && test -d /var/lib/etcd/default/member")
         cluster.wait_for_voters()
     writer.verify()
-    unedited.check(f"apt purge chronik-agent && test ! -e {CONFIG}")
+    unedited.check(f"systemctl disable --now etcd && apt purge chronik-agent && test ! -e {CONFIG}")

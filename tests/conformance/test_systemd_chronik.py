@@ -87,6 +87,18 @@ def test_tagged_instances_become_a_cluster(package, new_cluster):
         for command in ("/srv/user-data", f"chronik-agent setup --secrets {SECRETS}"):
             assert first.check(command) == "nothing to change\n" and state(first) == before
 
+        assert "a Chronik host lacks" in first.run("chronik-agent secrets export /srv/exported").text
+        first.check(f"chronik-agent secrets rotate {SECRETS}")
+        for expected in ("Switched", "Retired", "admin API key is unchanged"):
+            for host in hosts:
+                host.write(SECRETS, first.path(SECRETS).read_text(), 0o600)
+                host.check(f"chronik-agent setup --secrets {SECRETS}")
+            assert expected in first.check(f"aws | chronik-agent secrets continue {SECRETS} --saved /dev/stdin")
+        last.check(f"echo {'0' * 64} >{ADMIN_KEY}")
+        eventually(lambda: first.problems().get("secrets_differ", {}).get("node") == last.name)
+        assert last.check(f"rm {ADMIN_KEY}; /srv/user-data >&2; cat {ADMIN_KEY}") == cluster.kind.secret
+        wait_for_voters(cluster)
+
         follower = next(host for host in hosts[:2] if host.name != host.api("/v1/voters")["leader"]["name"])
         boot = follower.boot_id()
         follower.run("systemctl reboot")

@@ -13,10 +13,12 @@ from installation import CONFIG, follow, on_each
 from stores import Seaweed, etcd_with_store, require_backup
 from test_help import WITH_SYSTEMD, Examples
 from test_recovery import advised_restore
+from test_tls import answers, wait_for_problem
 
 pytestmark = pytest.mark.nightly
 
 SECRETS = "/srv/cluster.secrets"
+SAVED, STORE = "/mnt/safe/cluster.secrets", "/mnt/shared/backups"
 NOBODY = "runuser -u nobody --"
 ETCDCTL = ". /etc/chronik-agent/etcdctl.env && etcdctl"
 ALONE = f"chronik-agent setup --secrets {SECRETS} --voters 1"
@@ -172,6 +174,121 @@ def test_secured_cluster_outlives_its_certificates_hosts_and_disks(package, new_
         wait_until_healthy(cluster)
         writer.verify()
         assert_closed(first)
+
+
+def secrets_guide(heading):
+    return "cd /srv; " + documented("docs/how-to/secrets.md", heading).strip()
+
+
+def test_leaked_secrets_are_replaced_with_a_host_down(package, new_cluster, record_property):
+    require_backup()
+    cluster = new_cluster("etcd")
+    (mnt := cluster.dir / "mnt").mkdir()
+    (mnt / "safe").mkdir()
+    leaked, restart = "/mnt/leaked", secrets_guide("For that restart")
+    rotate, verify = secrets_guide("## Rotate the secrets"), secrets_guide("## Check the saved copy")
+    proceed, save = secrets_guide("Then take the next step"), f"cp {SECRETS} {SAVED}"
+    set_up = f"cp {SAVED} /srv; " + guide("## Set up each host").replace("s3://backups/etcd", STORE)
+    set_up = set_up.replace("host-1,host-2,host-3", "etcd.test")
+
+    def new_hosts():
+        hosts = on_each([blank_host(cluster, package, {"/mnt": mnt}) for _ in range(3)], install)
+        for host in hosts:
+            host.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{it.ip} {it} etcd.test\n" for it in hosts))
+        return hosts
+
+    def move_client(name):
+        first.check(f"chronik-agent tls issue app --ca-file {SECRETS} --out /mnt/{name}")
+        flags = "--cacert {0}/ca.crt --cert {0}/app.crt --key {0}/app.key"
+        cluster.kind.scheme, cluster.kind.client_flags = "https", flags.format(mnt / name)
+        return "-k " + flags.format(f"/mnt/{name}")
+
+    def install_file(*hosts):
+        for host in hosts:
+            host.check(f"cp {SAVED} /srv; " + secrets_guide("Save the file, copy it"))
+            writer.wait_for_progress()
+
+    def assert_waits(command, text):
+        before = first.path(SECRETS).read_text()
+        eventually(lambda: text in first.run(f"{command} --timeout 0s").text)
+        assert first.path(SECRETS).read_text() == before
+
+    first, second, down = hosts = new_hosts()
+    first.check(f"{guide('## Create the secrets')}\n{guide('A shared directory')}\n{save}; cp {SAVED} {leaked}")
+    on_each(hosts, lambda host: host.check(set_up))
+    wait_until_healthy(cluster)
+    old, writer = move_client("old"), cluster.start_writer()
+    down.check("systemctl stop etcd chronik-agent")
+
+    assert first.check(rotate) == documented("docs/how-to/secrets.md", "## Rotate the secrets", "text")
+    assert_waits(rotate, "already under way")
+    assert_waits(proceed, "save that file first")
+    assert_waits(proceed.replace(SAVED, SECRETS), "is the file itself")
+    first.check(save)
+    install_file(first)
+    assert_waits(f"{proceed} --without {second},{down}", f"{second}: lacks this revision")
+    wait_for_problem(second, f"the secrets of {second}, {down} differ from those of {first}")
+    install_file(second, second)
+    wait_for_problem(second, "a rotation is under way")
+    assert_waits(proceed, f"{down}: is down")
+    partial = f"{proceed} --without {down}"
+    assert "Switched" in first.check(f"{partial} && {save}")
+    assert_waits(f"{partial} --yes", "lacks this revision")
+    install_file(first, second)
+
+    # The working file is lost in the middle of the rotation.
+    first.check(f"rm {SECRETS}; {secrets_guide('## Export a lost file')} && cmp {SECRETS} {SAVED}")
+    new = move_client("new")
+    assert_waits(partial, "pass --yes")
+    assert "Retired" in first.check(f"{partial} --yes && {save}")
+    install_file(first, second)
+    assert_waits(partial, f"{first}, {second}: its server still trusts a retired CA")
+    assert_refused(second, f"chronik-agent setup --secrets {leaked}", "already has revision 3")
+
+    down.check("systemctl start --no-block chronik-agent etcd")
+    wait_for_problem(first, f"gossip from {down.ip} is rejected")
+    wait_for_problem(first, f"the secrets of {down} differ")
+    install_file(down)
+    wait_until_healthy(cluster)
+    assert answers(first, 2379, old)
+    for host in hosts:
+        host.check(restart)
+        writer.wait_for_progress()
+        assert answers(host, 2379, new) and not answers(host, 2379, old)
+    assert "No step is left: all hosts" in first.check(proceed)
+    eventually(lambda: not any(code.startswith(("secrets", "tls", "rotation")) for code in first.problems()))
+    record_property("writes", writer.verify())
+    eventually(lambda: first.check("chronik-agent backup now"))
+    first.check(verify)
+    assert_refused(first, verify.replace(SAVED, leaked), "lacks the current secrets")
+    assert_refused(first, f"{verify.replace(SAVED, leaked)} --from {STORE}", "needs the backup key")
+
+    for host in hosts:
+        host.destroy()
+    first, *_ = hosts = new_hosts()
+    assert_refused(first, set_up.replace("--secrets cluster.secrets", f"--secrets {leaked}"), f"the key to {leaked}")
+    on_each(hosts, lambda host: host.check(set_up))
+    eventually(lambda: all("backup restore" in it.run("chronik-agent status").text for it in hosts))
+    eventually(lambda: first.check(advised_restore(first)))
+    wait_until_healthy(cluster)
+    writer.verify()
+    assert not answers(first, 2379, old)
+
+
+def test_backup_key_added_by_hand_is_reported_and_exported(host):
+    host.check(f"{guide('A shared directory')}\n{ALONE} --backup {STORE}")
+    verify = f"cat {SECRETS} | chronik-agent backup verify --secrets /dev/stdin"
+    eventually(lambda: host.check(f"chronik-agent backup now && {verify}"))
+    key = host.check("chronik-agent secrets create /srv/other >&2; grep ^AGE- /srv/other").strip()
+    host.check(f"sed -i '1i {key}' /etc/chronik-agent/backup.key")
+    wait_for_problem(host, "did not come from the secrets file")
+    eventually(lambda: assert_refused(host, verify, "lacks the current secrets"))
+    eventually(lambda: assert_refused(host, f"{verify} --from {STORE}", "needs the backup key"))
+    assert_refused(host, f"chronik-agent secrets rotate {SECRETS} --timeout 0s", "has a backup key that the file lacks")
+    assert_refused(host, secrets_guide("## Export a lost file"), "exists")
+    host.check(f"rm {SECRETS}; {secrets_guide('## Export a lost file')} && {ALONE}")
+    eventually(lambda: "secrets_unsaved" not in host.problems())
+    host.check(f"chronik-agent backup now && {verify}")
 
 
 def test_rehearsal_and_starting_again(package, new_cluster):

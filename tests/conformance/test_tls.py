@@ -1,7 +1,9 @@
 """Automatic TLS, and the expiry of any certificate."""
 
 import json
+import ssl
 import time
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
 from cluster import documented
@@ -65,7 +67,7 @@ def wait_for_problem(host, text):
 
 def wait_until_secure(cluster):
     def check(host):
-        assert not [it for it in host.problems().items() if it[0].startswith(("tls_", "certificate_"))]
+        assert not [it for it in host.problems().items() if it[0].startswith(("tls_", "certificate_", "secrets_"))]
         assert not any(answers(host, port, flags) for port in (2379, 2380) for flags in (None, "-k"))
         assert answers(host, 2379, cluster.kind.client_flags) and not answers(host, 2380, cluster.kind.client_flags)
 
@@ -90,6 +92,9 @@ def test_ca_is_rotated_under_writes(new_cluster, version):
     assert all(answers(host, 2379, flags) for host in hosts for flags in (old, new))
     tls(cluster, "retire")
     for host in hosts:
+        if host is hosts[-1]:
+            for other in hosts:
+                wait_for_problem(other, f"the secrets of {host} differ from those of host-1, host-2: the CA is")
         wait_for_problem(install_ca(host), f"{host} still trusts a retired CA")
         restart(host, "server")
         writer.wait_for_progress()
@@ -131,6 +136,32 @@ def test_unrelated_ca_cuts_off_only_a_server_without_a_certificate(new_cluster):
     wait_for_problem(other, "have different CAs")
     restart(install_ca(mistaken), "server")
     wait_until_secure(cluster)
+    writer.verify()
+
+
+@NIGHTLY
+def test_host_returns_after_the_others_have_dropped_its_ca(new_cluster):
+    cluster = new_cluster("etcd")
+    *others, off = start(cluster, "")
+    old = cluster.kind.client_flags
+    off.stop()
+    for step in ("rotate", "retire"):
+        tls(cluster, step)
+        for host in others:
+            install_ca(host)
+        eventually(lambda: all(host.path(CERTIFICATE).read_text().count("BEGIN") == 2 for host in others))
+    move_client(cluster, "new")
+    for host in others:
+        host.stop("server")
+        host.start()
+    writer = cluster.start_writer()
+    off.start()
+    wait_for_problem(off, f"the secrets of {off} differ")
+    install_ca(off)
+    cluster.wait_for_voters()
+    restart(off, "server")
+    wait_until_secure(cluster)
+    assert not any(answers(host, 2379, f"-k {old}") for host in cluster.hosts)
     writer.verify()
 
 
@@ -184,6 +215,19 @@ def test_plain_cluster_moves_to_tls_under_writes(new_cluster, version):
 
 
 @NIGHTLY
+def test_plain_clients_and_a_separate_http_port_are_refused(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.size, cluster.agent_flags = 1, "--tls-allow-plain"
+    tls(cluster, "init")
+    host = add_host(cluster)
+    host.edit("agent", f'--retry-join "provider=file path={cluster.dir}/seeds"', "")
+    host.start("agent")
+    refused = host.run(host.commands["server"] + " --listen-client-http-urls http://0.0.0.0:2381")
+    assert not refused.ok and "listen-client-http-urls" in refused.text and "no plain gRPC" in refused.text
+    cluster.bootstrap()
+
+
+@NIGHTLY
 def test_host_is_replaced_while_peer_schemes_are_mixed(new_cluster):
     cluster = new_cluster("etcd")
     switched, plain, lost = start(cluster, "--replace-failed 20s --tls-allow-plain")
@@ -207,6 +251,14 @@ def test_own_intermediate_ca_with_users_and_a_lost_ca_file(new_cluster):
         "openssl rsa -traditional -in own.key >>ca.pem && chmod 600 ca.pem"
     )
     host, *_ = start(cluster, "--tls-lifetime 1h")
+    app = cluster.dir / "app"
+    issue = f"{AGENT} tls issue app --ca-file {cluster.dir}/ca.pem --out {app}"
+    assert "up to the root" in shell(issue)
+    assert "up to the root" not in shell(f"cat {cluster.dir}/root.crt >>{app}/ca.crt && {issue}")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(app / "ca.crt")
+    context.load_cert_chain(app / "app.crt", app / "app.key")
+    build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(f"https://{host.ip}:2379/version").close()
     move_client(cluster, "root")
     for user in ("root", "chronik-agent"):
         cluster.kind.etcdctl(host, f"user add {user} --no-password")

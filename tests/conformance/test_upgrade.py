@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from test_old_data import remove_while_off
 from test_snapshots import add_hosts, back_up, backed_up, restore, unchanged
 from test_volumes import MOUNT, reboot_without
 
-RELEASES = ("b04e171", "4ed6fec8", "7a37e786", "e3f0c6e6")
+RELEASES = subprocess.check_output([REPO / "tests/compatibility/releases"], text=True).split()
 STORES = REPO / "tests/golden/state/etcd-backup-store"
 
 

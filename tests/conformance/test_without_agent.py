@@ -1,0 +1,174 @@
+"""Voters that restart while their agents are broken, and the evidence that still holds them back."""
+
+import shutil
+
+import pytest
+from hosts import consistently, eventually
+
+NIGHTLY = pytest.mark.nightly
+ALONE = "restarting the server without the agent's decision"
+KEY, STATE = "/etc/chronik-agent/key", "/var/lib/chronik-agent/node.json"
+
+
+def record(host):
+    return host.path(f"{host.cluster.kind.data_dir}/.chronik-resume.json")
+
+
+def start(cluster):
+    for _ in range(3):
+        cluster.add_host().env["CHRONIK_EXEC_AGENT_TIMEOUT"] = "4s"
+    hosts = cluster.bootstrap()
+    eventually(lambda: all(record(host).exists() for host in hosts))
+    return hosts
+
+
+def assert_held(host, text):
+    eventually(lambda: text in host.log("server"))
+    consistently(lambda: ALONE not in host.log("server"), 6)
+
+
+@pytest.mark.parametrize(
+    ("kind", "version"),
+    [("etcd", "system"), *(pytest.param(kind, "current", marks=NIGHTLY) for kind in ("etcd", "zookeeper"))],
+)
+def test_cluster_returns_with_a_different_fault_in_each_agent(new_cluster, kind, version):
+    cluster = new_cluster(kind, version)
+    stopped, foreign, damaged = hosts = start(cluster)
+    writer = cluster.start_writer()
+    for host in hosts:
+        host.kill()
+    foreign.check(f"cp -p {KEY} ~/saved && chronik-agent keygen >{KEY}")
+    damaged.check(f"cp -p {STATE} ~/saved && echo '{{' >{STATE}")
+    stopped.start("server")
+    foreign.start()
+    damaged.start()
+    eventually(lambda: all(ALONE in host.log("server") for host in hosts))
+    writer.wait_for_progress()
+
+    servers = [host.services["server"].process.pid for host in hosts]
+    for host, file in ((foreign, KEY), (damaged, STATE)):
+        host.stop("agent")
+        host.check(f"cp -p ~/saved {file}")
+    for host in hosts:
+        host.start()
+    cluster.wait_for_voters()
+    writer.verify()
+    assert [host.services["server"].process.pid for host in hosts] == servers
+    assert not any("stopping the server" in host.log("server") for host in hosts)
+    eventually(lambda: all(record(host).exists() for host in hosts))
+
+
+@NIGHTLY
+@pytest.mark.parametrize("fault", ["echo { >" + STATE, "chronik-agent keygen >" + KEY])
+def test_majority_returns_beside_one_working_agent(new_cluster, fault):
+    cluster = new_cluster("etcd")
+    _, *victims = start(cluster)
+    writer = cluster.start_writer()
+    for host in victims:
+        host.kill()
+        host.check(fault)
+    # The agents must not take the record away from a server that runs.
+    for _ in range(2):
+        for host in victims:
+            host.kill()
+        for host in victims:
+            host.start()
+        writer.wait_for_progress()
+        consistently(lambda: all(record(host).exists() for host in victims), 8)
+    writer.verify()
+
+
+@NIGHTLY
+def test_copy_empty_directory_and_never_wait(new_cluster):
+    copied, emptied, patient = hosts = start(new_cluster("etcd"))
+    for host in hosts:
+        host.kill()
+    copied.check("cd /var/lib && mv etcd old && cp -a old etcd")
+    shutil.rmtree(emptied.path("/var/lib/etcd/member"))
+    patient.env["CHRONIK_EXEC_AGENT_TIMEOUT"] = "never"
+    for host in hosts:
+        host.start("server")
+    assert_held(copied, "missing, unreadable or a copy")
+    assert_held(emptied, "missing, unreadable or a copy")
+    assert_held(patient, "cannot reach the agent")
+
+
+@NIGHTLY
+def test_isolated_cloned_and_removed_voter_waits(new_cluster):
+    cluster = new_cluster("etcd")
+    first, _, host = start(cluster)
+    host.kill()
+    host.network(up=False)
+    assert_held(host.start("server"), "out of reach")
+    eventually(lambda: first.check(f"chronik-agent voters remove {host} --yes"))
+    host.network(up=True)
+    assert_held(host, "no longer list it")
+    host.write("/etc/machine-id", "0123456789abcdef0123456789abcdef\n")
+    assert_held(host, "another machine or address")
+
+
+@NIGHTLY
+def test_old_majority_waits_after_a_recovery(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--replace-failed never"
+    survivor, *old = start(cluster)
+    for host in old:
+        host.kill()
+    survivor.request_recovery()
+    cluster.wait_for_voters([survivor])
+    for host in old:
+        assert_held(host.start("server"), "as after a recovery")
+    for host in old:
+        host.start()
+    eventually(lambda: not any(record(host).exists() for host in old))
+    survivor.kill()
+    for host in old:
+        host.kill()
+        assert_held(host.start("server"), "cannot reach the agent")
+
+
+@NIGHTLY
+@pytest.mark.parametrize("mistake", ["key", "cluster"])
+def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_cluster, mistake):
+    cluster = new_cluster("etcd")
+    survivor, *old = start(cluster)
+    key = survivor.check("chronik-agent keygen")
+    for host in old:
+        host.kill()
+    survivor.request_recovery()
+    cluster.wait_for_voters([survivor])
+    for host in old:
+        if mistake == "key":
+            host.write(KEY, key, 0o600)
+        else:
+            host.edit("agent", "--server etcd", "--server etcd --cluster typo")
+        host.start()
+    eventually(lambda: all("could cause a split brain" in host.log("server") for host in old))
+    consistently(lambda: not any(host.api("/v1/self")["driver"]["answers"] for host in old), 6)
+
+
+@NIGHTLY
+def test_wrong_kind_of_server_keeps_no_voter_down(new_cluster):
+    cluster = new_cluster("etcd")
+    hosts = start(cluster)
+    writer = cluster.start_writer()
+    for host in hosts:
+        host.kill()
+        host.edit("agent", "--server etcd", "--server zookeeper")
+    for host in hosts:
+        host.start()
+    eventually(lambda: all("does not match the data" in host.log("server") for host in hosts))
+    writer.wait_for_progress()
+    for host in hosts:
+        host.stop("agent")
+        host.edit("agent", "--server zookeeper", "--server etcd")
+        host.start()
+    cluster.wait_for_voters()
+    writer.verify()
+
+
+@NIGHTLY
+def test_server_that_would_erase_its_data_refuses_the_timeout(new_cluster):
+    host = new_cluster("nats").add_host()
+    host.env["CHRONIK_EXEC_AGENT_TIMEOUT"] = "4s"
+    eventually(lambda: "remove --agent-timeout" in host.start().log("server"))
