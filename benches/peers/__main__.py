@@ -18,6 +18,7 @@ import signal
 import sys
 
 from agents import ChronikAdapter, EquippedAdapter
+from fleet import FleetBench
 from scenarios import Bench, log
 from serf import SerfAdapter
 from wan import WanBench
@@ -25,7 +26,7 @@ from wan import WanBench
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak", "server_list"]
+       "wan_soak", "server_list", "fleet_growth", "fleet_loss"]
 UNSUPPORTED = {"production": [], "serf": ["crash_server", "server_list"],
                "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
 
@@ -100,7 +101,8 @@ def main():
     for x in opt.scenarios:
         log(f"{opt.agent}: {x} (load {os.getloadavg()[0]:.2f})")
         try:
-            getattr(WanBench(bench) if x.startswith("wan_") else bench, x)()
+            group = {"wan": WanBench, "fleet": FleetBench}.get(x.split("_")[0])
+            getattr(group(bench) if group else bench, x)()
         except Exception as e:
             failed.append(x)
             log(f"scenario {x} failed: {type(e).__name__}: {e}")

@@ -24,6 +24,7 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
         ("{machine}", Vec::from_iter(machines).join("; ")),
         ("{serf}", serf.map_or("-", |row| row.text("version")).to_owned()),
         ("{comparison}", tables::comparison(&rows)),
+        ("{fleets}", tables::fleets(&rows)),
         ("{bare_join}", tables::bare_join(&rows)),
         ("{round_trips}", tables::round_trips(&rows)),
         ("{datacenters}", tables::datacenters(&rows)),

@@ -10,7 +10,6 @@ const AGENTS: [&str; 2] = ["production", "serf"];
 
 /// Compares the production configuration with Serf.
 pub(super) fn comparison(rows: &[Row]) -> String {
-    // Label, scenario, cluster size, JSON pointer, and the divisor that converts the value to the label's unit.
     let metrics = [
         ("Join (s)", "join", 60, "/all_s", 1.0),
         ("Process crash (s)", "crash", 60, "/all_s", 1.0),
@@ -26,7 +25,28 @@ pub(super) fn comparison(rows: &[Row]) -> String {
         ("Startup (ms)", "start", 1, "/ms/median", 1.0),
         ("Binary size (MB)", "start", 1, "/binary_bytes", 1e6),
     ];
-    let lines = metrics.map(|(label, scenario, size, pointer, divisor)| {
+    compare(rows, "Median / worst", &metrics)
+}
+
+/// Compares the growth of a fleet, and the loss of most of it, with Serf's.
+pub(super) fn fleets(rows: &[Row]) -> String {
+    let metrics = [
+        ("57 of 60 crash (s)", "fleet_loss", 60, "/crash_s", 1.0),
+        ("57 of 60 fall silent (s)", "fleet_loss", 60, "/silent_s", 1.0),
+        ("Growth to 50: traffic (KiB)", "fleet_growth", 50, "/join_bytes", 1024.0),
+        ("Growth to 200: traffic (KiB)", "fleet_growth", 200, "/join_bytes", 1024.0),
+        ("Growth to 200: CPU (s)", "fleet_growth", 200, "/join_cpu_s", 1.0),
+        ("Growth to 200: false failures, on all members", "fleet_growth", 200, "/false_failed", 1.0),
+        ("200 idle: traffic (bytes/s)", "fleet_growth", 200, "/idle_Bps", 1.0),
+        ("200 idle: CPU (s/min)", "fleet_growth", 200, "/idle_cpu_s_per_min", 1.0),
+        ("200 idle: private memory (MiB)", "fleet_growth", 200, "/private_dirty_kB", 1024.0),
+    ];
+    compare(rows, "One run", &metrics)
+}
+
+/// A metric has a label, a scenario, a cluster size, a JSON pointer, and the divisor that converts to the label's unit.
+fn compare(rows: &[Row], heading: &str, metrics: &[(&str, &str, u64, &str, f64)]) -> String {
+    let lines = metrics.iter().map(|&(label, scenario, size, pointer, divisor)| {
         let [ours, serf] = AGENTS.map(|agent| {
             let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
             let samples = runs.flat_map(|row| row.samples(pointer));
@@ -34,7 +54,7 @@ pub(super) fn comparison(rows: &[Row]) -> String {
         });
         line(label, [ours.to_string(), serf.to_string(), serf.ratio_to(&ours).to_string()])
     });
-    table(&["Median / worst", "Production", "Serf", "Serf ÷ production"], lines)
+    table(&[heading, "Production", "Serf", "Serf ÷ production"], lines)
 }
 
 /// Compares the join of the production configuration with that of the bare agent.
