@@ -1,24 +1,14 @@
 //! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
 
 mod address_watch;
-#[cfg(feature = "aws")]
-mod aws_lifecycle;
-mod backup;
-mod certificates;
-mod change_events;
 mod cloud_region;
 mod core_settings;
 mod crash_watch;
 mod datacenter_notices;
-mod defrag;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
-mod finding_log;
-mod history_store;
-mod host_checks;
 mod key_reload;
-mod maintenance_relay;
 mod membership_rpc;
 mod next_start;
 mod peer_cache;
@@ -28,17 +18,10 @@ mod persist;
 mod publish_snapshots;
 mod quarantine;
 mod reload;
-mod secrets_watch;
 mod seed_listings;
 mod seed_polling;
-mod server_probes;
 mod snapshot_diff;
-#[cfg(feature = "k8s")]
-mod stuck_rollout;
-mod termination_watch;
 mod timerfd;
-mod turn_store;
-mod usable_servers;
 mod wait_reason_log;
 
 use std::{
@@ -56,7 +39,7 @@ use chronik_core::{
     string_enum::StringEnum as _,
     wire::KeyChange,
 };
-use futures_util::{FutureExt as _, future::OptionFuture};
+use futures_util::{FutureExt as _, future::join};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
@@ -64,21 +47,25 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
+pub use self::{error::AgentError, event_loop::AgentExit};
 use self::{
-    backup::BackupTask,
     event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
+    publish_snapshots::Publisher,
     quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
 };
-pub use self::{error::AgentError, event_loop::AgentExit};
 use crate::{
     config::{Config, sources::Sources},
-    handle::{Command, Handle, live_config::LiveConfig},
+    handle::{Handle, live_config::LiveConfig, planner_link::PlannerLink},
     http,
     net::{
         advertise::{self, Advertised},
         sockets::{self, Sockets},
         transport,
+    },
+    operator::{
+        Operator,
+        repair::{history_store, reconciler::LocalServer},
     },
     os::{
         fd_limit,
@@ -87,13 +74,9 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    reconciler::{
-        LocalServer, QueuedChangeRequest, Reconciler, data_loss, planner_link::PlannerLink, removal_watch,
-    },
-    repair_inputs::statefulset,
     retry_join::ProviderPoller,
-    servers::{Driver, Recovery, ServerFlag, enable_etcd_auth},
-    snapshot::{AgentStartupInfo, Clock, Snapshot},
+    servers::{Driver, Recovery},
+    snapshot::{AgentStartupInfo, Clock},
     storage::{
         api_token::Token,
         peer_ids,
@@ -183,8 +166,7 @@ pub struct Agent {
     event_loop: Box<EventLoop>,
     /// The seed providers, and the RNG for providers created by a later reload.
     pollers: (Vec<ProviderPoller>, StdRng),
-    server: Option<LocalServer>,
-    reconciler_channels: (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
+    operator: Operator,
     listeners: ClientListeners,
     streams: tokio::net::TcpListener,
     requests: mpsc::Sender<transport::Request>,
@@ -192,7 +174,6 @@ pub struct Agent {
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
     clearance: Clearance,
-    backup: Option<BackupTask>,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -238,7 +219,7 @@ impl Agent {
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
-        let server = core_settings::local_server(&config, &settings).filter(|_| quarantine.is_none());
+        let server = LocalServer::new(&config, &settings).filter(|_| quarantine.is_none());
         let driver = server.as_ref().map(|server| &*server.driver);
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
@@ -247,16 +228,14 @@ impl Agent {
         prepare_machine(&mut machine, &config, addr, stored, started);
         restore_recovery(&mut machine, &state, driver, started);
         let sources = seed_polling::create_pollers(&config, &mut rng)?;
-        let about = log_startup(&config, machine.me(), addr, &advertised, started);
+        let about = Arc::new(log_startup(&config, machine.me(), addr, &advertised, started));
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let (link, planner) = mpsc::channel(1);
-        let (backup, host_updated) = BackupTask::connect(&config, &mut machine, quarantine.is_some());
+        let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let inputs = EventLoopInputs {
-            backup: host_updated,
-            launcher: mpsc::channel(1),
             datagrams,
             commands: queued,
             planner,
@@ -265,24 +244,24 @@ impl Agent {
             crash_watch: driver.is_none().then(Default::default),
         };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
-        let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
-        let (mut event_loop, snapshots) =
-            EventLoop::new(machine, state, inputs, Arc::new(about), reports, outputs, new_key);
+        let channels = (change_requests, PlannerLink(link));
+        let (operator, hooks) = Operator::new(&config, &mut machine, server, channels, quarantine.is_some());
+        let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports, hooks);
+        let mut handle = Handle::new(snapshots, commands);
+        handle.channels = publisher.channels.clone();
         Ok(Self {
-            handle: connect_handle(&mut event_loop, snapshots, commands, server.as_ref(), backup.as_ref()),
+            handle: operator.attach(handle),
             configuration,
-            event_loop: Box::new(event_loop),
+            event_loop: Box::new(EventLoop::new(machine, state, inputs, about, publisher, outputs, new_key)),
             pollers: (sources, rng),
-            server,
-            reconciler_channels: (change_requests, PlannerLink(link)),
+            operator,
             listeners,
             streams: tcp,
             requests,
             updates,
             changed_keys,
             clearance,
-            backup,
         })
     }
 
@@ -299,20 +278,16 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
-        self.handle.state.update(|state| state.status.fingerprints = secrets_watch::unread(&config));
-        turn_store::restore(&self.handle, &config);
+        let stop = self.operator.delay_stop(stop);
+        let operator = self.operator.start(self.handle.clone(), self.configuration.clone());
         let key_file = config.encrypt_key_file.clone().zip(self.event_loop.keyring().cloned());
         let mut core = self.event_loop;
-        let (quotas, link) = (core.quotas(), self.handle.links.backup.clone());
+        let quotas = core.quotas();
         tasks.spawn(async move {
-            let exit = Box::pin(core.run(stop.then(|()| backup::outlast_launcher(link)))).await;
+            let exit = Box::pin(core.run(stop)).await;
             FinishedTask::EventLoop(core, exit)
         });
-        let (configuration, handle, requests) =
-            (self.configuration.clone(), self.handle.clone(), self.reconciler_channels);
-        let reconciler = self
-            .server
-            .map(|server| Reconciler::new(server, configuration.clone(), handle.clone(), requests));
+        let (configuration, handle) = (self.configuration.clone(), self.handle.clone());
         tasks.spawn(async move {
             let stop = async move {
                 // An error means that the agent is gone, which ends the API as well.
@@ -334,14 +309,14 @@ impl Agent {
             let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
             tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
         }
-        let (handle, configuration) = (self.handle.clone(), self.configuration.clone());
-        tasks.spawn(watch_environment(handle, configuration, self.clearance, self.backup));
+        let quarantine = self.clearance.watch(self.handle.clone(), self.configuration.clone());
+        tasks.spawn(join(operator.watchers, quarantine).map(|(never, _)| match never {}));
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
             seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
             FinishedTask::Other("retry-join")
         });
-        tasks.spawn(monitor_servers(reconciler, self.handle.clone()));
+        tasks.spawn(operator.reconciler.map(|()| FinishedTask::Other("server")));
         if let Some((path, keyring)) = key_file {
             let (handle, changes) = (self.handle.clone(), self.changed_keys);
             tasks.spawn(async move {
@@ -400,16 +375,6 @@ async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> 
         #[cfg(feature = "dns")]
         dns: crate::dns::DnsServer::bind(config.draft.dns).await?,
     })
-}
-
-/// Runs the task that polls the local server and manages its cluster's membership. Without `--server`, only checks
-/// whether voters have lost their data.
-async fn monitor_servers(reconciler: Option<Reconciler>, handle: Handle) -> FinishedTask {
-    match reconciler {
-        Some(reconciler) => reconciler.run().await,
-        None => data_loss::watch(handle).await.unwrap_or_default(),
-    }
-    FinishedTask::Other("server")
 }
 
 /// Starts gossip with the ids of the cached peers, before any provider has answered.
@@ -472,84 +437,6 @@ enum Stored {
     Unsaved,
     /// The node runs under a temporary id, and does not vote in bootstrap.
     Unused(Reason),
-}
-
-/// Runs the watchers of a quarantine, the server's removal, the history, the StatefulSet, the cloud and the backup store. None of them stops the agent by ending.
-async fn watch_environment(
-    handle: Handle,
-    configuration: LiveConfig,
-    clearance: Clearance,
-    backup: Option<BackupTask>,
-) -> FinishedTask {
-    let backups =
-        OptionFuture::from(backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone()))));
-    let quarantine = clearance.watch(handle.clone(), configuration.clone());
-    let removals = removal_watch::watch(handle.clone(), configuration.clone());
-    let config = configuration.now().config.clone();
-    let auth = async {
-        while let (true, Some(ServerFlag::Etcd(url))) = (config.draft.etcd_enable_auth, &config.server) {
-            Box::pin(enable_etcd_auth(url.clone(), config.server_tls.clone())).await;
-            // A restored snapshot may have authentication turned off.
-            let secured = handle.snapshot().founding.cluster.as_ref().map(|cluster| cluster.id);
-            let replaced =
-                handle.wait_for(|it| it.founding.cluster.as_ref().map(|cluster| cluster.id) != secured);
-            if replaced.await.is_err() {
-                return;
-            }
-        }
-    };
-    let state = handle.state.clone();
-    let replicas =
-        statefulset::watch(configuration.now().config.draft.statefulset.clone(), move |replicas| {
-            state.update(|state| state.replicas = Some(replicas));
-        });
-    let defrag = Box::pin(defrag::watch(handle.clone(), configuration.clone()));
-    let certificates = Box::pin(certificates::watch(handle.clone(), config.clone()));
-    let secrets = Box::pin(secrets_watch::watch(handle.clone(), config.clone()));
-    let checks = host_checks::watch(handle.clone(), configuration.clone());
-    #[cfg(feature = "aws")]
-    let notices = aws_lifecycle::watch(handle.clone(), configuration.clone());
-    #[cfg(not(feature = "aws"))]
-    let notices = std::future::ready(());
-    #[cfg(feature = "k8s")]
-    let rollout = stuck_rollout::watch(handle.clone(), configuration.clone());
-    #[cfg(not(feature = "k8s"))]
-    let rollout = std::future::ready(());
-    let history = history_store::watch(handle.clone(), configuration.now().config.state_dir.clone());
-    let turn = turn_store::watch(handle.clone(), configuration.now().config.state_dir.clone());
-    let terminations = termination_watch::watch(handle.clone(), configuration);
-    match tokio::join!(
-        removals,
-        replicas,
-        rollout,
-        checks,
-        certificates,
-        secrets,
-        defrag,
-        notices,
-        history,
-        turn,
-        terminations,
-        quarantine,
-        auth,
-        backups
-    )
-    .0 {}
-}
-
-/// Creates the `Handle` through which other tasks query and control `event_loop`.
-fn connect_handle(
-    event_loop: &mut EventLoop,
-    snapshots: watch::Receiver<Arc<Snapshot>>,
-    commands: mpsc::Sender<Command>,
-    server: Option<&LocalServer>,
-    backup: Option<&BackupTask>,
-) -> Handle {
-    let mut handle = Handle::new(snapshots, commands);
-    handle.status_link = server.and_then(|server| server.link.clone());
-    handle.links.backup = backup.map(|tasks| tasks.link.clone());
-    event_loop.connect(&mut handle);
-    handle
 }
 
 /// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable or

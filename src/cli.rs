@@ -1,15 +1,15 @@
 //! Defines the command line. Without a subcommand the program runs the agent; most subcommands are clients of a running
 //! agent's API.
 
-mod api_flags;
-mod client;
+pub(crate) mod api_flags;
+pub(crate) mod client;
 pub mod commands;
-mod confirm;
-mod error;
+pub(crate) mod confirm;
+pub(crate) mod error;
 mod flag_compat;
 mod help;
-mod output;
-mod wait_condition;
+pub(crate) mod output;
+pub(crate) mod wait_condition;
 
 pub use self::{
     client::ClientError,

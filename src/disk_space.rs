@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::defrag::{Defragmenter, Launcher};
+use chronik_core::defrag::Launcher;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,14 +60,6 @@ pub(crate) enum DefragStage {
 pub(crate) struct SpaceInstruction {
     /// True if the launcher must stop the server, defragment its database and start it again.
     pub(crate) defragment: bool,
-}
-
-/// What the agent knows about its host's space.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SpaceState {
-    pub(crate) defragmenter: Defragmenter,
-    /// The volumes of the data and the state, as of the last check.
-    pub(crate) volumes: Vec<VolumeSpace>,
 }
 
 /// The exchange with `exec`. It changes every second, so it is kept apart from the state that wakes other tasks.

@@ -46,7 +46,7 @@ impl DnsServer {
     pub(crate) async fn serve(self, handle: Handle) -> Infallible {
         let about = handle.snapshot().about.clone();
         let reached_at = if self.addr.ip().is_unspecified() { about.advertised } else { self.addr };
-        let zone = Zone::new(&about.cluster, reached_at.ip(), handle.state.clone());
+        let zone = Zone::new(&about.cluster, reached_at.ip(), handle);
         tracing::info!(at = %self.addr, zone = %zone.origin, "serving DNS");
         tokio::join!(serve_udp(&self.udp, &zone), serve_tcp(&self.tcp, &zone)).0
     }

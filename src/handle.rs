@@ -1,14 +1,13 @@
 //! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
 
-pub(crate) mod backup_link;
-pub(crate) mod change_request;
 mod config_command;
 mod error;
 pub mod live_config;
 mod membership_command;
+pub(crate) mod operator_requests;
+pub(crate) mod planner_link;
 mod request_methods;
-pub(crate) mod state;
-pub(crate) mod survivor;
+pub(crate) mod server_metrics;
 
 use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc, time::Instant};
 
@@ -17,15 +16,16 @@ use chronik_core::{
         ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
         ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
     },
-    launch::HostFacts,
     node::{NodeId, PersonName},
     wire::{KeyChange, Keyring, MemberKeys},
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
+    api::status::ClusterStatus,
+    operator::{state::OperatorState, status::report},
     servers::PolledServerStatus,
-    snapshot::Snapshot,
+    snapshot::{MemberVersions, Snapshot},
     storage::location::request::{CloneRequest, CloneTask},
 };
 
@@ -200,16 +200,14 @@ pub(crate) struct QuarantineLink {
     pub(crate) task: Option<CloneTask>,
 }
 
-/// The connections to the tasks that not every agent runs.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct TaskLinks {
-    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
-    pub(crate) backup: Option<backup_link::BackupLink>,
-    pub(crate) launcher: Option<mpsc::Sender<backup_link::LauncherQuery>>,
+/// What the event loop and the other tasks exchange beside the [`Snapshot`], which is public and cannot gain fields.
+#[derive(Debug, Default)]
+pub(crate) struct LoopChannels {
+    pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     /// When gossip last asked for current seeds, because an unknown node answered at one.
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
-    pub(crate) space: watch::Sender<crate::disk_space::LauncherSpace>,
-    pub(crate) tls: watch::Sender<crate::pki::finding::LauncherTls>,
+    /// The progress of `clone detach`, which the event loop announces.
+    pub(crate) detach: watch::Sender<Option<&'static str>>,
 }
 
 /// A cheaply cloneable handle for querying and controlling a running agent.
@@ -217,16 +215,24 @@ pub(crate) struct TaskLinks {
 pub struct Handle {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
-    pub(crate) state: state::PublishedState,
+    pub(crate) channels: Arc<LoopChannels>,
+    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
     /// Set with `--server api`.
     pub(crate) status_link: Option<crate::servers::StatusLink>,
-    pub(crate) links: TaskLinks,
+    pub(crate) operator: Arc<OperatorState>,
 }
 
 impl Handle {
     /// Creates a handle from the channels that carry an agent's published state and its commands.
     pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
-        Self { snapshots, commands, state: Default::default(), status_link: None, links: Default::default() }
+        Self {
+            snapshots,
+            commands,
+            channels: Arc::default(),
+            quarantine: watch::Sender::default(),
+            status_link: None,
+            operator: Arc::default(),
+        }
     }
 
     /// Returns the agent's latest published state.
@@ -234,9 +240,28 @@ impl Handle {
         self.snapshots.borrow().clone()
     }
 
-    /// Returns the state of this host at `now`.
-    pub(crate) fn host_facts(&self, now: Instant) -> HostFacts {
-        self.state.get().host.facts(now)
+    /// Returns the response to `GET /v1/status`.
+    pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
+        report::current(&self.operator, snapshot)
+    }
+
+    /// Returns the change index of the planners' verdict.
+    pub(crate) fn verdict_index(&self) -> u64 {
+        self.operator.verdict_index()
+    }
+
+    #[cfg(feature = "dns")]
+    pub(crate) fn usable_servers(&self) -> crate::server_list::ShownServers {
+        self.operator.usable_servers()
+    }
+
+    pub(crate) fn server_metrics(&self) -> server_metrics::ServerMetrics {
+        self.operator.server_metrics()
+    }
+
+    /// Returns true if the history of membership changes says why the local server was removed.
+    fn is_removal_recorded(&self) -> bool {
+        self.operator.is_removal_recorded(self.snapshot().about.id)
     }
 
     /// Waits for the agent's published state to satisfy `ready`, which it may do already.
@@ -244,7 +269,7 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent stops first.
     pub async fn wait_for(&self, mut ready: impl FnMut(&Snapshot) -> bool) -> Result<Arc<Snapshot>, Stopped> {
-        let (mut snapshots, mut state) = (self.snapshots.clone(), self.state.subscribe());
+        let (mut snapshots, mut state) = (self.snapshots.clone(), self.operator.subscribe());
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
             if ready(&snapshot) {
@@ -345,10 +370,7 @@ impl Handle {
     ) -> Result<(), Stopped> {
         #[expect(clippy::disallowed_methods, reason = "the handle is outside the sans-IO core")]
         let now = Instant::now();
-        self.state.update(|state| {
-            state.host.handle_poll(seen.answers, now);
-            state.copy.handle_poll(&seen);
-        });
+        self.operator.handle_poll(&seen, now);
         let command = Command::See { seen: Box::new(seen), is_silent, list };
         self.commands.send(command).await.map_err(|_| Stopped)
     }

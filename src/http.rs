@@ -1,19 +1,19 @@
 //! Serves the local HTTP API. It accesses the agent only through a `Handle`, by reading snapshots and sending commands.
 
 mod clock_panic_workaround;
-mod endpoints;
+pub(crate) mod endpoints;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod limits;
 mod listener;
 mod middleware;
 mod openapi;
-mod request;
-mod response;
+pub(crate) mod request;
+pub(crate) mod response;
 mod routes;
 mod server;
 mod shutdown;
-mod state;
+pub(crate) mod state;
 
 use std::{future::Future, sync::Arc};
 
@@ -22,8 +22,6 @@ use tokio::{
     task::JoinSet,
 };
 
-#[cfg(feature = "aws")]
-pub(crate) use self::endpoints::health::health_evidence;
 pub use self::listener::{BindError, Listener, bind, try_bind};
 pub(crate) use self::listener::{bind_metrics, try_bind_metrics};
 use self::{

@@ -23,18 +23,14 @@ pub mod handle;
 pub mod http;
 pub mod net;
 pub mod notice;
+mod operator;
 pub mod os;
 mod pki;
 pub mod preflight;
-mod reconciler;
-mod repair_inputs;
 pub mod retry_join;
 mod server_list;
 pub mod servers;
-#[cfg(all(feature = "tls", feature = "backup"))]
-mod setup;
 pub mod snapshot;
-mod status_report;
 pub mod storage;
 
 pub use chronik_core::{

@@ -139,7 +139,7 @@ impl ProviderPoller {
 
     /// Waits until gossip needs a later poll than the one that `began`, and the provider's minimum interval has passed.
     fn wait_for_poll_request(&self, handle: &Handle, began: Instant) -> impl Future<Output = ()> + use<> {
-        let mut requested = handle.links.seed_poll_requested.subscribe();
+        let mut requested = handle.channels.seed_poll_requested.subscribe();
         let allowed_at = now() + self.provider.cadence().floor;
         async move {
             if requested.wait_for(|at| *at >= Some(began)).await.is_err() {

@@ -9,15 +9,20 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{Attestation, Status},
+    bootstrap::{Attestation, Reason, Status},
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
     planner::{SharedState, Verdict},
     quorum::Quorum,
+    status::ReasonContext,
 };
 use chronik_providers::Instance;
 
-use crate::{notice::History, os::quota::QuotaUsage, servers::PolledServerStatus};
+use crate::{
+    notice::History,
+    os::quota::QuotaUsage,
+    servers::{PolledServerStatus, ServerFlag},
+};
 
 pub use crate::compat::snapshot::*;
 pub use chronik_core::{counters::Counters, wire::EncryptionStatus};
@@ -116,6 +121,22 @@ impl Snapshot {
     /// Returns this node's own entry in the member list.
     pub fn myself(&self) -> Option<&Member> {
         self.membership.members.get(&self.about.id)
+    }
+
+    /// Returns a reason to wait, with the fix that applies to this agent.
+    pub(crate) fn explain(&self, reason: &Reason) -> String {
+        let context = ReasonContext {
+            me: self.about.id,
+            membership: &self.membership,
+            bootstrap: &self.founding,
+            quorum: &self.quorum,
+            has_readable_data: self.server.as_deref().map(|it| {
+                it.server.parse::<ServerFlag>().is_ok_and(|server| server.kind().facts().data.is_some())
+            }),
+            has_key: !self.encryption.keys.is_empty(),
+            has_providers: !self.discovery.providers.is_empty(),
+        };
+        format!("{}: {}", reason.sentence(), context.fix(reason))
     }
 }
 

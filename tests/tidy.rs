@@ -2,6 +2,7 @@
 
 mod imports;
 mod layers;
+mod operator;
 mod ownership;
 
 use std::{
@@ -295,8 +296,9 @@ fn core_uses_no_runtime_socket_file_environment_or_clock() {
 
 #[test]
 fn http_layer_does_not_use_gossip() {
-    let files =
-        without_test_modules(files(".rs")).into_iter().filter(|(path, _)| path.starts_with("src/http"));
+    let files = without_test_modules(files(".rs")).into_iter().filter(|(path, text)| {
+        path.starts_with("src/http") || path.starts_with("src/") && text.contains("State<Api>")
+    });
     let found = files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
@@ -375,8 +377,26 @@ fn component_fields_are_private() {
 fn imports_follow_documented_layers() {
     let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
     assert_no_violations(
-        layers::find_layer_violations(&layers::parse(&page), &sources()),
+        layers::find_layer_violations(&layers::parse(&page, "## Layers"), &sources()),
         "import only from lower layers of src/ARCHITECTURE.md",
+    );
+}
+
+#[test]
+fn only_the_entry_files_name_the_operator() {
+    assert_eq!(
+        operator::find_entry_files(&sources()),
+        operator::ENTRY_FILES,
+        "go through `Handle` or `LoopHooks`"
+    );
+}
+
+#[test]
+fn features_follow_documented_order() {
+    let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
+    assert_no_violations(
+        operator::find_order_violations(&layers::parse(&page, "## The operator's features"), &sources()),
+        "import only another feature's `state`, or a lower feature of src/ARCHITECTURE.md",
     );
 }
 

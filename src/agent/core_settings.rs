@@ -13,8 +13,7 @@ use chronik_core::{
 use crate::{
     config::{Config, Profile},
     os::kubernetes,
-    reconciler::LocalServer,
-    servers::{Driver, ServerFlag, StatusLink, hooks_driver},
+    servers::Driver,
 };
 
 pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
@@ -65,17 +64,6 @@ pub(super) fn bootstrap_config(
         words: if settings.encryption.is_some() { DirectiveScope::Everywhere } else { DirectiveScope::Here },
         timing: ballot_timing(config.profile),
     }
-}
-
-/// Returns the connection to the local server, if `--server` is set.
-pub(super) fn local_server(config: &Config, settings: &Settings) -> Option<LocalServer> {
-    let (server, own, link) = (config.server.as_ref()?, &settings.metadata.endpoints, StatusLink::default());
-    let driver = if let ServerFlag::Hooks(dir) = server {
-        hooks_driver(dir, own, link.clone(), config.draft.server_timeout())
-    } else {
-        server.driver(own, &config.server_tls, Some(&settings.key))
-    };
-    Some(LocalServer { driver, endpoints: own.clone(), link: server.is_api().then_some(link) })
 }
 
 pub(super) fn timing(config: &Config) -> Timing {

@@ -11,21 +11,17 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{NodeRecord, Reason},
-    disaster_recovery::{RECOVERY_AUTHOR, direct_launcher},
+    bootstrap::{EstablishedReport, NodeRecord, Reason, ServerReport},
+    disaster_recovery::RECOVERY_AUTHOR,
     gossip::Event,
     machine::Machine,
     membership::{ReservedTag, datacenter},
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
-use tokio::{
-    sync::{mpsc, watch},
-    task::JoinSet,
-};
+use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
-    backup::host_update::PendingUpdate,
     crash_watch::CrashWatch,
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
@@ -37,20 +33,21 @@ use super::{
 };
 use crate::{
     config::LEAVE_WITHIN,
-    handle::{Command, JoinOutcome, backup_link::LauncherQuery},
+    handle::{Command, JoinOutcome, operator_requests::QueuedChangeRequest, planner_link::PlannerMessage},
     net::{
         sockets::Datagrams,
         transport::{self, CompletedDial, Frame, Request, TransportQuotas},
     },
+    operator::loop_hooks::RecoveryInput,
     os::{
         clock::now,
         systemd::{ServiceManager, Stage},
         systemd_unit::EJECTING,
         watchdog::WatchdogHeartbeat,
     },
-    reconciler::{QueuedChangeRequest, planner_link::PlannerMessage},
     retry_join::Update,
-    snapshot::{AgentStartupInfo, ProviderReport, Snapshot},
+    servers::PolledServerStatus,
+    snapshot::AgentStartupInfo,
     storage::state_dir::StateDir,
 };
 
@@ -88,9 +85,6 @@ pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
-    pub(super) backup: mpsc::Receiver<PendingUpdate>,
-    /// The handle gets a clone of the sender.
-    pub(super) launcher: (mpsc::Sender<LauncherQuery>, mpsc::Receiver<LauncherQuery>),
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: mpsc::Receiver<Update>,
     /// `None` if a driver watches the server.
@@ -167,33 +161,30 @@ enum WakeReason {
     Stop,
     Command(Command),
     Planner(Box<PlannerMessage>),
-    Backup(Box<PendingUpdate>),
-    Launcher(LauncherQuery),
+    Recovery(RecoveryInput),
     Request(Request),
     Update(Update),
     DialCompleted(CompletedDial),
     WriteCompleted(Box<CompletedWrite>),
     Datagrams,
-    ProbeEnded,
+    Refresh,
     Timer,
 }
 
 impl EventLoop {
-    /// Creates the event loop around the state machine, and returns it with the receiver of the agent state that it
-    /// publishes.
+    /// Creates the event loop around the state machine.
     pub(super) fn new(
         machine: Machine,
         state: StateDir,
         inputs: EventLoopInputs,
         about: Arc<AgentStartupInfo>,
-        reports: Vec<ProviderReport>,
+        publisher: Publisher,
         EventLoopOutputs { key_changes, change_requests }: EventLoopOutputs,
         new_key: fn() -> NodeKey,
-    ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
+    ) -> Self {
         let state = Arc::new(state);
-        let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports);
         let quotas = TransportQuotas::new(machine.gossip().gate());
-        let core = Self {
+        Self {
             machine,
             inputs,
             dials: OutgoingDials::default(),
@@ -210,8 +201,7 @@ impl EventLoop {
             new_key,
             timer: DeadlineTimer::new(),
             liveness: LivenessSignals::default(),
-        };
-        (core, snapshots)
+        }
     }
 
     /// Sets the service manager (such as systemd) to which the agent reports its status.
@@ -253,10 +243,8 @@ impl EventLoop {
                 Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
                 Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
                 Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
-                Some(update) = self.inputs.backup.recv() => WakeReason::Backup(Box::new(update)),
-                Some(query) = self.inputs.launcher.1.recv() => WakeReason::Launcher(query),
+                input = self.publisher.operator.next_input() => input.map_or(WakeReason::Refresh, WakeReason::Recovery),
                 Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
-                Some(()) = self.publisher.servers.probes.changed() => WakeReason::ProbeEnded,
                 () = self.timer.wait(due, now()) => WakeReason::Timer,
             };
             // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
@@ -323,21 +311,15 @@ impl EventLoop {
                 }
                 self.leave(now);
             }
-            WakeReason::ProbeEnded => self.publisher.refresh(now),
+            WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Command(command) => self.handle_command(command, now),
             WakeReason::Planner(message) => {
                 self.rpc_router.handle_planner_message(*message, &mut self.machine, now)
             }
-            WakeReason::Backup(_) | WakeReason::Launcher(_) if self.leaving.deadline.is_some() => {}
-            WakeReason::Launcher(LauncherQuery { launcher, reply }) => {
+            WakeReason::Recovery(_) if self.leaving.deadline.is_some() => {}
+            WakeReason::Recovery(input) => {
                 let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
-                reply.send(direct_launcher(&mut self.machine, &launcher, &by, now)).ok();
-            }
-            WakeReason::Backup(update) => {
-                let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
-                if let Some(event) = update.apply(&mut self.machine, &by, now) {
-                    self.publisher.change_events.recovery = Some(event);
-                }
+                self.publisher.operator.handle_input(input, &mut self.machine, &by, now);
             }
             WakeReason::Request(Request { from, mut frame, reply, reservation }) => {
                 if !self.cpu_limiter.allow(from.ip(), now) {
@@ -370,6 +352,34 @@ impl EventLoop {
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
+    }
+
+    fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
+        // The report may come from the successor of a server that has just crashed.
+        if let Some(watch) = &mut self.inputs.crash_watch {
+            watch.check(&mut self.machine, now);
+        }
+        // The leader must not learn that a server waits to join before it learns its version.
+        self.publisher.operator.announce_installed_version(&mut self.machine, now);
+        self.machine.server_attests(report, now);
+    }
+
+    fn handle_poll(
+        &mut self,
+        seen: PolledServerStatus,
+        is_silent: bool,
+        list: Option<EstablishedReport>,
+        now: Instant,
+    ) {
+        self.machine.server_was_polled(seen.answers);
+        if is_silent {
+            self.machine.server_is_silent(now);
+        } else if !seen.answers && self.publisher.operator.is_poll_inconclusive() {
+            self.machine.server_is_unknown(now);
+        }
+        self.machine.bootstrap().server_lists(list, now);
+        self.machine.council().note_applied(seen.applied.filter(|_| seen.answers));
+        self.publisher.update_server(seen, now);
     }
 
     /// Passes the providers' current seeds, zone and region to the state machine.
@@ -410,11 +420,8 @@ impl EventLoop {
         if let Ok(message) = self.inputs.planner.try_recv() {
             self.rpc_router.handle_planner_message(message, &mut self.machine, now);
         }
-        if let Ok(update) = self.inputs.backup.try_recv() {
-            self.handle_wake(WakeReason::Backup(Box::new(update)), now);
-        }
-        if let Ok(query) = self.inputs.launcher.1.try_recv() {
-            self.handle_wake(WakeReason::Launcher(query), now);
+        for input in self.publisher.operator.queued_inputs() {
+            self.handle_wake(WakeReason::Recovery(input), now);
         }
         if let Ok(update) = self.inputs.provider_updates.try_recv() {
             self.handle_wake(WakeReason::Update(update), now);
@@ -516,7 +523,7 @@ impl EventLoop {
             self.handle_event(event, now);
         }
         if self.machine.take_poll_request() {
-            self.publisher.seed_poll_requested.send_replace(Some(now));
+            self.publisher.channels.seed_poll_requested.send_replace(Some(now));
         }
         self.publisher.update_shared(self.machine.council().replica().state(), now);
         while let Some(event) = self.machine.council().poll_event() {

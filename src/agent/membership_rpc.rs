@@ -13,9 +13,10 @@ use chronik_core::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::pending_replies::PendingReplies;
-use crate::{
-    handle::MembershipRpcCommand,
-    reconciler::{ChangeRequester, QueuedChangeRequest, planner_link::PlannerMessage},
+use crate::handle::{
+    MembershipRpcCommand,
+    operator_requests::{ChangeRequester, QueuedChangeRequest},
+    planner_link::PlannerMessage,
 };
 
 /// Capacity of the queue of membership change requests. It is small because operators issue few.

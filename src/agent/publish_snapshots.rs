@@ -9,34 +9,22 @@ use std::{
 use chronik_core::{
     gossip::{DialStats, SeedListings},
     machine::{Machine, Seed},
-    membership::held_back::HeldBack,
     membership::{Membership, ReservedTag},
     planner::SharedState,
-    status::Condition,
-    survivors::Position,
 };
 use tokio::sync::watch;
 
 use super::{
-    change_events::ChangeEvents,
-    cloud_region,
-    finding_log::FindingLog,
-    maintenance_relay::MaintenanceRelay,
-    seed_listings::SeedListingTracker,
-    snapshot_diff::SnapshotDiffer,
-    usable_servers::{UsableServers, own_claim},
+    cloud_region, seed_listings::SeedListingTracker, snapshot_diff::SnapshotDiffer,
     wait_reason_log::ReasonLog,
 };
 use crate::{
-    api::{Time, status::ClusterStatus},
-    fingerprints::Secret,
-    handle::survivor,
-    handle::{backup_link::BackupLink, state::PublishedState},
+    handle::LoopChannels,
+    operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
     retry_join::Update,
     servers::PolledServerStatus,
     snapshot::{AgentStartupInfo, Discovery, MemberVersions, ProviderReport, Snapshot, StateWriteStats},
-    status_report::Sources,
 };
 
 /// Interval at which the agent's state is published even if nothing has changed, to keep `last_heard` current.
@@ -53,28 +41,14 @@ pub(super) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
     seed_listings: SeedListingTracker,
-    pub(super) seed_poll_requested: watch::Sender<Option<Instant>>,
+    pub(super) channels: Arc<LoopChannels>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
-    pub(super) state: PublishedState,
-    pub(super) backup: Option<BackupLink>,
-    /// The last status, for finding changes, and the value of the tag that tells the others of this host's part in it.
-    status: Option<ClusterStatus>,
-    condition: Option<String>,
-    maintenance: MaintenanceRelay,
-    pub(super) servers: UsableServers,
+    pub(super) operator: LoopHooks,
     snapshots: watch::Sender<Arc<Snapshot>>,
     differ: SnapshotDiffer,
-    pub(super) change_events: ChangeEvents,
-    logs: ProblemLogs,
-    refresh_at: Instant,
-}
-
-/// The logs of lasting problems.
-#[derive(Default)]
-struct ProblemLogs {
-    findings: FindingLog,
     reasons: ReasonLog,
+    refresh_at: Instant,
 }
 
 impl Publisher {
@@ -83,31 +57,26 @@ impl Publisher {
         machine: &Machine,
         about: Arc<AgentStartupInfo>,
         reports: Vec<ProviderReport>,
+        operator: LoopHooks,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let refresh_at = about.started.instant;
         let discovery = Arc::new(Discovery { index: 1, providers: reports });
         let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
         let differ = SnapshotDiffer::new(&first);
         let (snapshots, latest) = watch::channel(first);
-        let state = PublishedState::default();
-        state.update(|state| state.versions = versions(machine));
+        let channels = Arc::new(LoopChannels::default());
+        channels.versions.send_replace(versions(machine));
         (
             Self {
                 about,
                 discovery,
                 seed_listings: SeedListingTracker::default(),
-                seed_poll_requested: watch::Sender::default(),
+                channels,
                 server: None,
-                state,
-                backup: None,
-                status: None,
-                condition: None,
-                maintenance: MaintenanceRelay::default(),
-                servers: UsableServers::default(),
+                operator,
                 snapshots,
                 differ,
-                change_events: ChangeEvents::default(),
-                logs: ProblemLogs::default(),
+                reasons: ReasonLog::default(),
                 refresh_at,
             },
             latest,
@@ -126,32 +95,9 @@ impl Publisher {
 
     /// Publishes the other tasks' results in gossip, and reaps terminated members.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
-        self.maintenance.sync(machine, &self.state, now);
-        let state = self.state.get();
-        let shrink_target = state.server_health.shrink_target.map(|voters| voters.to_string());
-        let held =
-            HeldBack::of_reasons(machine.founding().decision.reasons()).map(|held| held.code.to_owned());
-        let terminations = &state.terminations;
-        let claim = self.server.as_deref().and_then(|seen| own_claim(machine, seen, &state, now));
-        let position = self.server.as_deref().and_then(|seen| survivor::position(machine, seen, &state, now));
-        let mut secrets = state.status.fingerprints.clone();
-        secrets.set(Secret::Gossip, self.snapshots.borrow().encryption.keys.iter().map(ToString::to_string));
-        for (tag, value) in [
-            (ReservedTag::Secrets, &secrets.encode()),
-            (ReservedTag::Position, &position.map(Position::encode)),
-            (ReservedTag::Server, &claim.map(|claim| claim.word().to_owned())),
-            (ReservedTag::Voters, &shrink_target),
-            (ReservedTag::Settings, &state.server_health.settings),
-            (ReservedTag::Detach, &state.copy.detach.map(str::to_owned)),
-            (ReservedTag::Condition, &self.condition),
-            (ReservedTag::Held, &held),
-            (ReservedTag::Instance, &terminations.instance),
-            (ReservedTag::Terminated, &terminations.confirmations),
-        ] {
-            machine.set_tag(tag, value.as_deref(), now);
-        }
-        let terminated: Vec<_> = terminations.current(machine.membership()).map(|member| member.id).collect();
-        terminated.into_iter().for_each(|id| machine.reap(id, now));
+        let (last, detach) = (self.snapshots.borrow().clone(), *self.channels.detach.borrow());
+        machine.set_tag(ReservedTag::Detach, detach, now);
+        self.operator.announce(machine, self.server.as_deref(), &last.encryption, now);
     }
 
     /// Stores the result of a discovery provider's latest poll.
@@ -211,8 +157,7 @@ impl Publisher {
 
     /// Stores the planners' shared state.
     pub(super) fn update_shared(&mut self, latest: &SharedState, now: Instant) {
-        if self.state.get().shared != *latest {
-            self.state.update(|state| state.shared.clone_from(latest));
+        if self.operator.record_shared(latest) {
             self.refresh(now);
         }
     }
@@ -249,35 +194,22 @@ impl Publisher {
             notices: last.notices.clone(),
             ..snapshot(machine, &self.about, &self.discovery, self.server.clone(), leave_by, now)
         };
-        self.state.update(|state| state.verdict = state.verdict.next(&state.shared, &next));
-        let state = self.state.get();
-        let sources = Sources { snapshot: &next, state: &state, backup: self.backup.as_ref() };
-        let status = sources.assess();
-        let shown = Some(comparable(sources.describe(&status)));
-        let has_new_status = std::mem::replace(&mut self.status, shown) != self.status;
-        self.condition = status.condition.as_ref().map(Condition::encode);
-        // An agent that is leaving no longer follows the others.
-        let has_new_servers = !next.leaving && self.servers.update(sources);
-        let mut notices = self.differ.diff(&last, &next, &status);
+        let Assessment { status, notices, has_changed } = self.operator.assess(&next, now);
         let started = self.about.started;
-        notices.extend(self.change_events.update(&state.shared.history, &next.membership, started, now));
-        notices.extend(self.servers.poll_event(&next));
-        for notice in notices {
+        for notice in self.differ.diff(&last, &next, &status).into_iter().chain(notices) {
             if !notice.is_past {
                 notice.log(&humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string());
             }
             Arc::make_mut(&mut next.notices).add(notice);
         }
         let next = Arc::new(next);
-        self.state.update(|state| state.servers = self.servers.shown.clone());
         if last.membership.index != next.membership.index {
-            self.state.update(|state| state.versions = versions(machine));
+            self.channels.versions.send_replace(versions(machine));
             log_changes(&last.membership, &next.membership);
         }
-        self.logs.findings.update(&status, state.verdict.current.as_ref().map(|(it, _)| it), now);
-        self.logs.reasons.update(&next, now);
-        let has_changed = has_new_status
-            || has_new_servers
+        self.operator.log_findings(&status, now);
+        self.reasons.update(&next, now);
+        let has_changed = has_changed
             || last.membership.index != next.membership.index
             || last.quorum.index != next.quorum.index
             || last.founding.index != next.founding.index
@@ -291,20 +223,8 @@ impl Publisher {
             *current = next;
             has_changed
         });
-        if has_new_status {
-            // Counting from the epoch keeps a client from waiting on an index from before a restart.
-            self.state.update(|state| {
-                state.status.index = state.status.index.max(self.about.epoch.0).wrapping_add(1)
-            });
-        }
+        self.operator.publish_status(&self.about);
     }
-}
-
-/// Clears the index, and the due time of a repair, which varies by milliseconds from one verdict to the next.
-fn comparable(mut status: ClusterStatus) -> ClusterStatus {
-    let planned = status.problems.iter_mut().filter_map(|problem| problem.next_action.as_mut());
-    planned.for_each(|next| next.due = Time(jiff::Timestamp::UNIX_EPOCH));
-    ClusterStatus { index: 0, ..status }
 }
 
 fn versions(machine: &Machine) -> Arc<MemberVersions> {

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_core::bootstrap::Decision;
 
-use crate::{snapshot::Snapshot, status_report};
+use crate::snapshot::Snapshot;
 
 /// Time for which the same explanation of the bootstrap decision, such as why the local server cannot start yet, must
 /// hold before it is logged. A normal bootstrap finishes sooner and so logs none.
@@ -45,7 +45,7 @@ impl ReasonLog {
             tracked.is_logged = true;
             let since = humantime::format_rfc3339_seconds(about.started.wall_at(tracked.since));
             let (code, cause) = (reason.code(), (cause != reason.code()).then_some(cause));
-            let text = status_report::explain(reason, snapshot);
+            let text = snapshot.explain(reason);
             if waits.contains(reason) {
                 tracing::info!(decision = "wait", code, cause, %since, "{text}");
             } else {

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Time;
 
+/// The paths that take and release the lock.
+pub(crate) const FLEET_LOCK_PATHS: [&str; 2] = ["/v1/pre-reboot", "/v1/steady-state"];
+
 /// The request body of `PUT /v1/maintenance`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

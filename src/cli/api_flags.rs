@@ -28,12 +28,12 @@ pub(crate) struct ApiFlags {
 
 impl ApiFlags {
     /// Creates a client for the agent, reading the token file if one is set.
-    pub(super) fn client(&self) -> Result<Client, TokenError> {
+    pub(crate) fn client(&self) -> Result<Client, TokenError> {
         Ok(Client::new(self.http.clone(), self.named_token()?.or_else(|| self.system_token())))
     }
 
     /// Reads the token for local use, from the default file unless one is set.
-    pub(super) fn token(&self) -> Result<Token, TokenError> {
+    pub(crate) fn token(&self) -> Result<Token, TokenError> {
         self.named_token()?.map_or_else(|| Token::read_shared(Path::new(SYSTEM_FILE)), Ok)
     }
 
@@ -58,7 +58,7 @@ impl ApiFlags {
 }
 
 /// Returns true for the address of the host's own agent.
-pub(super) fn is_default(http: &HttpAddr) -> bool {
+pub(crate) fn is_default(http: &HttpAddr) -> bool {
     matches!(http, HttpAddr::Tcp(addr) if DEFAULT_HTTP.parse() == Ok(*addr))
 }
 

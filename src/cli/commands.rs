@@ -1,6 +1,5 @@
-//! Defines the command line and runs its subcommands, each of which has a module here.
+//! Defines the command line and runs its subcommands. Those of the sidecar have their modules here.
 
-pub(crate) mod backup;
 pub mod bootstrap;
 pub mod check;
 pub(crate) mod clone;
@@ -10,33 +9,22 @@ pub(crate) mod copy_binary;
 pub mod debug;
 pub mod demo;
 pub mod discover;
-mod eject;
-pub mod exec;
 pub mod forget;
 pub mod join_leave;
 pub(crate) mod keygen;
 pub mod keys;
-pub(crate) mod maintenance;
 pub mod members;
 pub mod monitor;
 pub mod reachability;
 pub mod rtt;
-pub(crate) mod servers;
-pub(crate) mod setup;
 pub mod show_endpoint;
-pub(crate) mod status;
-mod tls;
-pub mod voters;
 pub mod wait;
 
 use std::{ffi::OsString, io, path::Path};
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::{
-    backup::BackupArgs, clone::CloneArgs, copy_binary::CopyBinaryArgs, maintenance::MaintenanceArgs,
-    servers::ServersArgs, status::StatusArgs,
-};
+use self::{clone::CloneArgs, copy_binary::CopyBinaryArgs};
 use super::{
     error::CliError,
     flag_compat, help,
@@ -44,8 +32,18 @@ use super::{
 };
 use crate::{
     config::{self, Options},
+    operator::{
+        backup::{self, command::BackupArgs},
+        clients::{self, command::ServersArgs},
+        setup,
+        status::{self, command::StatusArgs},
+        tls,
+        turns::{self, command::MaintenanceArgs},
+    },
     os::environment_file,
 };
+
+pub use crate::operator::{launch::exec, repair::command as voters};
 
 /// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
 #[derive(Debug, Parser)]
@@ -174,12 +172,12 @@ pub struct AnyCommand(CommandKind);
 
 #[derive(Debug)]
 enum CommandKind {
-    Secrets(setup::SecretsArgs),
-    Setup(setup::SetupArgs),
-    Eject(eject::EjectArgs),
+    Secrets(setup::command::SecretsArgs),
+    Setup(setup::command::SetupArgs),
+    Eject(setup::eject_command::EjectArgs),
     Status(StatusArgs),
     Servers(ServersArgs),
-    Tls(tls::TlsArgs),
+    Tls(tls::command::TlsArgs),
     Maintenance(MaintenanceArgs),
     Backup(BackupArgs),
     Clone(CloneArgs),
@@ -190,12 +188,12 @@ enum CommandKind {
 /// Returns the definition of the whole command line.
 pub(super) fn program() -> clap::Command {
     Cli::command()
-        .subcommand(setup::SecretsArgs::augment_args(clap::Command::new("secrets")))
-        .subcommand(setup::command())
-        .subcommand(eject::EjectArgs::augment_args(clap::Command::new("eject")))
+        .subcommand(setup::command::SecretsArgs::augment_args(clap::Command::new("secrets")))
+        .subcommand(setup::command::command())
+        .subcommand(setup::eject_command::EjectArgs::augment_args(clap::Command::new("eject")))
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
-        .subcommand(tls::TlsArgs::augment_args(clap::Command::new("tls")))
+        .subcommand(tls::command::TlsArgs::augment_args(clap::Command::new("tls")))
         .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
         .subcommand(BackupArgs::augment_args(clap::Command::new("backup")))
         .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
@@ -237,12 +235,16 @@ impl Invocation {
         let command = match matches.subcommand() {
             None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
             Some(("secrets", matches)) => {
-                CommandKind::Secrets(setup::SecretsArgs::from_arg_matches(matches)?)
+                CommandKind::Secrets(setup::command::SecretsArgs::from_arg_matches(matches)?)
             }
-            Some(("setup", matches)) => CommandKind::Setup(setup::SetupArgs::from_arg_matches(matches)?),
-            Some(("eject", matches)) => CommandKind::Eject(eject::EjectArgs::from_arg_matches(matches)?),
+            Some(("setup", matches)) => {
+                CommandKind::Setup(setup::command::SetupArgs::from_arg_matches(matches)?)
+            }
+            Some(("eject", matches)) => {
+                CommandKind::Eject(setup::eject_command::EjectArgs::from_arg_matches(matches)?)
+            }
             Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
-            Some(("tls", matches)) => CommandKind::Tls(tls::TlsArgs::from_arg_matches(matches)?),
+            Some(("tls", matches)) => CommandKind::Tls(tls::command::TlsArgs::from_arg_matches(matches)?),
             Some(("servers", matches)) => CommandKind::Servers(ServersArgs::from_arg_matches(matches)?),
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
@@ -281,14 +283,16 @@ impl AnyCommand {
         interrupt: impl Future<Output = ()>,
     ) -> Result<Completion, CliError> {
         match self.0 {
-            CommandKind::Secrets(args) => Ok(setup::secrets(&args, output).await),
-            CommandKind::Setup(args) => Ok(setup::run(&args, output)),
-            CommandKind::Eject(args) => Ok(eject::run(&args, output).into()),
-            CommandKind::Status(args) => status::run(&args, output).await,
-            CommandKind::Tls(args) => Ok(tls::run(&args, output)?.into()),
-            CommandKind::Servers(args) => Ok(servers::run(&args, output).await?.into()),
-            CommandKind::Maintenance(args) => Box::pin(maintenance::run(&args, output, interrupt)).await,
-            CommandKind::Backup(args) => Ok(Box::pin(backup::run(&args, output, interrupt)).await?.into()),
+            CommandKind::Secrets(args) => Ok(setup::command::secrets(&args, output).await),
+            CommandKind::Setup(args) => Ok(setup::command::run(&args, output)),
+            CommandKind::Eject(args) => Ok(setup::eject_command::run(&args, output).into()),
+            CommandKind::Status(args) => status::command::run(&args, output).await,
+            CommandKind::Tls(args) => Ok(tls::command::run(&args, output)?.into()),
+            CommandKind::Servers(args) => Ok(clients::command::run(&args, output).await?.into()),
+            CommandKind::Maintenance(args) => Box::pin(turns::command::run(&args, output, interrupt)).await,
+            CommandKind::Backup(args) => {
+                Ok(Box::pin(backup::command::run(&args, output, interrupt)).await?.into())
+            }
             CommandKind::Clone(args) => Ok(clone::run(&args, output).await?.into()),
             CommandKind::CopyBinary(args) => Ok(copy_binary::run(&args, output)?.into()),
             CommandKind::Other(command) => Ok(command.run(output, interrupt).await?.into()),
@@ -322,7 +326,7 @@ impl Command {
             Self::Exec(args) => Box::pin(exec::run(args, output, interrupt)).await,
             Self::Join(args) => join_leave::join(args, output).await,
             Self::Voters(args) => voters::run(args, output).await,
-            Self::Leave(args) => join_leave::leave(args, output).await,
+            Self::Leave(args) => join_leave::leave(args, voters::remove_local_server, output).await,
             Self::Forget(args) => forget::run(args, output).await,
             Self::Discover(args) => discover::run(&args, output).await,
             Self::Health(args) => join_leave::health(args, output).await,

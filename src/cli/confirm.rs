@@ -6,7 +6,7 @@ use super::output::Output;
 
 /// Returns true if `--yes` was given or the user confirms at the prompt. If standard input is not a terminal, only
 /// `--yes` confirms.
-pub(super) fn ask_confirmation(yes: bool, output: &mut Output<'_>) -> io::Result<bool> {
+pub(crate) fn ask_confirmation(yes: bool, output: &mut Output<'_>) -> io::Result<bool> {
     if yes {
         return Ok(true);
     }

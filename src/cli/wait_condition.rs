@@ -15,7 +15,7 @@ const LONG_POLL_DURATION: Duration = Duration::from_secs(30);
 
 /// A state of the agent to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     /// The agent has been in contact with another agent.
     Joined,
     /// At least this number of members is alive.
@@ -63,7 +63,7 @@ enum ConditionStatus {
 
 /// The party on whose behalf the bootstrap decision is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum DecisionRequester {
+pub(crate) enum DecisionRequester {
     /// The server itself. The agent records on disk that it gave this server a `bootstrap` decision.
     Server,
     /// A launcher such as `exec`, which tells the agent in a separate request when it starts the server. Holds the
@@ -73,7 +73,7 @@ pub(super) enum DecisionRequester {
 
 /// The outcome of waiting for a condition.
 #[derive(Debug)]
-pub(super) enum ConditionWaitResult {
+pub(crate) enum ConditionWaitResult {
     /// The condition was met by this response.
     Met(RawApiResponse),
     /// The decision is `conflict`, for the given reasons.
@@ -84,17 +84,17 @@ pub(super) enum ConditionWaitResult {
 
 impl Condition {
     /// Returns true if a command that waits for this condition starts the local server.
-    pub(super) fn decides(self) -> bool {
+    pub(crate) fn decides(self) -> bool {
         matches!(self, Self::Bootstrap | Self::Established)
     }
 
     /// Returns the conditions for starting a server. Even an established cluster may tell it to wait.
-    pub(super) fn then_bootstrap(self) -> impl Iterator<Item = Self> {
+    pub(crate) fn then_bootstrap(self) -> impl Iterator<Item = Self> {
         std::iter::once(self).chain((self != Self::Bootstrap).then_some(Self::Bootstrap))
     }
 
     /// Returns the API path to poll for this condition.
-    pub(super) fn path(self) -> &'static str {
+    pub(crate) fn path(self) -> &'static str {
         match self {
             Self::Joined => "/v1/self",
             Self::Members(_) => "/v1/members",
@@ -153,7 +153,7 @@ impl Condition {
     }
 
     /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         self,
         client: &Client,
         requester: &DecisionRequester,

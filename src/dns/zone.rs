@@ -13,7 +13,7 @@ use hickory_proto::{
 };
 
 use crate::{
-    handle::state::PublishedState,
+    handle::Handle,
     server_list::{ShownServers, UsableServer},
 };
 
@@ -37,16 +37,16 @@ pub(super) struct Zone {
     /// This agent, which is the only name server that it lists.
     name_server: Name,
     own_ip: IpAddr,
-    state: PublishedState,
+    handle: Handle,
 }
 
 impl Zone {
-    pub(super) fn new(cluster: &ClusterName, own_ip: IpAddr, state: PublishedState) -> Self {
+    pub(super) fn new(cluster: &ClusterName, own_ip: IpAddr, handle: Handle) -> Self {
         let [origin, leader, name_server] = ["", "leader", "ns"].map(|prefix| {
             below(&format!("{prefix}.{cluster}.internal"), &Name::root())
                 .expect("a cluster name fits into a label")
         });
-        Self { origin, leader, name_server, own_ip, state }
+        Self { origin, leader, name_server, own_ip, handle }
     }
 
     /// Returns the encoded response, or `None` if the message is not a query.
@@ -92,7 +92,7 @@ impl Zone {
         if !self.origin.zone_of(name) || query.query_class() != DNSClass::IN || is_transfer {
             return ResponseCode::Refused;
         }
-        let ShownServers { index, list } = self.state.get().servers.clone();
+        let ShownServers { index, list } = self.handle.usable_servers();
         let Some(list) = list.ok().filter(|list| list.leader.is_some() || !self.leader.zone_of(name)) else {
             return ResponseCode::ServFail;
         };

@@ -27,8 +27,7 @@ impl Handle {
     ) -> Result<Option<ServerStep>, HandleError<StatusRefused>> {
         let link = self.status_link.as_ref().ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
         let is_removed = matches!(self.snapshot().founding.decision.reasons(), [Reason::RemovedVoter { .. }]);
-        let me = self.snapshot().about.id;
-        if is_removed && status.joins_itself && self.state.get().shared.history.keeps_out(me).is_some() {
+        if is_removed && status.joins_itself && self.is_removal_recorded() {
             // The removal is on record, and the server would add itself again during the usual delay.
             return Ok(Some(link.stop(&status)));
         }

@@ -33,14 +33,14 @@ use crate::{
 const STARTED: Duration = Duration::from_secs(1_795_370_400);
 
 /// Returns the id of sample node `number`.
-pub(super) fn id(number: u8) -> NodeId {
+pub(crate) fn id(number: u8) -> NodeId {
     let bytes = uuid::Builder::from_unix_timestamp_millis(number.into(), &[number; 10]).into_uuid();
     bytes.try_into().unwrap()
 }
 
 /// Returns API state for the sample cluster at index 7, a sender that publishes new snapshots, and a sender that
 /// signals shutdown.
-pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) {
+pub(crate) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) {
     let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
     let config = Config::resolve(&Options::default(), &host).unwrap();
     let (snapshots, seen) = watch::channel(Arc::new(snapshot(7)));
@@ -55,7 +55,7 @@ pub(super) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
 }
 
 /// Returns a snapshot of the sample cluster with the given membership index.
-pub(super) fn snapshot(index: u64) -> Snapshot {
+pub(crate) fn snapshot(index: u64) -> Snapshot {
     #[expect(
         clippy::disallowed_methods,
         reason = "the only way to create an Instant; its value is irrelevant"
@@ -111,7 +111,7 @@ pub(super) fn snapshot(index: u64) -> Snapshot {
 }
 
 /// Returns counters that all have different values, so that tests detect two swapped fields.
-pub(super) fn counters() -> Counters {
+pub(crate) fn counters() -> Counters {
     Counters {
         datagrams_in: 1,
         datagrams_out: 2,

@@ -15,13 +15,13 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 
 use super::{
-    endpoints::{clone, fleet_lock},
+    endpoints::clone,
     listener::{ApiConnectionInfo, ListenerExposure},
     response::{problem::Problem, unread_memory_budget},
     routes,
     state::Api,
 };
-use crate::os::clock::now;
+use crate::{api::maintenance::FLEET_LOCK_PATHS, os::clock::now};
 
 /// The entry point for all requests, which wraps the router in the access checks and accounting.
 pub(super) struct ApiMiddleware {
@@ -88,7 +88,7 @@ impl ApiMiddleware {
         match host_check::check(request, info, &configuration.config.http_allow_hosts) {
             Err(problem) => Some(problem.into_response()),
             Ok(())
-                if fleet_lock::PATHS.contains(&request.uri().path())
+                if FLEET_LOCK_PATHS.contains(&request.uri().path())
                     && info.local.is_some_and(|ip| !ip.to_canonical().is_loopback()) =>
             {
                 let detail = "the lock is for the agent's own host, so each client must call its local agent on loopback";

@@ -23,13 +23,13 @@ use bytes::Bytes;
 use crate::{api::INDEX_HEADER, snapshot::Snapshot};
 
 /// Returns the time between `at` and the moment the agent captured the state in `snapshot`.
-pub(super) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
+pub(crate) fn age(snapshot: &Snapshot, at: Instant) -> Duration {
     snapshot.taken.saturating_duration_since(at)
 }
 
 /// A successful `GET` response, before `If-None-Match` is evaluated.
 #[derive(Debug)]
-pub(super) struct IndexedResponse {
+pub(crate) struct IndexedResponse {
     /// The change index for long polling, which increases whenever the resource changes.
     index: u64,
     /// The ETag, which differs between any two states of the resource.
@@ -41,27 +41,27 @@ pub(super) struct IndexedResponse {
 impl IndexedResponse {
     /// Creates a response whose ETag is made of the agent's start counter and the change index `index`. The ETag
     /// therefore stays the same when only details such as ages change in the body.
-    pub(super) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
+    pub(crate) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
         // Include the epoch, because indexes begin again when the agent restarts.
         let tag = format!("{}-{index}", snapshot.about.epoch);
         Self { index, etag: tag, body }
     }
 
     /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
-    pub(super) fn with_content_etag(index: u64, body: Bytes) -> Self {
+    pub(crate) fn with_content_etag(index: u64, body: Bytes) -> Self {
         let mut hasher = DefaultHasher::new();
         body.hash(&mut hasher);
         Self { index, etag: format!("{:016x}", hasher.finish()), body }
     }
 
     /// Appends `more` to the ETag, for a resource that also depends on state not covered by its index.
-    pub(super) fn with_etag_suffix(mut self, more: &str) -> Self {
+    pub(crate) fn with_etag_suffix(mut self, more: &str) -> Self {
         self.etag = format!("{}-{more}", self.etag);
         self
     }
 
     /// Builds the HTTP response, which is 304 Not Modified if the request's `If-None-Match` matches the ETag.
-    pub(super) fn to_response(&self, request: &HeaderMap) -> Response {
+    pub(crate) fn to_response(&self, request: &HeaderMap) -> Response {
         let etag = ["W/\"", &self.etag, "\""].concat();
         let known = request
             .get_all(IF_NONE_MATCH)

@@ -5,9 +5,10 @@ use std::{future::ready, sync::OnceLock};
 
 use axum::{
     Router,
+    extract::State,
     handler::Handler,
     http::{Method, StatusCode, Uri},
-    response::{Redirect, Response},
+    response::{IntoResponse as _, Redirect, Response},
     routing,
 };
 use bytes::Bytes;
@@ -16,9 +17,8 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        backup, bootstrap, clone, config, discovery, events, fleet_lock, health, info, join_leave, keys,
-        local_server, maintenance, members, metrics, notices, old_data, quorum, reachability, rtt,
-        server_disk, server_space, server_status, server_tls, servers, statefulset, status, turn, ui, voters,
+        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, members, metrics,
+        notices, quorum, reachability, rtt, server_status, ui,
     },
     openapi::{self, Route},
     response::{
@@ -27,7 +27,19 @@ use super::{
     },
     state::Api,
 };
-use crate::{api, backup_state, storage::location::request::CloneRequest};
+use crate::{
+    api::{self, maintenance::FLEET_LOCK_PATHS},
+    backup_state,
+    operator::{
+        backup,
+        clients::{self, health},
+        cloud,
+        launch::{old_data, server_disk},
+        repair, space, status, tls,
+        turns::{self, fleet_lock, window_endpoint},
+    },
+    storage::location::request::CloneRequest,
+};
 
 /// Creates a `GET` route, which also serves `HEAD`.
 fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
@@ -137,7 +149,7 @@ fn voter_routes() -> Vec<Route> {
         get(
             "/v1/voters",
             "the members of the server cluster and the servers waiting to join it; requires --server",
-            voters::get,
+            repair::endpoint::get,
         )
         .response_body::<api::voters::VotersResponse>()
         .long_poll(),
@@ -145,28 +157,28 @@ fn voter_routes() -> Vec<Route> {
             "/v1/voters/add",
             "add a server that has no data; returns a plan first; to run each step, repeat the request with the \
              `ticket` from the last response",
-            voters::add,
+            repair::endpoint::add,
         )
         .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
             "remove a member from the server cluster; returns a plan to confirm step by step, like /v1/voters/add",
-            voters::remove,
+            repair::endpoint::remove,
         )
         .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
             "replace a voter with another server; returns a plan to confirm step by step, like /v1/voters/add",
-            voters::replace,
+            repair::endpoint::replace,
         )
         .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/recover",
             "recover from quorum loss by making the local server the only voter",
-            voters::recover,
+            backup::voters_recover::post,
         )
         .request_body::<api::voters::RecoverRequest>()
         .response_body::<api::voters::VotersResponse>(),
@@ -179,14 +191,14 @@ fn client_routes() -> Vec<Route> {
         get(
             "/v1/servers",
             "the servers that clients should use, their endpoints and the leader",
-            servers::get,
+            clients::endpoint::get,
         )
         .response_body::<api::servers::Servers>()
         .long_poll(),
         get(
             "/v1/servers/prometheus",
             "those servers as targets for Prometheus's `http_sd_configs`",
-            servers::prometheus,
+            clients::endpoint::prometheus,
         )
         .parameter::<String>("endpoint", "The name of the endpoint to scrape.")
         .parameter::<u16>("port", "The port to scrape on each server's host, instead of `endpoint`.")
@@ -199,48 +211,48 @@ fn client_routes() -> Vec<Route> {
 /// Returns the routes of maintenance mode and maintenance turns.
 fn maintenance_routes() -> Vec<Route> {
     vec![
-        get("/v1/maintenance", "whether maintenance mode is on, and until when", maintenance::get)
+        get("/v1/maintenance", "whether maintenance mode is on, and until when", window_endpoint::get)
             .response_body::<api::maintenance::MaintenanceStatus>(),
         put(
             "/v1/maintenance",
             "pause the automatic replacement of voters in the whole cluster for a limited time",
-            maintenance::start,
+            window_endpoint::start,
         )
         .request_body::<api::maintenance::MaintenanceRequest>()
         .response_body::<api::maintenance::MaintenanceStatus>(),
-        delete("/v1/maintenance", "end maintenance mode", maintenance::end)
+        delete("/v1/maintenance", "end maintenance mode", window_endpoint::end)
             .response_body::<api::maintenance::MaintenanceStatus>(),
         get(
             "/v1/maintenance/turn",
             "the state of this host's maintenance turn, and whose turn it is",
-            turn::get,
+            turns::endpoint::get,
         )
         .response_body::<api::maintenance::TurnStatus>(),
         put(
             "/v1/maintenance/turn",
             "ask for this host's turn; repeat the request every second until `state` is `granted`",
-            turn::put,
+            turns::endpoint::put,
         )
         .request_body::<api::maintenance::TurnRequest>()
         .response_body::<api::maintenance::TurnStatus>(),
         delete(
             "/v1/maintenance/turn",
             "release this host's turn, or stop waiting for another host",
-            turn::delete,
+            turns::endpoint::delete,
         )
         .parameter::<String>("owner", "Release the turn only if this client holds it.")
         .parameter::<String>("failed", "Like `owner`, for a client whose work has failed.")
         .parameter::<String>("node", "The name of a host that has not come back from its turn.")
         .response_body::<api::maintenance::TurnStatus>(),
         post(
-            fleet_lock::PATHS[0],
+            FLEET_LOCK_PATHS[0],
             "FleetLock: take this host's turn; needs the header `fleet-lock-protocol: true`",
             fleet_lock::lock,
         )
         .request_body::<api::maintenance::FleetLockRequest>()
         .response_body::<api::maintenance::TurnStatus>(),
         post(
-            fleet_lock::PATHS[1],
+            FLEET_LOCK_PATHS[1],
             "FleetLock: release this host's turn; needs the same header",
             fleet_lock::unlock,
         )
@@ -299,10 +311,10 @@ fn local_server_routes() -> Vec<Route> {
         )
         .request_body::<api::server_disk::DiskReport>()
         .response_body::<api::server_disk::DiskVerdict>(),
-        put("/v1/server/space", "report the running server's free disk space, and learn whether to defragment it; sent by `exec`", server_space::put)
+        put("/v1/server/space", "report the running server's free disk space, and learn whether to defragment it; sent by `exec`", space::endpoint::put)
         .request_body::<crate::disk_space::SpaceReport>()
         .response_body::<crate::disk_space::SpaceInstruction>(),
-        put("/v1/server/tls", "report faults in the renewal of the running server's certificate; sent by `exec`", server_tls::put)
+        put("/v1/server/tls", "report faults in the renewal of the running server's certificate; sent by `exec`", tls::endpoint::put)
         .request_body::<crate::pki::finding::TlsReport>()
         .response_body::<crate::pki::finding::TlsReport>(),
         get(
@@ -314,7 +326,7 @@ fn local_server_routes() -> Vec<Route> {
         get(
             "/v1/statefulset",
             "the replicas of the --statefulset, and whether this pod is scaled down",
-            statefulset::get,
+            cloud::endpoint::get,
         )
         .response_body::<api::statefulset::StatefulSetStatus>(),
         post(
@@ -330,13 +342,14 @@ fn local_server_routes() -> Vec<Route> {
 /// Returns the routes that need `--backup`.
 fn backup_routes() -> Vec<Route> {
     vec![
-        get("/v1/backups", "the backups in the store; requires --backup", backup::list)
+        get("/v1/backups", "the backups in the store; requires --backup", backup::endpoint::list)
             .response_body::<api::backup::BackupList>(),
-        post("/v1/backups", "take a backup now", backup::take).response_body::<api::backup::BackupEntry>(),
+        post("/v1/backups", "take a backup now", backup::endpoint::take)
+            .response_body::<api::backup::BackupEntry>(),
         post(
             "/v1/backups/import",
             "store a snapshot from elsewhere, so that it can be restored",
-            backup::import,
+            backup::endpoint::import,
         )
         .upload()
         .parameter::<u64>("unix_ms", "The time of the snapshot, in milliseconds since the Unix epoch.")
@@ -345,37 +358,37 @@ fn backup_routes() -> Vec<Route> {
         post(
             "/v1/recovery",
             "plan a recovery from the most advanced copy or from one backup, or begin it",
-            backup::restore,
+            backup::endpoint::restore,
         )
         .request_body::<api::backup::RestoreRequest>()
         .response_body::<backup_state::RecoveryPlan>(),
-        delete("/v1/recovery", "cancel a recovery that has not been committed", backup::cancel)
+        delete("/v1/recovery", "cancel a recovery that has not been committed", backup::endpoint::cancel)
             .response_body::<api::status::ClusterStatus>(),
         put(
             "/v1/server/recovery",
             "describe the server's data, and get the next task of a recovery; sent by `exec`",
-            backup::report,
+            backup::endpoint::report,
         )
         .request_body::<backup_state::LauncherReport>()
         .response_body::<chronik_core::disaster_recovery::Instruction>(),
         post(
             "/v1/server/recovery/backup",
             "download the backup that this host is restoring; sent by `exec`",
-            backup::download,
+            backup::endpoint::download,
         )
         .request_body::<chronik_core::disaster_recovery::Restoration>()
         .text_response("application/octet-stream"),
         post(
             "/v1/server/recovery/login",
             "get the login that the restored data must accept; sent by `exec`",
-            backup::login,
+            backup::endpoint::login,
         )
         .request_body::<chronik_core::disaster_recovery::Restoration>()
         .response_body::<crate::servers::snapshots::Login>(),
         post(
             "/v1/server/recovery/export",
             "back up the stopped server's data; sent by `exec`",
-            backup::export,
+            backup::endpoint::export,
         )
         .upload()
         .response_body::<api::backup::BackupEntry>(),
@@ -385,9 +398,13 @@ fn backup_routes() -> Vec<Route> {
 /// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
-        get("/v1/status", "the cluster's health, its voters, and each problem with its fix", status::get)
-            .response_body::<api::status::ClusterStatus>()
-            .long_poll(),
+        get(
+            "/v1/status",
+            "the cluster's health, its voters, and each problem with its fix",
+            status::endpoint::get,
+        )
+        .response_body::<api::status::ClusterStatus>()
+        .long_poll(),
     ];
     routes.extend(cluster_routes());
     routes.extend(bootstrap_routes());
@@ -438,7 +455,7 @@ fn routes() -> Vec<Route> {
         get(
             "/readyz",
             "succeeds if the API is responding and the agent is not leaving; does not check quorum",
-            info::readyz,
+            readyz,
         ),
         get(
             "/metrics",
@@ -449,6 +466,15 @@ fn routes() -> Vec<Route> {
         get("/ui", "a live status page for the browser", ui::get).text_response("text/html"),
     ]);
     routes
+}
+
+/// Handles `GET /readyz`, which with `for` is `GET /v1/health`.
+async fn readyz(api: State<Api>, uri: Uri) -> Response {
+    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).any(|(key, _)| key == "for") {
+        health::get(api, uri).await.into_response()
+    } else {
+        info::readiness(&api)
+    }
 }
 
 /// Handles `GET /openapi.json`.

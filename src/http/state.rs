@@ -23,22 +23,22 @@ use crate::{
 
 /// The state passed to every request handler: a handle to the agent, and the HTTP server's shared state.
 #[derive(Debug, Clone)]
-pub(super) struct Api {
+pub(crate) struct Api {
     /// The handle to the agent. It is in an `Arc` because the router clones this state several times per request.
-    pub(super) handle: Arc<Handle>,
-    pub(super) shared: Arc<SharedApiState>,
+    pub(crate) handle: Arc<Handle>,
+    pub(crate) shared: Arc<SharedApiState>,
 }
 
 /// The HTTP server's state, shared by all requests.
 #[derive(Debug)]
-pub(super) struct SharedApiState {
-    pub(super) configuration: LiveConfig,
+pub(crate) struct SharedApiState {
+    pub(crate) configuration: LiveConfig,
     /// The driver for the local server, if `--server` is set.
-    pub(super) driver: Option<Box<dyn Driver>>,
+    pub(crate) driver: Option<Box<dyn Driver>>,
     pub(super) limits: ApiConcurrencyLimits,
     /// The semaphore that limits concurrent long polls and event streams.
     pub(super) long_poll_permits: Arc<Semaphore>,
-    pub(super) last_report: LastReport,
+    pub(crate) last_report: LastReport,
     pub(super) response_cache: ApiResponseCache,
     pub(super) requests: ApiRequestMetrics,
     /// The memory quota for large responses that clients have not read yet.
@@ -72,7 +72,7 @@ impl Api {
     /// Returns the agent state from which to answer a `GET` request. For a long poll whose `index` parameter equals the
     /// resource's current index, first waits for a change or the timeout. Any other index returns at once, even a
     /// larger one, which comes from before the agent restarted.
-    pub(super) async fn snapshot(
+    pub(crate) async fn snapshot(
         &self,
         query: &Query,
         index: impl Fn(&Snapshot) -> u64,

@@ -16,6 +16,17 @@ type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// A `mod child;` declaration is not an import, but a child's use of its parent's names is, and vice versa. Tests are
 /// ignored if `files` excludes test modules.
 pub(super) fn find_cycles(folder: &str, files: &[(String, String)]) -> Vec<String> {
+    let imports = graph(folder, files);
+    let reached: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable(file, &imports))).collect();
+    let circle = |file: &str| -> BTreeSet<&str> {
+        reached[file].iter().filter(|other| reached[**other].contains(file)).copied().collect()
+    };
+    let found: BTreeSet<_> =
+        imports.keys().map(|file| circle(file)).filter(|found| !found.is_empty()).collect();
+    found.iter().map(|circle| describe_cycle(circle, &imports)).collect()
+}
+
+pub(super) fn graph<'a>(folder: &str, files: &'a [(String, String)]) -> ImportGraph<'a> {
     let below = |path: &str, folder: &str| path.starts_with(&format!("{folder}/"));
     let files: Vec<_> = files.iter().filter(|(path, _)| below(path, folder)).collect();
     // A directory with its own `lib.rs` is a different crate.
@@ -24,17 +35,10 @@ pub(super) fn find_cycles(folder: &str, files: &[(String, String)]) -> Vec<Strin
     let files: Vec<_> =
         files.into_iter().filter(|(path, _)| !others.iter().any(|other| below(path, other))).collect();
     let modules = files.iter().map(|(path, _)| (module(folder, path), path.as_str())).collect();
-    let imports: ImportGraph<'_> = files
+    files
         .iter()
         .map(|(path, text)| (path.as_str(), imported(&module(folder, path), text, &modules)))
-        .collect();
-    let reached: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable(file, &imports))).collect();
-    let circle = |file: &str| -> BTreeSet<&str> {
-        reached[file].iter().filter(|other| reached[**other].contains(file)).copied().collect()
-    };
-    let found: BTreeSet<_> =
-        imports.keys().map(|file| circle(file)).filter(|found| !found.is_empty()).collect();
-    found.iter().map(|circle| describe_cycle(circle, &imports)).collect()
+        .collect()
 }
 
 fn module(folder: &str, path: &str) -> String {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{code, without_tests};
+use super::{code, operator::ENTRY_FILES, without_tests};
 
-/// The modules of each layer, from the top.
-pub(super) fn parse(page: &str) -> Vec<Vec<&str>> {
-    let block = page.split("## Layers").nth(1).and_then(|rest| rest.split("```").nth(1)).unwrap_or("");
+/// The modules of each layer in the first code block after `heading`, from the top.
+pub(super) fn parse<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
+    let block = page.split(heading).nth(1).and_then(|rest| rest.split("```").nth(1)).unwrap_or("");
     let lines = block.lines().skip(1).filter(|line| !line.starts_with('-'));
     lines.map(|line| line.split_whitespace().collect()).collect()
 }
@@ -23,7 +23,8 @@ pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, Stri
             continue;
         };
         for imported in imported(text).into_iter().filter(|imported| *imported != module) {
-            if layer(&imported).is_none_or(|there| there <= here) {
+            let is_entry = imported == "operator" && ENTRY_FILES.contains(&path.as_str());
+            if !is_entry && layer(&imported).is_none_or(|there| there <= here) {
                 found.push(format!("{path} imports {imported}, which is not below {module}"));
             }
         }
@@ -39,7 +40,7 @@ fn module(path: &str) -> Option<&str> {
 }
 
 /// The modules of the crate that a file imports.
-fn imported(text: &str) -> BTreeSet<String> {
+pub(super) fn imported(text: &str) -> BTreeSet<String> {
     let code = code(without_tests(text));
     let mut found = BTreeSet::new();
     for rest in code.split("crate::").skip(1) {
@@ -73,7 +74,7 @@ fn imported(text: &str) -> BTreeSet<String> {
 #[test]
 fn detects_upward_and_same_layer_imports() {
     let page = "## Layers\nx\n```text\na b\n-- core --\nc\n```\n";
-    let layers = parse(page);
+    let layers = parse(page, "## Layers");
     assert_eq!(layers, [vec!["a", "b"], vec!["c"]]);
     let file = |path: &str, text: &str| (path.to_owned(), text.to_owned());
     let files = [

@@ -10,8 +10,7 @@ use chronik_core::{
 
 use super::EventLoop;
 use crate::{
-    handle::{ClusterResolution, Command, ConfigureCommand, Handle, HandleError, JoinOutcome, Reply},
-    servers::LocalServerState,
+    handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
     snapshot::Clock,
 };
 
@@ -22,14 +21,6 @@ const MAX_JOINS: usize = 16;
 const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl EventLoop {
-    /// Gives the status access to the backups, and `handle` the state that the agent's tasks share.
-    pub(crate) fn connect(&mut self, handle: &mut Handle) {
-        self.publisher.backup = handle.links.backup.clone();
-        handle.links.launcher = Some(self.inputs.launcher.0.clone());
-        handle.state = self.publisher.state.clone();
-        handle.links.seed_poll_requested = self.publisher.seed_poll_requested.clone();
-    }
-
     /// Handles one command.
     #[expect(clippy::too_many_lines, reason = "a dispatch table with a few lines per command")]
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
@@ -61,14 +52,7 @@ impl EventLoop {
                 self.replies.reply_after_join(join, reply);
             }
             Command::Attest { report, reply } => {
-                // The report may come from the successor of a server that has just crashed.
-                if let Some(watch) = &mut self.inputs.crash_watch {
-                    watch.check(&mut self.machine, now);
-                }
-                // The leader must not learn that a server waits to join before it learns its version.
-                let installed = self.publisher.state.get().host.facts(now).installed_version;
-                self.machine.council().replica().set_installed_version(installed);
-                self.machine.server_attests(report, now);
+                self.handle_server_report(report, now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
             Command::Establish { report, reply } => {
@@ -88,20 +72,7 @@ impl EventLoop {
                 self.machine.bootstrap().retract(now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
-            Command::See { seen, is_silent, list } => {
-                self.machine.server_was_polled(seen.answers);
-                if is_silent {
-                    self.machine.server_is_silent(now);
-                } else if !seen.answers
-                    && self.publisher.state.get().server_health.state == LocalServerState::Unknown
-                    && !self.publisher.state.get().server_health.has_timed_out
-                {
-                    self.machine.server_is_unknown(now);
-                }
-                self.machine.bootstrap().server_lists(list, now);
-                self.machine.council().note_applied(seen.applied.filter(|_| seen.answers));
-                self.publisher.update_server(*seen, now);
-            }
+            Command::See { seen, is_silent, list } => self.handle_poll(*seen, is_silent, list, now),
             Command::Resolve { cluster_id, verdict, by, reply } => {
                 let by = self.author(by, now);
                 let resolved = match verdict {

@@ -86,7 +86,7 @@ impl Quarantine {
                 Some(Step::MoveAside) => Some(CloneTask { detach: None }),
                 Some(Step::Renew { .. } | Step::Join { .. }) | None => None,
             };
-            handle.links.quarantine.send_replace(Some(QuarantineLink { requests: requests.clone(), task }));
+            handle.quarantine.send_replace(Some(QuarantineLink { requests: requests.clone(), task }));
             let request = timeout(TICK, requested.recv()).await;
             let (config, snapshot) = (configuration.now().config.clone(), handle.snapshot());
             let is_search_due = last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);
@@ -220,9 +220,7 @@ impl Quarantine {
                 let cluster = |server| ClusterId::of_server_data(&config.cluster, server);
                 let new =
                     cluster(&server.server_id).filter(|id| server.has_state && Some(*id) != cluster(copied));
-                handle.state.update(|state| {
-                    state.copy.detach = Some(if new.is_some() { READY } else { "preparing" })
-                });
+                handle.channels.detach.send_replace(Some(if new.is_some() { READY } else { "preparing" }));
                 if new.is_none() {
                     return Ok(());
                 }

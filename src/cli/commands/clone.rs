@@ -98,7 +98,7 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
 }
 
 /// Waits until the agent is out of quarantine. Prints `progress` meanwhile, or else the agent's reason.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     client: &Client,
     progress: Option<&str>,
     waiting: &mut WaitProgress<'_, '_>,

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_core::node::NodeId;
 use clap::{ArgGroup, Args};
 
-use super::{members::enum_parser, voters};
+use super::members::enum_parser;
 use crate::{
     api::{
         self,
@@ -69,7 +70,12 @@ pub struct LeaveArgs {
     timeout: Duration,
 }
 
-pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+/// `remove_server` removes the local server from its cluster, and returns false on a timeout.
+pub(crate) async fn leave(
+    args: LeaveArgs,
+    remove_server: impl AsyncFnOnce(&Client, NodeId, Duration, &mut Output<'_>) -> Result<bool, CliError>,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
     if args.if_scaled_down && !client.get_json::<StatefulSetStatus>("/v1/statefulset").await?.scaled_down {
@@ -85,7 +91,7 @@ pub(crate) async fn leave(args: LeaveArgs, output: &mut Output<'_>) -> Result<Ou
         )?;
         return Ok(Outcome::Failed);
     }
-    if removes_server && !voters::remove_local_server(&client, myself.id, args.timeout, output).await? {
+    if removes_server && !remove_server(&client, myself.id, args.timeout, output).await? {
         let timeout = humantime::format_duration(args.timeout);
         writeln!(
             output.err,

@@ -9,7 +9,7 @@ use crate::cli::{
     output::{Outcome, Output},
 };
 
-pub(super) fn generate() -> Key {
+pub(crate) fn generate() -> Key {
     let mut bytes = Zeroizing::new([0; Key::LEN]);
     #[expect(clippy::disallowed_methods, reason = "keys need a cryptographically secure RNG")]
     rand::rng().fill_bytes(bytes.as_mut_slice());

@@ -49,7 +49,7 @@ pub struct MembersArgs {
 
 /// The output format of `members` and `servers`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum MembersFormat {
+pub(crate) enum MembersFormat {
     /// The API's JSON response.
     Json,
     /// A human-readable table.
@@ -119,7 +119,7 @@ fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> i
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
 /// misbehave.
-pub(super) fn render_per_member(
+pub(crate) fn render_per_member(
     template: &str,
     members: &[impl serde::Serialize],
 ) -> Result<Vec<String>, String> {
@@ -188,7 +188,7 @@ fn row(VersionedMember { member, version, .. }: &VersionedMember) -> [String; 9]
     ]
 }
 
-pub(super) fn join_or_dash(items: impl Iterator<Item = String>) -> String {
+pub(crate) fn join_or_dash(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     if items.is_empty() { "-".to_owned() } else { items.join(",") }
 }

@@ -30,7 +30,6 @@ use crate::{
     },
     servers::{Leader, PolledServerStatus},
     snapshot::Snapshot,
-    status_report,
 };
 
 const ESTABLISHED_BODY_HINT: &str = r#"send {"cluster_id":"…","config_index":7,"voters":[{"id":"…"},{"ordinal":2},{"endpoint":{"raft":"10.0.0.9:5001"}}]}"#;
@@ -325,10 +324,7 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
 /// action even if the server may start.
 fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCause> {
     let reason = |why: &Reason| schema::ReasonWithCause {
-        reason: schema::Reason {
-            code: why.code().to_owned(),
-            message: status_report::explain(why, snapshot),
-        },
+        reason: schema::Reason { code: why.code().to_owned(), message: snapshot.explain(why) },
         cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
     };
     let mut reasons: Vec<_> = match &bootstrap.decision {

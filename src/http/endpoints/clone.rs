@@ -30,7 +30,7 @@ pub(crate) async fn post(
     body: Body,
 ) -> Result<Response, Problem> {
     let request = read_json(&headers, body, BODY_HINT).await?;
-    let link = api.handle.links.quarantine.borrow().clone();
+    let link = api.handle.quarantine.borrow().clone();
     let link = link.ok_or_else(|| Problem::conflict(&"this agent's state is not a copy"))?;
     let (reply, answer) = oneshot::channel();
     link.requests.send((request, reply)).await.map_err(|_| Stopped)?;

@@ -27,7 +27,6 @@ use crate::{
         state::Api,
     },
     snapshot::Snapshot,
-    status_report,
 };
 
 /// The delay after which a disconnected client should reconnect.
@@ -42,7 +41,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     }
     let permit = api.acquire_long_poll_permit()?;
     let cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
-    let cursor = SseCursor { verdict: api.handle.state.get().verdict.index, ..cursor };
+    let cursor = SseCursor { verdict: api.handle.verdict_index(), ..cursor };
     let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
     let subscriber = SseSubscriber { api, cursor, pending: first, _permit: permit };
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
@@ -124,7 +123,7 @@ impl SseCursor {
             || self.quorum != Some(now.quorum.index)
             || self.bootstrap != Some(now.founding.index)
             || self.notice != now.notices.last()
-            || self.verdict != api.handle.state.get().verdict.index
+            || self.verdict != api.handle.verdict_index()
     }
 
     /// Returns the server-sent events for everything that has changed between the state last sent to this client and
@@ -154,9 +153,9 @@ impl SseCursor {
             events.push_back(event("notice", &body).id(self.event_id(now)));
         }
         self.notice = now.notices.last();
-        let verdict = api.handle.state.get().verdict.index;
+        let verdict = api.handle.verdict_index();
         if std::mem::replace(&mut self.verdict, verdict) != verdict {
-            events.push_back(event("verdict", &json(&status_report::current(&api.handle, now))));
+            events.push_back(event("verdict", &json(&api.handle.status(now))));
         }
         events
     }
@@ -280,7 +279,7 @@ mod tests {
         for is_past in [true, false, false] {
             Arc::make_mut(&mut next.notices).add(notice::Event { is_past, ..lost.clone() });
         }
-        api.handle.state.update(|it| it.verdict.index += 1);
+        api.handle.operator.advance_verdict_index();
         snapshots.send_replace(next.into());
         let events = read_events(&mut body, 3).await;
         assert_eq!(names(&events), [["notice", "5-7-0-1-2"], ["notice", "5-7-0-1-3"], ["verdict", ""]]);

@@ -164,11 +164,8 @@ pub(crate) async fn livez() -> &'static str {
 }
 
 /// Handles the readiness probe, which succeeds if the agent has loaded its state and is not leaving. It does not check
-/// quorum, because that would deadlock a rolling deployment. With `for`, it is `GET /v1/health`.
-pub(crate) async fn readyz(State(api): State<Api>, uri: Uri) -> Response {
-    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).any(|(key, _)| key == "for") {
-        return super::health::get(State(api), uri).await.into_response();
-    }
+/// quorum, because that would deadlock a rolling deployment.
+pub(crate) fn readiness(api: &Api) -> Response {
     if api.handle.snapshot().leaving {
         let leaving = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the agent is leaving");
         return leaving.into_response();

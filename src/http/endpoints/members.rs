@@ -44,7 +44,7 @@ pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
 
 /// Returns the members' agent versions, which are at least as recent as any published member list.
 pub(crate) fn versions(api: &Api) -> Arc<MemberVersions> {
-    api.handle.state.get().versions.clone()
+    api.handle.channels.versions.borrow().clone()
 }
 
 /// Converts the given gossip members to their API form.

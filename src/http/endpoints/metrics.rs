@@ -1,6 +1,6 @@
 //! Handles `GET /metrics`, in Prometheus text format 0.0.4 or, if the client accepts it, OpenMetrics.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
@@ -30,19 +30,21 @@ use prometheus_client::{
 
 use super::bootstrap;
 use crate::{
-    api::Time,
-    api::backup::BackupStatus,
-    api::bootstrap::DecisionName,
-    api::status::{ClusterStatus, Health},
+    api::{
+        Time,
+        backup::BackupStatus,
+        bootstrap::DecisionName,
+        status::{ClusterStatus, Health},
+    },
     backup_state::timestamp,
-    disk_space::{SpaceState, VolumeSpace},
+    disk_space::VolumeSpace,
+    handle::server_metrics::ServerMetrics,
     http::state::Api,
     notice::EventKind,
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
     pki::finding::{TlsState, Watched},
     servers::{PolledServerStatus, launch::data_dir::unix_ms},
     snapshot::Snapshot,
-    status_report,
 };
 
 /// The content types of the two metrics formats.
@@ -57,14 +59,11 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
     let snapshot = api.handle.snapshot();
     let view = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
-        status: status_report::current(&api.handle, &snapshot),
-        verdict: api.handle.state.get().verdict.current.clone().map(|(verdict, _)| verdict),
+        status: api.handle.status(&snapshot),
+        server: api.handle.server_metrics(),
         snapshot,
         unread_quota: api.shared.unread_quota.usage(),
         config_loads: api.shared.configuration.now().readings,
-        repairs: api.handle.state.get().repairs.clone(),
-        space: api.handle.state.get().space.clone(),
-        tls: api.handle.state.get().status.tls.clone(),
     };
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
@@ -156,17 +155,13 @@ impl Collector for ProcessMetricsCollector {
 struct AgentMetricsCollector {
     snapshot: Arc<Snapshot>,
     status: ClusterStatus,
-    verdict: Option<Verdict>,
+    server: ServerMetrics,
     /// True if the local server has sent a heartbeat recently, even if only one.
     has_heartbeat: bool,
     /// The usage of the API's quota on unread responses.
     unread_quota: QuotaUsage,
-    space: SpaceState,
-    tls: TlsState,
     /// Number of times that the configuration was read.
     config_loads: u64,
-    /// Number of automatic repairs, by cause.
-    repairs: BTreeMap<RepairCause, u64>,
 }
 
 impl Collector for AgentMetricsCollector {
@@ -175,20 +170,21 @@ impl Collector for AgentMetricsCollector {
         write_agent_metrics(page, snapshot)?;
         write_member_metrics(page, snapshot)?;
         write_health_metrics(page, &self.status)?;
-        write_version_metrics(page, self.verdict.as_ref(), &self.status)?;
+        write_version_metrics(page, self.server.verdict.as_ref(), &self.status)?;
         write_quorum_metrics(page, snapshot)?;
         write_bootstrap_metrics(page, snapshot)?;
         write_server_metrics(page, snapshot, self.has_heartbeat)?;
-        write_space_metrics(page, &self.space)?;
-        write_tls_metrics(page, &self.tls)?;
+        write_space_metrics(page, &self.server)?;
+        write_tls_metrics(page, &self.server.tls)?;
         write_backup_metrics(page, self.status.backup.as_ref())?;
         write_discovery_metrics(page, snapshot)?;
         write_quota_metrics(page, || snapshot.budgets.iter().chain([&self.unread_quota]))?;
         write_event_and_io_metrics(page, snapshot)?;
         let help = "Number of times the configuration was loaded, including at startup.";
         page.counter("config_readings", help, [(NO_LABELS, self.config_loads)])?;
-        let count =
-            |cause: &RepairCause| ([("cause", cause.code())], self.repairs.get(cause).copied().unwrap_or(0));
+        let count = |cause: &RepairCause| {
+            ([("cause", cause.code())], self.server.repairs.get(cause).copied().unwrap_or(0))
+        };
         page.counter(
             "repairs",
             "Voters that this agent removed in an automatic repair, by cause.",
@@ -208,15 +204,15 @@ fn write_tls_metrics(page: &mut MetricsPageWriter<'_>, tls: &TlsState) -> fmt::R
     page.gauge("certificate_warning_timestamp_seconds", help, times(|it| it.expiry.warn_at))
 }
 
-fn write_space_metrics(page: &mut MetricsPageWriter<'_>, space: &SpaceState) -> fmt::Result {
+fn write_space_metrics(page: &mut MetricsPageWriter<'_>, server: &ServerMetrics) -> fmt::Result {
     page.gauge(
         "server_quota_used_ratio",
         "Size of the local database as a fraction of the quota at which writes stop; etcd only.",
-        space.defragmenter.database().and_then(|it| Some((NO_LABELS, it.percent()? as f64 / 100.0))),
+        server.database.and_then(|it| Some((NO_LABELS, it.percent()? as f64 / 100.0))),
     )?;
     let volumes = |bytes: fn(&VolumeSpace) -> u64| {
         // The encoder does not escape label values.
-        space
+        server
             .volumes
             .iter()
             .map(move |it| ([("path", it.path.replace(['"', '\\', '\n'], "?"))], bytes(it) as f64))
@@ -494,15 +490,15 @@ mod tests {
     #[test]
     fn output_matches_golden_file() {
         let view = AgentMetricsCollector {
-            space: SpaceState::default(),
-            tls: TlsState::default(),
-            verdict: None,
             snapshot: Arc::new(fixture::snapshot(7)),
-            status: status_report::current(&fixture::api().0.handle, &fixture::snapshot(7)),
+            status: fixture::api().0.handle.status(&fixture::snapshot(7)),
             has_heartbeat: false,
             unread_quota: QuotaUsage { name: "api_bytes", used: 0, limit: 9, refused: 2 },
             config_loads: 1,
-            repairs: [(RepairCause::DataLost, 2)].into(),
+            server: ServerMetrics {
+                repairs: [(RepairCause::DataLost, 2)].into(),
+                ..ServerMetrics::default()
+            },
         };
         let mut registry = Registry::with_prefix("chronik_agent");
         registry.register_collector(Box::new(view));

@@ -9,7 +9,6 @@ use axum::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::old_data;
 use crate::{
     api::bootstrap::BootstrapResponse,
     handle::HandleError,
@@ -21,6 +20,7 @@ use crate::{
         },
         state::Api,
     },
+    operator::launch::old_data,
     servers::{ServerStep, StatusRefused},
 };
 

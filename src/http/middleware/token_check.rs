@@ -11,7 +11,8 @@ use axum::{
 };
 
 use crate::{
-    http::{endpoints::fleet_lock, listener::ListenerExposure, response::problem::Problem},
+    api::maintenance::FLEET_LOCK_PATHS,
+    http::{listener::ListenerExposure, response::problem::Problem},
     storage::api_token::Token,
 };
 
@@ -29,7 +30,7 @@ pub(crate) fn reject_if_unauthorized(
     }
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
                   or run the command as a user who can read that file, with --http-token-file FILE";
-    let mut refused = if fleet_lock::PATHS.contains(&request.uri().path()) {
+    let mut refused = if FLEET_LOCK_PATHS.contains(&request.uri().path()) {
         let detail =
             "this request needs the output of `chronik-agent maintenance token` as the password in the URL";
         Problem::new(StatusCode::UNAUTHORIZED, detail).for_fleet_lock("unauthorized").into_response()
@@ -51,7 +52,7 @@ fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
 fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposure) -> bool {
     let Some(token) = token else { return exposure == ListenerExposure::Local };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();
-    if !fleet_lock::PATHS.contains(&request.uri().path()) {
+    if !FLEET_LOCK_PATHS.contains(&request.uri().path()) {
         return given.any(|given| token.matches_header(given.as_bytes()));
     }
     // A FleetLock client takes only a URL, which can have a password.

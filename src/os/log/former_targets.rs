@@ -35,8 +35,8 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::descriptors", "chronik_agent::os::fd_limit"),
     ("chronik_agent::host::hindrance", "chronik_agent::net::send_errors"),
     ("chronik_agent::host::reactions", "chronik_agent::agent::event_hooks"),
-    ("chronik_agent::host::reporter::changing", "chronik_agent::reconciler::apply"),
-    ("chronik_agent::host::reporter::complaint", "chronik_agent::reconciler::error_log"),
+    ("chronik_agent::host::reporter::changing", "chronik_agent::operator::repair::reconciler::apply"),
+    ("chronik_agent::host::reporter::complaint", "chronik_agent::operator::repair::reconciler::error_log"),
     ("chronik_agent::host::retry_join", "chronik_agent::retry_join"),
     ("chronik_agent::host::service_manager", "chronik_agent::os::systemd"),
     ("chronik_agent::host::shutdown", "chronik_agent::os::signals"),
@@ -46,16 +46,49 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::state_dir::modes", "chronik_agent::storage::state_dir::permissions"),
     ("chronik_agent::host::transport", "chronik_agent::net::transport"),
     ("chronik_agent::host::watchdog", "chronik_agent::os::watchdog"),
-    ("chronik_agent::statefulset", "chronik_agent::repair_inputs::statefulset"),
+    ("chronik_agent::statefulset", "chronik_agent::operator::cloud::statefulset"),
+    ("chronik_agent::agent::aws_lifecycle", "chronik_agent::operator::cloud::aws_lifecycle"),
+    (
+        "chronik_agent::agent::aws_lifecycle::group_health",
+        "chronik_agent::operator::cloud::aws_lifecycle::group_health",
+    ),
+    (
+        "chronik_agent::agent::aws_lifecycle::launch_hook",
+        "chronik_agent::operator::cloud::aws_lifecycle::launch_hook",
+    ),
+    ("chronik_agent::agent::backup::cloud", "chronik_agent::operator::backup::task::cloud"),
+    ("chronik_agent::agent::backup::jobs", "chronik_agent::operator::backup::task::jobs"),
+    ("chronik_agent::agent::defrag", "chronik_agent::operator::space::task"),
+    ("chronik_agent::agent::finding_log", "chronik_agent::operator::status::finding_log"),
+    ("chronik_agent::agent::history_store", "chronik_agent::operator::repair::history_store"),
+    ("chronik_agent::agent::maintenance_relay", "chronik_agent::operator::turns::window_relay"),
+    ("chronik_agent::agent::stuck_rollout", "chronik_agent::operator::cloud::stuck_rollout"),
+    ("chronik_agent::agent::termination_watch", "chronik_agent::operator::cloud::termination_watch"),
+    ("chronik_agent::agent::turn_store", "chronik_agent::operator::turns::task"),
+    ("chronik_agent::agent::usable_servers", "chronik_agent::operator::clients::usable_servers"),
+    ("chronik_agent::http::endpoints::backup", "chronik_agent::operator::backup::endpoint"),
+    ("chronik_agent::http::endpoints::server_disk", "chronik_agent::operator::launch::server_disk"),
+    ("chronik_agent::reconciler::adoption", "chronik_agent::operator::repair::reconciler::adoption"),
+    ("chronik_agent::reconciler::apply", "chronik_agent::operator::repair::reconciler::apply"),
+    ("chronik_agent::reconciler::error_log", "chronik_agent::operator::repair::reconciler::error_log"),
+    ("chronik_agent::reconciler::hashing", "chronik_agent::operator::repair::reconciler::hashing"),
+    (
+        "chronik_agent::reconciler::removal_watch",
+        "chronik_agent::operator::repair::reconciler::removal_watch",
+    ),
+    ("chronik_agent::reconciler::repair_log", "chronik_agent::operator::repair::reconciler::repair_log"),
+    ("chronik_agent::reconciler::space_alarm", "chronik_agent::operator::repair::reconciler::space_alarm"),
+    ("chronik_agent::repair_inputs::statefulset", "chronik_agent::operator::cloud::statefulset"),
 ];
 
 /// Adapts a log filter that uses old module paths, so that it keeps working after modules were renamed. Returns
 /// `levels` plus an entry for the current path of each renamed module that the filter matches. The longest matching
 /// prefix determines the level.
 pub(super) fn translate(levels: &Targets) -> Targets {
-    let moved = MOVED.iter().filter_map(|(former, current)| {
-        let matching =
-            levels.iter().filter(|(prefix, _)| former.starts_with(prefix) || current.starts_with(prefix));
+    let moved = MOVED.iter().filter_map(|(_, current)| {
+        let paths =
+            || MOVED.iter().filter(|(_, to)| to == current).map(|(former, _)| former).chain([current]);
+        let matching = levels.iter().filter(|(prefix, _)| paths().any(|path| path.starts_with(prefix)));
         let (_, level) = matching.max_by_key(|(prefix, _)| prefix.len())?;
         Some((*current, level))
     });
@@ -78,15 +111,23 @@ mod tests {
     fn former_prefix_selects_the_moved_modules_only() {
         let filter = "info,chronik_agent::host=debug";
         assert!(logs_debug(filter, "chronik_agent::agent::event_loop"));
-        assert!(logs_debug(filter, "chronik_agent::reconciler::apply"));
+        assert!(logs_debug(filter, "chronik_agent::operator::repair::reconciler::apply"));
         assert!(!logs_debug(filter, "chronik_agent::http::server"));
+    }
+
+    #[test]
+    fn module_that_moved_twice_has_both_former_paths() {
+        for former in ["host::reporter", "reconciler"] {
+            let filter = format!("chronik_agent=info,chronik_agent::{former}=debug");
+            assert!(logs_debug(&filter, "chronik_agent::operator::repair::reconciler::apply"), "{former}");
+        }
     }
 
     #[test]
     fn longest_prefix_applies() {
         let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
         assert!(logs_debug(filter, "chronik_agent::agent::persist"));
-        assert!(!logs_debug(filter, "chronik_agent::reconciler::apply"));
+        assert!(!logs_debug(filter, "chronik_agent::operator::repair::reconciler::apply"));
         assert!(!logs_debug(filter, "chronik_agent::agent::event_loop"));
     }
 

@@ -1,0 +1,81 @@
+//! Connects the API to the task that takes backups and recovers the cluster.
+
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
+};
+
+use chronik_core::disaster_recovery::{
+    ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task,
+};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::{
+    backup_state::{LauncherReport, Listing},
+    backup_store::{Backup, BackupStore, StoreError},
+    servers::snapshots::Snapshots,
+};
+
+/// The channel for a request's result, or for the reason why it failed.
+pub(crate) type Responder<T> = oneshot::Sender<Result<T, String>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Backups {
+    /// `None` without `--backup`.
+    pub(crate) link: Option<BackupLink>,
+    /// The channel to the event loop, for a recovery without the store.
+    pub(crate) launcher: Option<mpsc::Sender<LauncherQuery>>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct BackupLink {
+    pub(crate) store: BackupStore,
+    /// `None` if the server's data cannot be backed up and restored.
+    pub(crate) snapshots: Option<Arc<dyn Snapshots>>,
+    /// Only the task writes these two.
+    pub(crate) state: watch::Sender<ControllerState>,
+    pub(crate) listing: watch::Sender<Listing>,
+    pub(crate) commands: mpsc::Sender<BackupCommand>,
+}
+
+// The public `Handle` holds a link, and must stay unwind safe. The snapshots keep only connections and caches.
+impl UnwindSafe for BackupLink {}
+impl RefUnwindSafe for BackupLink {}
+
+#[derive(Debug)]
+pub(crate) enum BackupCommand {
+    Report(Box<LauncherReport>, Responder<Instruction>),
+    /// The local server has asked to leave its cluster.
+    Leaving,
+    BackUp(Responder<Backup>),
+    Restore(Request, Responder<Plan>),
+    Cancel(Responder<()>),
+}
+
+/// A report of `exec` for the event loop, which responds with its task in a recovery without the store.
+#[derive(Debug)]
+pub(crate) struct LauncherQuery {
+    pub(crate) launcher: Box<Launcher>,
+    pub(crate) reply: oneshot::Sender<Option<Task>>,
+}
+
+impl BackupLink {
+    /// Returns how to store a backup, or the reason why this host must not.
+    pub(crate) fn encoding(&self) -> Result<Encoding, String> {
+        let state = self.state.borrow();
+        let why =
+            state.backup_error.as_deref().unwrap_or("this host lacks the store's key: set --backup-key-file");
+        state.encoding.clone().ok_or_else(|| why.to_owned())
+    }
+
+    /// An import is restored at once and only by its id, so any key of this host will do.
+    pub(crate) async fn import_encoding(&self) -> Result<Encoding, String> {
+        let own = self.store.keys().ids().await?.into_iter().next();
+        self.encoding().or_else(|why| own.map(Encoding::Encrypted).ok_or(why))
+    }
+
+    /// Returns the intact backup with this id.
+    pub(crate) async fn find(&self, id: &str) -> Result<Option<Backup>, StoreError> {
+        Ok(self.store.list().await?.into_iter().find(|backup| backup.id == id && !backup.is_corrupt))
+    }
+}

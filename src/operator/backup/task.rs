@@ -1,0 +1,245 @@
+//! Runs the [`Controller`] behind `--backup`, which makes all the decisions. This task only does its I/O.
+
+mod cloud;
+pub(crate) mod host_update;
+mod jobs;
+mod view;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use chronik_core::{
+    disaster_recovery::{Action, BackupKind, Controller, Event, Plan},
+    machine::Machine,
+    node::Role,
+};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream, FuturesUnordered},
+};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use self::{
+    cloud::Providers,
+    host_update::{PendingUpdate, RecoveryEvents},
+    jobs::Jobs,
+    view::Observer,
+};
+use super::state::{BackupCommand, BackupLink, Responder};
+use crate::{
+    backup_store::{Backup, BackupStore, KeyFile},
+    config::Config,
+    handle::{Handle, live_config::LiveConfig},
+    os::clock::now,
+    snapshot::Snapshot,
+    storage::cluster_record,
+};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The least time between two rounds that only gossip has caused.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_QUEUED_COMMANDS: usize = 8;
+/// The time in which an `exec` that was stopped together with the agent says so.
+const SHUTDOWN_NOTICE: Duration = Duration::from_millis(300);
+/// The longest time for which a stopping agent waits for `exec` to begin a last backup. It is within systemd's default timeout.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(80);
+
+#[derive(Debug)]
+pub(crate) struct BackupTask {
+    pub(crate) link: BackupLink,
+    controller: Box<Controller>,
+    commands: mpsc::Receiver<BackupCommand>,
+    updates: mpsc::Sender<PendingUpdate>,
+    events: RecoveryEvents,
+    clients: Clients,
+}
+
+/// The API requests that await the controller's response.
+#[derive(Debug, Default)]
+struct Clients {
+    last_id: u64,
+    backups: Vec<Responder<Backup>>,
+    restores: BTreeMap<u64, Responder<Plan>>,
+    cancellations: BTreeMap<u64, Responder<()>>,
+}
+
+impl BackupTask {
+    /// Returns the task, if any, and its updates for the event loop. A copy must not touch its original's store.
+    pub(crate) fn connect(
+        config: &Config,
+        machine: &mut Machine,
+        is_copy: bool,
+    ) -> (Option<Self>, mpsc::Receiver<PendingUpdate>) {
+        let (updates, received) = mpsc::channel(1);
+        (if is_copy { None } else { Self::new(config, machine, updates) }, received)
+    }
+
+    /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the task has run.
+    fn new(config: &Config, machine: &mut Machine, updates: mpsc::Sender<PendingUpdate>) -> Option<Self> {
+        let url = config.draft.backup.url.as_ref().filter(|_| config.role == Role::Server)?;
+        let own = &machine.gossip().own_metadata().endpoints;
+        let snapshots =
+            config.server.as_ref().and_then(|server| server.snapshots_at(own, &config.server_tls));
+        let saved = cluster_record::read(&config.state_dir);
+        let controller = Box::new(Controller::new(saved, rand::random(), now()));
+        let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let link = BackupLink {
+            store: BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys()),
+            snapshots,
+            state: watch::Sender::new(controller.state().clone()),
+            listing: watch::Sender::default(),
+            commands: sender,
+        };
+        machine.bootstrap().set_hold(Some(controller.initial_hold()), now());
+        machine.finish_input(now());
+        Some(Self {
+            link,
+            controller,
+            commands,
+            updates,
+            events: RecoveryEvents::default(),
+            clients: Clients::default(),
+        })
+    }
+
+    /// Runs for as long as the agent does.
+    pub(crate) async fn run(mut self, handle: Handle, configuration: LiveConfig) {
+        let mut observer = Observer::new(configuration.now().config.clone(), self.link.snapshots.is_some());
+        let (mut providers, mut running) =
+            (Arc::new(Providers::new(&observer.config)), FuturesUnordered::new());
+        let (mut event, mut launcher) = (None, None::<oneshot::Sender<_>>);
+        let key_file = self.link.store.keys().clone();
+        let (mut keys, mut key_reads) = (key_file.ids().await, reread(key_file));
+        loop {
+            let (snapshot, config) = (handle.snapshot(), configuration.now().config.clone());
+            if !Arc::ptr_eq(&config, &observer.config) {
+                providers = Arc::new(Providers::new(&config));
+                observer = Observer::new(config.clone(), self.link.snapshots.is_some());
+            }
+            let view = observer.view(&handle, &snapshot, &keys);
+            let gone = self.clients.restores.extract_if(.., |_, reply| reply.is_closed());
+            for event in event.take().into_iter().chain(gone.map(|(id, _)| Event::Withdrawn(id))) {
+                self.controller.handle(event, &view);
+            }
+            let actions = self.controller.poll(&view);
+            self.link.state.send_replace(self.controller.state().clone());
+            if let Some(reply) = launcher.take() {
+                reply.send(Ok(self.controller.state().instruction.clone())).ok();
+            }
+            for action in actions {
+                let jobs =
+                    Jobs { link: self.link.clone(), config: config.clone(), providers: providers.clone() };
+                running.extend(self.begin(action, jobs, &snapshot));
+            }
+            event = tokio::select! {
+                Some(event) = running.next() => Some(event),
+                Some(command) = self.commands.recv() => Some(match command {
+                    BackupCommand::Report(report, reply) => {
+                        launcher = Some(reply);
+                        Event::Launcher(Box::new(observer.launcher(*report, &snapshot)))
+                    }
+                    BackupCommand::Leaving => Event::Leaving,
+                    BackupCommand::BackUp(reply) => {
+                        self.clients.backups.push(reply);
+                        Event::BackupRequested
+                    }
+                    BackupCommand::Restore(request, reply) => {
+                        self.clients.last_id += 1;
+                        self.clients.restores.insert(self.clients.last_id, reply);
+                        Event::RestoreRequested(self.clients.last_id, request)
+                    }
+                    BackupCommand::Cancel(reply) => {
+                        self.clients.last_id += 1;
+                        self.clients.cancellations.insert(self.clients.last_id, reply);
+                        Event::CancelRequested(self.clients.last_id)
+                    }
+                }),
+                Some(read) = key_reads.next() => {
+                    keys = read;
+                    None
+                }
+                () = next_change(&handle, &snapshot) => None,
+            };
+        }
+    }
+
+    /// Returns the future that carries out `action`, unless it is a response. Its client may have gone.
+    fn begin(
+        &mut self,
+        action: Action,
+        jobs: Jobs,
+        snapshot: &Arc<Snapshot>,
+    ) -> Option<BoxFuture<'static, Event>> {
+        Some(match action {
+            Action::ReadRecord => jobs.access_record(None).map(Event::Record).boxed(),
+            Action::WriteRecord(number, record) => {
+                jobs.access_record(Some((number, record))).map(Event::Record).boxed()
+            }
+            Action::SaveRecord(record) => jobs.save_record(record).map(Event::Saved).boxed(),
+            Action::Apply(update) => {
+                let event = self.events.next(self.controller.state(), snapshot);
+                let record = self.controller.state().record.as_ref();
+                let latest =
+                    record.and_then(|it| self.link.listing.borrow().latest(it.cluster_id).map(Into::into));
+                host_update::send(self.updates.clone(), update, latest, event)
+                    .map(|(cluster, branch)| Event::Applied(cluster, branch))
+                    .boxed()
+            }
+            Action::FindVolumes(instances) => {
+                async move { Event::Volumes(jobs.providers.volumes(&instances).await) }.boxed()
+            }
+            Action::Survey(id, absent) => {
+                jobs.survey(absent, snapshot.clone()).map(move |it| Event::Surveyed(id, it)).boxed()
+            }
+            Action::Review { with_version } => jobs.review(with_version).boxed(),
+            Action::BackUp(cluster_id, kind) => {
+                let clients = if kind == BackupKind::Requested {
+                    std::mem::take(&mut self.clients.backups)
+                } else {
+                    Vec::new()
+                };
+                jobs.back_up(cluster_id, kind, clients).map(Event::BackedUp).boxed()
+            }
+            Action::Verify(id, backup) => jobs.verify(backup).map(move |it| Event::Verified(id, it)).boxed(),
+            Action::Import => jobs.import().map(Event::Imported).boxed(),
+            Action::RefuseBackup(why) => {
+                self.clients.backups.drain(..).for_each(|reply| drop(reply.send(Err(why.clone()))));
+                return None;
+            }
+            Action::Planned(id, plan) => {
+                self.clients.restores.remove(&id)?.send(plan).ok();
+                return None;
+            }
+            Action::Cancelled(id, result) => {
+                self.clients.cancellations.remove(&id)?.send(result).ok();
+                return None;
+            }
+        })
+    }
+}
+
+fn reread(file: KeyFile) -> BoxStream<'static, Result<Vec<String>, String>> {
+    let read = |file: KeyFile| async {
+        tokio::time::sleep(KEY_FILE_INTERVAL).await;
+        Some((file.ids().await, file))
+    };
+    stream::unfold(file, read).boxed()
+}
+
+async fn next_change(handle: &Handle, seen: &Snapshot) {
+    let indexes =
+        |it: &Snapshot| (it.membership.index, it.founding.index, it.server.as_ref().map(|it| it.index));
+    tokio::time::sleep(MIN_PAUSE).await;
+    tokio::time::timeout(TICK, handle.wait_for(|snapshot| indexes(snapshot) != indexes(seen))).await.ok();
+}
+
+/// Keeps a stopping agent running for as long as a stopping `exec` may need it for a last backup.
+pub(crate) async fn outlast_launcher(link: Option<BackupLink>) {
+    let Some(link) = link.filter(|link| link.snapshots.is_some()) else { return };
+    tokio::time::sleep(SHUTDOWN_NOTICE).await;
+    let mut state = link.state.subscribe();
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, state.wait_for(|state| !state.is_shutting_down)).await.ok();
+    // `exec` ends an export that stalls.
+    state.wait_for(|state| !state.is_shutting_down || state.export.is_none()).await.ok();
+}

@@ -1,0 +1,131 @@
+//! Carries out the controller's actions on the store, the server and the state directory.
+
+use std::sync::Arc;
+
+use chronik_core::{
+    bootstrap::ClusterId,
+    disaster_recovery::{
+        BackupKind, Census, ClusterRecord, Event, RecordedMember, StoreHead, StoredBackup, imported_cluster,
+    },
+};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+
+use super::cloud::Providers;
+use crate::{
+    backup_store::{self, Backup, BackupOrigin},
+    config::Config,
+    operator::backup::state::{BackupLink, Responder},
+    servers::launch::data_dir::unix_ms,
+    snapshot::Snapshot,
+    storage::cluster_record,
+};
+
+pub(super) struct Jobs {
+    pub(super) link: BackupLink,
+    pub(super) config: Arc<Config>,
+    pub(super) providers: Arc<Providers>,
+}
+
+impl Jobs {
+    /// Only a read shows whether a write has won, because a request whose response is lost is repeated.
+    pub(super) async fn access_record(
+        self,
+        new: Option<(u64, ClusterRecord)>,
+    ) -> Result<Box<StoreHead>, String> {
+        if let Some((number, record)) = new {
+            self.link.store.write_record(number, backup_store::format_record(record)).await?;
+        }
+        Ok(Box::new(self.link.store.head().await?))
+    }
+
+    pub(super) async fn save_record(self, record: Option<ClusterRecord>) -> Result<(), String> {
+        let saving = tokio::task::spawn_blocking(move || {
+            cluster_record::write(&self.config.state_dir, record.as_ref())
+        });
+        saving.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn survey(
+        self,
+        absent: Vec<RecordedMember>,
+        snapshot: Arc<Snapshot>,
+    ) -> Result<(Census, Vec<StoredBackup>), String> {
+        Ok((self.providers.census(&absent, &snapshot).await, self.list().await?))
+    }
+
+    pub(super) async fn review(self, with_version: bool) -> Event {
+        let backups = self.list().await.ok();
+        let data_version = match &self.link.snapshots {
+            Some(snapshots) if with_version => snapshots.position().await.ok().and_then(|it| it.data_version),
+            Some(_) | None => None,
+        };
+        Event::Reviewed { backups, data_version }
+    }
+
+    pub(super) async fn verify(self, id: String) -> Result<bool, String> {
+        let Some(backup) = self.link.find(&id).await? else { return Ok(false) };
+        match self.link.store.verify(&backup).await {
+            Ok(()) => Ok(true),
+            Err(error) => self.link.find(&id).await?.map_or(Ok(false), |_| Err(error.into())),
+        }
+    }
+
+    pub(super) async fn import(self) -> Result<String, String> {
+        let source = self.config.draft.backup.restore_from.as_ref().ok_or("--restore-from is not set")?;
+        let opened = source.open(&self.config.cluster, None, self.link.store.keys()).await?;
+        tracing::info!(source = opened.description, "creating the cluster from --restore-from");
+        let origin = BackupOrigin::new(imported_cluster(), &self.config.node_name, opened.unix_ms);
+        Ok(self.link.store.upload(origin, self.link.import_encoding().await?, opened.data).await?.id)
+    }
+
+    pub(super) async fn back_up(
+        self,
+        cluster_id: ClusterId,
+        kind: BackupKind,
+        clients: Vec<Responder<Backup>>,
+    ) -> Result<(String, Option<String>), String> {
+        let uploaded = self.upload(cluster_id, kind).await;
+        // A client may have gone.
+        clients.into_iter().for_each(|reply| drop(reply.send(uploaded.clone())));
+        let backup = uploaded?;
+        // Older backups expire only once the new one has been read back.
+        self.link.store.verify(&backup).await?;
+        tracing::info!(id = backup.id, bytes = backup.bytes, "took a backup");
+        let expired = self.link.store.expire(cluster_id, self.config.draft.backup.retention).await;
+        Ok((backup.id, expired.err().map(String::from)))
+    }
+
+    async fn upload(&self, cluster_id: ClusterId, kind: BackupKind) -> Result<Backup, String> {
+        let snapshots = self.link.snapshots.as_ref().ok_or("this server has no snapshots")?;
+        let encoding = self.link.encoding()?;
+        // Read first, so that the snapshot is at least as new as its description.
+        let (unix_ms, position) = (unix_ms(), snapshots.position().await?);
+        let origin = BackupOrigin {
+            index: position.index,
+            branch: self.link.state.borrow().branch,
+            data_version: position.data_version,
+            is_requested: kind == BackupKind::Requested,
+            is_final: kind == BackupKind::Final,
+            ..BackupOrigin::new(cluster_id, &self.config.node_name, unix_ms)
+        };
+        let mut is_source_intact = true;
+        let data = backup_store::spool(snapshots.stream().await?, &self.config.state_dir);
+        let uploaded = self
+            .link
+            .store
+            .upload(origin, encoding, data.inspect_err(|_| is_source_intact = false).boxed())
+            .await;
+        self.link.listing.send_modify(|listing| {
+            listing.is_refusing = uploaded.is_err() && is_source_intact;
+            listing.backups.extend(uploaded.clone());
+        });
+        Ok(uploaded?)
+    }
+
+    async fn list(&self) -> Result<Vec<StoredBackup>, String> {
+        let backups = self.link.store.list().await?;
+        let intact = backup_store::intact(&backups);
+        self.link.listing.send_modify(|listing| listing.backups = backups);
+        Ok(intact)
+    }
+}

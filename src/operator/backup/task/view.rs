@@ -1,0 +1,140 @@
+//! Translates the agent's state and the reports of `exec` for the controller.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use chronik_core::{
+    bootstrap::BootstrapPolicy,
+    disaster_recovery::{self, Deployment, Launcher, RecordedMember, ServerFacts, Settings, View},
+};
+use chronik_providers::text::abridged;
+
+use crate::{
+    backup_state::{LauncherReport, seed_digests},
+    config::Config,
+    handle::Handle,
+    operator::cloud::termination::digest,
+    os::{clock::now, kubernetes},
+    servers::{LocalServerState, launch::data_dir::unix_ms},
+    snapshot::Snapshot,
+    storage::state_dir::copy_detection::machine_digest,
+};
+
+const MAX_ERROR_LEN: usize = 400;
+
+type KeyIds = Result<Vec<String>, String>;
+
+/// Holds what is read once for each configuration.
+pub(super) struct Observer {
+    pub(super) config: Arc<Config>,
+    has_snapshots: bool,
+    seeds: BTreeSet<String>,
+    machine: Option<String>,
+}
+
+impl Observer {
+    pub(super) fn new(config: Arc<Config>, has_snapshots: bool) -> Self {
+        let machine = kubernetes::namespace_identity().or_else(machine_digest);
+        Self {
+            seeds: seed_digests(&config.retry_join, config.draft.statefulset.as_ref()),
+            config,
+            has_snapshots,
+            machine,
+        }
+    }
+
+    pub(super) fn view<'a>(&self, handle: &Handle, snapshot: &'a Snapshot, keys: &KeyIds) -> View<'a> {
+        let state = handle.operator.repair.get().server_health.state;
+        let server = snapshot.server.as_ref().map(|seen| ServerFacts {
+            responds: seen.answers,
+            is_up: state == LocalServerState::Up,
+            is_down: state == LocalServerState::Down,
+            has_leader: seen.leader.is_some(),
+            is_leader_optional: self
+                .config
+                .server
+                .as_ref()
+                .is_some_and(|it| it.kind().properties().is_status_optional),
+            leader: seen.leader.as_ref().and_then(|leader| leader.id),
+            applied: seen.applied,
+            members: Vec::from_iter(seen.members.iter().map(|it| RecordedMember {
+                node: it.id,
+                name: it.name.clone(),
+                votes: it.votes,
+                ..RecordedMember::default()
+            })),
+        });
+        View {
+            now: now(),
+            unix_ms: unix_ms(),
+            me: snapshot.about.id,
+            settings: self.settings(snapshot, keys.clone()),
+            membership: &snapshot.membership,
+            bootstrap: &snapshot.founding,
+            quorum: &snapshot.quorum,
+            peers: disaster_recovery::peers(&snapshot.membership, |text| serde_json::from_str(text).ok()),
+            server: server.or_else(|| self.config.server.as_ref().map(|_| ServerFacts::default())),
+            is_writable: handle.operator.repair.get().verdict.current.as_ref().map(|(it, _)| it.is_writable),
+            odd_voters: handle
+                .operator
+                .repair
+                .get()
+                .shared
+                .latest
+                .iter()
+                .flat_map(|(it, _)| it.odd_voters())
+                .collect(),
+            is_in_maintenance: handle.operator.turns.window().until(now()).is_some(),
+        }
+    }
+
+    fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
+        let (config, backup) = (&self.config, &self.config.draft.backup);
+        let keys = snapshot.encryption.keys.iter().map(ToString::to_string).collect();
+        let imports = backup.restore_from.is_some() && config.admission == BootstrapPolicy::Found;
+        Settings {
+            cluster: config.cluster.clone(),
+            deployment: Deployment { seeds: self.seeds.clone(), keys },
+            has_snapshots: self.has_snapshots,
+            interval: backup.interval,
+            compresses: backup.compresses,
+            backup_keys,
+            auto_recover: backup.auto_recover,
+            import_quorum: if imports { config.terms().map(|it| it.quorum()) } else { None },
+        }
+    }
+
+    pub(super) fn launcher(&self, report: LauncherReport, snapshot: &Snapshot) -> Launcher {
+        let server_id = report.server_id.clone().map(TryInto::try_into).transpose();
+        Launcher {
+            is_running: report.is_running,
+            host: self.host_digest(&report, snapshot),
+            paths: digest(&report.paths.join("\n")),
+            is_unreadable: report.is_unreadable || server_id.is_err(),
+            server_id: server_id.unwrap_or_default(),
+            index: report.index,
+            log_end: report.log_end,
+            staged: report.staged,
+            error: report.error.map(|error| abridged(&error, MAX_ERROR_LEN).into_owned()),
+            failed_order: report.failed_order,
+            version: report.version.map(Into::into),
+            can_prepare: report.can_prepare,
+            can_export: report.can_export,
+            free_bytes: report.free_bytes,
+            shutdown: report.shutdown,
+        }
+    }
+
+    /// Identifies this host without the agent's state. The mounts are part of it, so that a host whose volume is not mounted
+    /// does not pass for one that has lost its data.
+    fn host_digest(&self, launcher: &LauncherReport, snapshot: &Snapshot) -> Option<String> {
+        let place = if kubernetes::is_in_pod() {
+            // A StatefulSet runs at most one pod of a name, and only with its claim.
+            self.config.draft.statefulset.clone()?
+        } else {
+            let mounts: Vec<_> =
+                launcher.dirs.iter().map(|dir| (&dir.mount_point, &dir.path_in_volume)).collect();
+            serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
+        };
+        Some(digest(&format!("{}\n{}\n{place}", self.machine.as_ref()?, self.config.node_name)))
+    }
+}

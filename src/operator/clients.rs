@@ -1,0 +1,8 @@
+//! Tells clients and load balancers which servers to use.
+
+pub(crate) mod command;
+pub(crate) mod endpoint;
+pub(crate) mod health;
+pub(super) mod server_probes;
+pub(super) mod state;
+pub(super) mod usable_servers;

@@ -1,0 +1,12 @@
+//! Works with the platform: terminated instances, Auto Scaling groups and StatefulSets.
+
+#[cfg(feature = "aws")]
+pub(super) mod aws_lifecycle;
+pub(crate) mod endpoint;
+pub(super) mod state;
+pub(super) mod statefulset;
+#[cfg(feature = "k8s")]
+pub(super) mod stuck_rollout;
+pub(super) mod task;
+pub(super) mod termination;
+pub(super) mod termination_watch;

@@ -1,0 +1,153 @@
+//! Works with this instance's Auto Scaling group. With `--aws-lifecycle-hook`, when EC2 announces the termination of the
+//! instance, the agent removes its server from the cluster, completes the lifecycle hook and stops.
+
+mod data_copy;
+mod group_health;
+mod launch_hook;
+mod report_rule;
+
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant, SystemTime},
+};
+
+use chronik_core::membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget};
+use chronik_providers::{Ec2Lifecycle, TerminationNotice};
+use tokio::time::sleep;
+
+use self::data_copy::DataCopy;
+use crate::{
+    config::Config,
+    handle::{Handle, live_config::LiveConfig},
+    operator::repair::change_request,
+    storage::removal_record,
+};
+
+/// Interval between reads of the instance metadata, as AWS recommends for spot instances.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between the steps of the removal.
+const STEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The time from a spot notice to the termination. It bounds the effect of a wrong wall clock.
+const SPOT_NOTICE_PERIOD: Duration = Duration::from_secs(120);
+
+/// Runs the watchers that the `--aws-*` flags ask for.
+pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
+    tokio::join!(
+        launch_hook::watch(&handle, &configuration),
+        group_health::watch(&handle, &configuration),
+        Box::pin(watch_termination(handle.clone(), configuration.clone())),
+    );
+}
+
+/// Waits for a termination notice and handles it. Returns at once if the flag is not set.
+async fn watch_termination(handle: Handle, configuration: LiveConfig) {
+    let Some(hook) = configuration.now().config.draft.aws_lifecycle_hook.clone() else { return };
+    let (instance, notice) = wait_for_notice().await;
+    tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
+    let mut has_warned = false;
+    loop {
+        tokio::select! {
+            () = remove_local_server(&handle, &configuration) => {}
+            never = watch_deadline(&handle, &instance) => match never {},
+        }
+        match instance.complete_hook(&hook).await {
+            Ok(()) => break tracing::info!(hook, "completed the lifecycle hook"),
+            // No hook waits for a spot interruption.
+            Err(_) if notice == TerminationNotice::SpotInterruption => break,
+            // The hook starts only after the load balancers have drained the instance.
+            Err(error) if !has_warned => {
+                tracing::warn!(hook, error, "cannot complete the lifecycle hook yet; retrying");
+                has_warned = true;
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    // This fails only if the agent is already stopping.
+    handle.leave().await.ok();
+}
+
+async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
+    let (mut cached, mut was_failing, mut was_in_service) = (None, false, false);
+    loop {
+        let result = async {
+            let instance = match cached.take() {
+                Some(instance) => instance,
+                None => Ec2Lifecycle::new().await?,
+            };
+            // A return to a warm pool runs the termination hook. A launch into the pool does not.
+            let target = instance.target_state().await?.unwrap_or_default();
+            was_in_service |= target == "InService";
+            if was_in_service && target.starts_with("Warmed:") {
+                return Ok((Some(TerminationNotice::AutoScaling), instance));
+            }
+            Ok::<_, String>((instance.termination_notice().await?, instance))
+        };
+        match result.await {
+            Ok((Some(notice), instance)) => return (instance, notice),
+            Ok((None, instance)) => (cached, was_failing) = (Some(instance), false),
+            Err(error) if !std::mem::replace(&mut was_failing, true) => {
+                tracing::warn!(error, "cannot read termination notices from the EC2 instance metadata");
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Records the time of a spot interruption, whose notice can also follow one from Auto Scaling.
+#[expect(clippy::disallowed_methods, reason = "the notice gives a wall-clock time")]
+async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible {
+    loop {
+        if let Ok(Some(time)) = instance.spot_termination_time().await {
+            let left = humantime::parse_rfc3339(&time).map_or(SPOT_NOTICE_PERIOD, |time| {
+                time.duration_since(SystemTime::now()).unwrap_or_default()
+            });
+            let deadline = Instant::now() + left.min(SPOT_NOTICE_PERIOD);
+            handle.operator.launch.record_termination_notice(deadline);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Removes the local server as `leave --for-good` does. There is no timeout: a voter that cannot be removed safely is
+/// most useful if it runs until the hook expires.
+async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
+    let mut logged = String::new();
+    while let Some(progress) = removal_step(handle, &configuration.now().config.clone()).await {
+        if progress != logged {
+            tracing::info!(progress, "removing the local server before the instance is terminated");
+            logged = progress;
+        }
+        sleep(STEP_INTERVAL).await;
+    }
+}
+
+/// Takes the next step of the removal and describes it. Returns `None` once the instance may be terminated.
+async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
+    config.server.as_ref()?;
+    let me = handle.snapshot().about.id;
+    let node = me.to_string();
+    let send =
+        |ticket| change_request::forward(handle, (ChangeOperation::Remove, ChangeTarget::new(&node)), ticket);
+    let response = match send(None).await {
+        Ok(ChangeResponse { verdict: ChangeResultKind::Plan, ticket: ticket @ Some(_), .. }) => {
+            send(ticket).await
+        }
+        other => other,
+    };
+    let snapshot = handle.snapshot();
+    let unique_data = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
+    let Ok(ChangeResponse { verdict, text, .. }) = response else {
+        let founding = &snapshot.founding;
+        // Without a leader, a spare may have the best copy that is left.
+        let has_data = founding.server.as_ref().is_some_and(|server| server.report.has_state);
+        let is_needed =
+            founding.cluster.as_ref().is_some_and(|it| it.established && (has_data || it.has_voter(me)));
+        return is_needed.then(|| "waiting for the leader's agent".to_owned()).or_else(unique_data);
+    };
+    if verdict == ChangeResultKind::Made {
+        removal_record::write(config);
+    }
+    (verdict != ChangeResultKind::Done).then_some(text).or_else(unique_data)
+}

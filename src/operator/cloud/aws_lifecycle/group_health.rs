@@ -1,0 +1,211 @@
+//! Exchanges health with the Auto Scaling group: reads which broken servers it is replacing and, with
+//! `--aws-report-unhealthy`, reports one that the planner cannot repair. Only the author of the verdict does either.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use chronik_core::{
+    admission::{RepairCause, VoterCount},
+    bootstrap::Attestation,
+    membership::{Member, MemberStatus, ReservedTag},
+    membership_rpc::{ChangeOperation, ChangeResultKind, ChangeTarget},
+    node::NodeId,
+    planner::{History, MemberState, Verdict, is_defragmenting},
+};
+use chronik_providers::{Ec2Lifecycle, GroupState};
+use tokio::time::sleep;
+
+use super::{
+    data_copy::DataCopy,
+    report_rule::{Case, Consent},
+};
+use crate::{
+    handle::{Handle, live_config::LiveConfig},
+    operator::repair::{change_request, reconciler::observe::desired},
+    os::clock::now,
+    servers::{Kind, launch::data_dir::unix_ms},
+};
+
+/// Interval between checks. The group is asked only while a server is broken.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time before a voter is reported, whatever `--replace-failed` says. It lets a crash loop be recognised.
+const MIN_VOTER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for any other server. It covers two attempts to join.
+const MIN_REJOIN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The most instances that Auto Scaling describes in one request.
+const MAX_INSTANCES: usize = 50;
+
+/// A server that does not work. It counts as a new one once it is removed or its host returns, which gives it time to be
+/// rebuilt or to start.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct BrokenServer {
+    is_voter: bool,
+    node: NodeId,
+    instance: String,
+    has_agent: bool,
+}
+
+struct GroupHealth<'a> {
+    handle: &'a Handle,
+    configuration: &'a LiveConfig,
+    broken_since: BTreeMap<BrokenServer, Instant>,
+    /// The last logged reason for not reporting each server.
+    objections: BTreeMap<BrokenServer, &'static str>,
+}
+
+/// Runs for as long as the agent does. Returns at once if no flag says that this instance is in a group.
+pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
+    let config = configuration.now().config.clone();
+    let flags = &config.draft;
+    if flags.aws_lifecycle_hook.is_none() && flags.aws_launch_hook.is_none() && !flags.aws_report_unhealthy {
+        return;
+    }
+    let mut health =
+        GroupHealth { handle, configuration, broken_since: BTreeMap::new(), objections: BTreeMap::new() };
+    let mut was_failing = false;
+    loop {
+        sleep(INTERVAL).await;
+        let result = Box::pin(health.exchange(flags.aws_report_unhealthy)).await;
+        if let (Err(error), false) = (&result, was_failing) {
+            tracing::warn!(
+                error,
+                "cannot exchange the servers' health with the Auto Scaling group; retrying"
+            );
+        }
+        was_failing = result.is_err();
+    }
+}
+
+impl GroupHealth<'_> {
+    async fn exchange(&mut self, may_report: bool) -> Result<(), String> {
+        self.observe();
+        let unhealthy = self.read_unhealthy().await;
+        self.handle.operator.cloud.state.update(|it| it.unhealthy = unhealthy.clone().unwrap_or_default());
+        if !unhealthy?.is_empty() || !may_report {
+            return Ok(());
+        }
+        for server in Vec::from_iter(self.broken_since.keys().cloned()) {
+            if let Some(reason) = self.report(&server).await?
+                && self.objections.insert(server.clone(), reason) != Some(reason)
+            {
+                tracing::warn!(
+                    instance = server.instance,
+                    reason,
+                    "not reporting a broken server to its group; repair it, or snapshot its volumes and terminate it"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the broken servers, and returns the verdict if it is this agent's. No time counts while repair is off.
+    fn observe(&mut self) -> Option<Verdict> {
+        let (snapshot, shared) = (self.handle.snapshot(), self.handle.operator.repair.get().shared.clone());
+        let settings = desired(&self.configuration.now().config, self.handle);
+        let is_repair_on = settings.replace_failed.is_some() && settings.has_gossip_key;
+        let before = std::mem::take(&mut self.broken_since);
+        self.objections.retain(|server, _| before.contains_key(server));
+        let verdict = shared.verdict(snapshot.about.id, &snapshot.membership, now());
+        let (verdict, _) = verdict.filter(|(it, _)| it.author == snapshot.about.id && is_repair_on)?;
+        for server in snapshot
+            .membership
+            .members
+            .values()
+            .filter(|it| Some(it.id) != shared.turns.holder() && !is_defragmenting(it))
+            .filter_map(|it| broken(it, verdict, &shared.history))
+        {
+            let since = before.get(&server).copied().unwrap_or_else(now);
+            self.broken_since.insert(server, since);
+        }
+        Some(verdict.clone())
+    }
+
+    /// Returns the broken servers whose instances the group is replacing.
+    async fn read_unhealthy(&self) -> Result<BTreeSet<NodeId>, String> {
+        if self.broken_since.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let voters_first = self.broken_since.keys().rev().take(MAX_INSTANCES);
+        let ids: Vec<_> = voters_first.map(|it| it.instance.clone()).collect();
+        let mut found = Ec2Lifecycle::group_instances(&ids).await?;
+        found.retain(|_, it| it.is_unhealthy || it.state.starts_with("Terminating"));
+        Ok(self.broken_since.keys().filter(|it| found.contains_key(&it.instance)).map(|it| it.node).collect())
+    }
+
+    /// Reports `server` if that is due, or returns the objection.
+    async fn report(&mut self, server: &BrokenServer) -> Result<Option<&'static str>, String> {
+        let Some(case) = self.case(server).filter(Case::is_due) else { return Ok(None) };
+        if let Some(reason) = case.objection(None) {
+            return Ok(Some(reason));
+        }
+        let group = Ec2Lifecycle::new().await?.group_state(&server.instance).await?;
+        let node = server.node.to_string();
+        let dry_run =
+            change_request::forward(self.handle, (ChangeOperation::Remove, ChangeTarget::new(&node)), None);
+        let guard_allows = group == GroupState::Settled
+            && dry_run
+                .await
+                .is_ok_and(|it| matches!(it.verdict, ChangeResultKind::Plan | ChangeResultKind::Done));
+        // The cluster may have changed during the requests.
+        let Some(case) = self.case(server) else { return Ok(None) };
+        let objection = case.objection(Some(Consent { guard_allows, group }));
+        if objection.is_none() {
+            Ec2Lifecycle::report_unhealthy(&server.instance).await?;
+            tracing::warn!(
+                instance = server.instance,
+                node,
+                "reported a broken server as unhealthy to its group"
+            );
+            self.broken_since.remove(server);
+        }
+        Ok(objection)
+    }
+
+    /// Returns the current facts about `server`; `None` if it works, was shut down, or the planner has a repair.
+    fn case(&mut self, server: &BrokenServer) -> Option<Case> {
+        let verdict = self.observe().filter(|verdict| verdict.next.is_none())?;
+        let (snapshot, config) = (self.handle.snapshot(), self.configuration.now().config.clone());
+        let (agents, settings) = (&snapshot.membership, desired(&config, self.handle));
+        let agent = agents.members.get(&server.node).filter(|agent| agent.status != MemberStatus::Left)?;
+        let others = verdict.members.iter().filter(|it| it.is_voter && it.node != Some(server.node));
+        let current_voters = others.clone().filter(|it| it.state_now(agents) == MemberState::Current).count();
+        let minimum = if server.is_voter { MIN_VOTER_TIMEOUT } else { MIN_REJOIN_TIMEOUT };
+        let last_failure = self.handle.operator.repair.get().shared.history.last_failure_except(server.node);
+        Some(Case {
+            broken_for: now() - *self.broken_since.get(server)?,
+            timeout: settings.replace_failed.map(|timeout| timeout.max(minimum)),
+            responds: agent.status == MemberStatus::Alive,
+            is_fully_replicated: matches!(config.server.as_ref()?.kind(), Kind::Etcd | Kind::ZooKeeper),
+            copy: DataCopy::of(&snapshot, server.node),
+            current_voters,
+            desired_voters: settings.voters.map_or(0, VoterCount::get),
+            is_only_fault: verdict.is_writable
+                && current_voters == others.count()
+                && self.broken_since.len() == 1,
+            since_other_failure: last_failure.map(|at| Duration::from_millis(unix_ms().saturating_sub(at))),
+        })
+    }
+}
+
+/// Returns `agent`'s server if it is a member that is down, or if a repair removed it and it fails to rejoin.
+fn broken(agent: &Member, verdict: &Verdict, history: &History) -> Option<BrokenServer> {
+    let instance = ReservedTag::Instance.of(&agent.tags)?.strip_prefix("aws:")?.to_owned();
+    let member = verdict.member(agent.id);
+    let is_broken = match member {
+        Some(member) => matches!(member.state, MemberState::Down | MemberState::Stalled),
+        None => {
+            let cause = history.done().rfind(|it| it.node == Some(agent.id))?.repair_cause()?;
+            let is_waiting =
+                agent.founding.attestation == Attestation::Blank && cause != RepairCause::NotReady;
+            agent.status.is_active() && !cause.is_layout_change() && !is_waiting
+        }
+    };
+    is_broken.then(|| BrokenServer {
+        is_voter: member.is_some_and(|it| it.is_voter),
+        node: agent.id,
+        instance,
+        has_agent: agent.status.is_active(),
+    })
+}

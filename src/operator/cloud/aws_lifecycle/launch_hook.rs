@@ -1,0 +1,67 @@
+//! Implements `--aws-launch-hook`: puts this instance into service once it passes `health --for caught-up`.
+
+use std::time::Duration;
+
+use chronik_providers::Ec2Lifecycle;
+use tokio::time::sleep;
+
+use crate::{
+    api::health::HealthCheck,
+    handle::{Handle, live_config::LiveConfig},
+    operator::clients::health::health_evidence,
+};
+
+/// Interval between checks. Two in a row must pass, so that the second rests on a later round of the planner.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The longest interval between requests that fail, or that find the instance in a warm pool.
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns once the group no longer waits for this instance, or at once if the flag is not set.
+pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
+    let config = configuration.now().config.clone();
+    let Some(hook) = &config.draft.aws_launch_hook else { return };
+    let (mut had_passed, mut has_warned, mut interval) = (false, false, INTERVAL);
+    loop {
+        let evidence = health_evidence(handle, &handle.snapshot());
+        let is_polled = evidence.voters.is_some() || config.server.is_none();
+        let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
+        let is_ready = std::mem::replace(&mut had_passed, passes) && passes;
+        let result = Box::pin(step(hook, is_ready)).await;
+        if let Err(error) = &result
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            tracing::warn!(hook, error, "cannot complete the launch hook yet; retrying");
+        }
+        interval = match result {
+            Ok(Launch::Done) => return,
+            Ok(Launch::Pending) => INTERVAL,
+            Ok(Launch::Warm) | Err(_) => (interval + INTERVAL).min(MAX_INTERVAL),
+        };
+        sleep(interval).await;
+    }
+}
+
+enum Launch {
+    Pending,
+    /// The instance is bound for a warm pool. The hook runs again when it leaves the pool.
+    Warm,
+    Done,
+}
+
+async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
+    let instance = Ec2Lifecycle::new().await?;
+    let is_warm = instance.target_state().await?.is_some_and(|state| state.starts_with("Warmed:"));
+    if !is_ready && !is_warm {
+        return Ok(Launch::Pending);
+    }
+    let state = instance.in_group().await?.ok_or("no Auto Scaling group lists this instance")?.state;
+    if state == "Warmed:Pending:Wait" || state == "Pending:Wait" && is_ready {
+        instance.complete_hook(hook).await?;
+        tracing::info!(hook, "completed the launch hook");
+    }
+    Ok(match state.as_str() {
+        state if state.starts_with("Warmed:") => Launch::Warm,
+        "" | "Pending" | "Pending:Wait" => Launch::Pending,
+        _ => Launch::Done,
+    })
+}

@@ -1,0 +1,222 @@
+//! Decides which members' cloud instances are confirmed to be terminated. Performs no I/O.
+//!
+//! Each agent publishes its instance in a reserved gossip tag. When a member fails or leaves, the agent that has run
+//! longest asks the cloud, and lists the instances that are gone in a second tag. A member counts as terminated only
+//! while it is down and its latest instance is on such a list. A node whose volume moves to a new instance keeps its id
+//! but publishes that instance, so the confirmation does not follow it.
+
+#[cfg(test)]
+mod model_check;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use chronik_core::{
+    membership::{Member, Membership, ReservedTag},
+    node::{Epoch, NodeId},
+};
+use chronik_providers::Presence;
+use sha2::{Digest as _, Sha256};
+
+/// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum interval between requests about one instance, which is reached by those that stay stopped.
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval after a failed request.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which a confirmation stays published after its member was reaped, so that every agent sees it.
+const RETENTION: Duration = Duration::from_secs(60);
+/// Maximum number of instances in one request, and in the tag.
+const MAX_INSTANCES: usize = 32;
+
+/// The results that the event loop publishes and acts on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Terminations {
+    /// The value of this agent's [`ReservedTag::Instance`].
+    pub(crate) instance: Option<String>,
+    /// The value of this agent's [`ReservedTag::Terminated`].
+    pub(crate) confirmations: Option<String>,
+    /// The terminated members, each with the start that ran on that instance.
+    pub(crate) members: BTreeMap<NodeId, Epoch>,
+}
+
+impl Terminations {
+    /// Returns the terminated members that have not returned since this was computed.
+    pub(crate) fn current<'a>(&self, membership: &'a Membership) -> impl Iterator<Item = &'a Member> {
+        self.members.iter().filter_map(|(id, epoch)| {
+            membership.members.get(id).filter(|member| member.epoch == *epoch && !member.status.is_active())
+        })
+    }
+}
+
+/// What gossip says about a member that runs on a known instance.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CloudMember {
+    id: NodeId,
+    epoch: Epoch,
+    is_active: bool,
+    instance: String,
+    /// The value of its [`ReservedTag::Terminated`].
+    confirmations: String,
+}
+
+impl CloudMember {
+    pub(crate) fn of(member: &Member) -> Option<Self> {
+        Some(Self {
+            id: member.id,
+            epoch: member.epoch,
+            is_active: member.status.is_active(),
+            instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
+            confirmations: ReservedTag::Terminated.of(&member.tags).unwrap_or_default().to_owned(),
+        })
+    }
+
+    fn provider(&self) -> &str {
+        self.instance.split(':').next().unwrap_or_default()
+    }
+}
+
+/// Returns the members that are down, and whose instances a live member has found to be gone.
+pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
+    let live = members.iter().filter(|member| member.is_active);
+    let gone: BTreeSet<_> = live.flat_map(|member| member.confirmations.split(',')).collect();
+    let is_gone =
+        |member: &&CloudMember| !member.is_active && gone.contains(digest(&member.instance).as_str());
+    members.iter().filter(is_gone).map(|member| (member.id, member.epoch)).collect()
+}
+
+/// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
+pub(crate) fn digest(text: &str) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(text)[..8])
+}
+
+/// Schedules this agent's requests to the cloud, and remembers their results.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct InstanceChecks {
+    /// For each instance in doubt, the time since which its member has been down, and when to ask next.
+    schedule: BTreeMap<String, (Instant, Instant)>,
+    /// The instances that are gone, each with the last time at which its member was listed.
+    gone: BTreeMap<String, Instant>,
+    not_before: Option<Instant>,
+}
+
+impl InstanceChecks {
+    /// Returns the instances that the agent `me` should ask the cloud about now.
+    pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
+        let down: BTreeSet<_> = members.iter().filter(|it| !it.is_active).map(|it| &it.instance).collect();
+        self.gone
+            .iter_mut()
+            .filter(|(instance, _)| down.contains(instance))
+            .for_each(|(_, seen)| *seen = now);
+        self.gone.retain(|_, seen| now < *seen + RETENTION);
+        let confirmed = terminated(members);
+        let provider = provider_to_check(members, me);
+        let in_doubt = members.iter().filter(|member| {
+            let is_confirmed = confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
+            !member.is_active && !is_confirmed && Some(member.provider()) == provider
+        });
+        let times = |instance: &String| self.schedule.get(instance).copied().unwrap_or((now, now));
+        self.schedule = in_doubt.map(|member| (member.instance.clone(), times(&member.instance))).collect();
+        if self.not_before.is_some_and(|at| now < at) {
+            return Vec::new();
+        }
+        let mut due: Vec<_> = self.schedule.iter().filter(|(_, (_, at))| *at <= now).collect();
+        due.sort_by_key(|(_, (_, at))| *at);
+        due.into_iter().take(MAX_INSTANCES).map(|(instance, _)| instance.clone()).collect()
+    }
+
+    /// Records the cloud's response about the instances in `asked`; `None` if the request failed. Returns those that
+    /// are gone.
+    pub(crate) fn record(
+        &mut self,
+        asked: Vec<String>,
+        response: Option<&BTreeMap<String, Presence>>,
+        now: Instant,
+    ) -> Vec<String> {
+        self.not_before = Some(now + if response.is_some() { MIN_INTERVAL } else { RETRY_INTERVAL });
+        for (_, (since, next)) in self.schedule.iter_mut().filter(|(instance, _)| asked.contains(instance)) {
+            *next = now + ((now - *since) / 10).min(MAX_INTERVAL);
+        }
+        let is_gone = |instance: &String| response.and_then(|it| it.get(instance)) == Some(&Presence::Gone);
+        let gone: Vec<_> = asked.into_iter().filter(is_gone).collect();
+        self.gone.extend(gone.iter().map(|instance| (instance.clone(), now)));
+        gone
+    }
+
+    /// Returns true if nothing is scheduled or published.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.schedule.is_empty() && self.gone.is_empty()
+    }
+
+    /// Returns the value of this agent's [`ReservedTag::Terminated`]. Members that are still listed come first.
+    pub(crate) fn confirmations(&self) -> Option<String> {
+        let mut gone: Vec<_> = self.gone.iter().collect();
+        gone.sort_by_key(|(_, seen)| std::cmp::Reverse(**seen));
+        let digests: BTreeSet<_> =
+            gone.iter().take(MAX_INSTANCES).map(|(instance, _)| digest(instance)).collect();
+        (!digests.is_empty()).then(|| Vec::from_iter(digests).join(","))
+    }
+}
+
+/// Returns the provider whose instances `me` checks. Each has one checker: the live agent that has run longest, and so
+/// has seen the most members. An isolated agent checks nothing, or a network outage would make every agent ask.
+fn provider_to_check(members: &[CloudMember], me: NodeId) -> Option<&str> {
+    let provider = members.iter().find(|member| member.id == me)?.provider();
+    let live = || members.iter().filter(|member| member.is_active);
+    let oldest = live().filter(|member| member.provider() == provider).min_by_key(|it| (it.epoch, it.id))?;
+    (oldest.id == me && live().count() > 1).then_some(provider)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub(crate) fn member(number: u8, instance: &str, is_active: bool) -> CloudMember {
+        let (id, epoch) = ([number + 1; 16].try_into().unwrap(), Epoch(number.into()));
+        CloudMember { id, epoch, is_active, instance: instance.to_owned(), confirmations: String::new() }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+    pub(crate) fn start() -> Instant {
+        Instant::now()
+    }
+
+    /// Returns the seconds in which member `me` asks about an instance that stays stopped.
+    fn requests(members: &[CloudMember], me: usize, seconds: u64) -> Vec<u64> {
+        let (mut checks, start) = (InstanceChecks::default(), start());
+        let asks = |second: &u64| {
+            let now = start + Duration::from_secs(*second);
+            let due = checks.due(members, members[me].id, now);
+            !due.is_empty() && checks.record(due, Some(&BTreeMap::new()), now).is_empty()
+        };
+        (0..seconds).filter(asks).collect()
+    }
+
+    #[test]
+    fn one_agent_asks_and_backs_off() {
+        let members = [
+            member(0, "gce:a", true),
+            member(1, "aws:b", true),
+            member(2, "aws:c", true),
+            member(3, "aws:d", false),
+        ];
+        assert_eq!(requests(&members, 1, 35), [0, 10, 20, 30]);
+        assert!(requests(&members, 1, 3600).len() < 50);
+        assert!(requests(&members, 0, 35).is_empty() && requests(&members, 2, 35).is_empty());
+        assert!(requests(&members[2..], 0, 35).is_empty(), "the agent is isolated");
+    }
+
+    #[test]
+    fn confirmation_outlasts_the_member_briefly() {
+        let members = [member(0, "aws:a", true), member(1, "aws:b", true), member(2, "aws:c", false)];
+        let (mut checks, now, me) = (InstanceChecks::default(), start(), members[0].id);
+        let due = checks.due(&members, me, now);
+        checks.record(due, Some(&[("aws:c".to_owned(), Presence::Gone)].into()), now);
+        for (listed, seconds, is_published) in [(3, 600, true), (2, 659, true), (2, 660, false)] {
+            assert!(checks.due(&members[..listed], me, now + Duration::from_secs(seconds)).is_empty());
+            assert_eq!(checks.confirmations().is_some(), is_published);
+        }
+    }
+}

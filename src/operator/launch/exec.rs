@@ -1,0 +1,201 @@
+//! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
+//! process with that command. A server that the agent must be able to stop runs as a child instead.
+
+mod copied_data;
+mod decision;
+mod disk_report;
+mod launcher;
+mod local_server;
+mod old_data;
+mod preconditions;
+mod recovery;
+mod resume_record;
+mod running_settings;
+pub(crate) mod server_config;
+mod space;
+mod supervisor;
+mod symptoms;
+mod tls;
+mod without_agent;
+
+use std::{ffi::OsString, os::unix::process::CommandExt, path::PathBuf, time::Duration};
+
+use clap::Args;
+
+use crate::{
+    api,
+    cli::{
+        api_flags::ApiFlags,
+        client::{BOOTSTRAP_PEEK_PATH, Client},
+        commands::clone,
+        error::CliError,
+        output::{
+            Outcome, Output,
+            wait_progress::{WaitProgress, run_interruptible},
+        },
+        wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
+    },
+};
+use decision::Decision;
+use launcher::{End, Launcher, outcome_if_unmet};
+use server_config::ServerConfigArgs;
+use without_agent::{AgentTimeout, Countdown};
+
+pub use crate::servers::launch::error::ExecError;
+
+/// The error for starting a supported server without a known data directory, which would skip the check of its data.
+const NO_DATA_DIR: ExecError = ExecError::Usage(
+    "exec does not start this server without knowing its data directory: name it with --attest DIR",
+);
+
+/// The flags of `exec`.
+#[derive(Debug, Args)]
+pub struct ExecArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Condition to wait for; see `wait --help`
+    #[arg(
+        long = "for",
+        default_value = "bootstrap",
+        value_name = "joined|members=N|quorum|bootstrap|established"
+    )]
+    what: Condition,
+    /// How long to wait [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    /// How long a voter with intact data waits for a missing or broken agent before it restarts without it
+    ///
+    /// `auto` is 20s for etcd and `never` for other servers. A server never bootstraps or joins without its agent.
+    #[arg(
+        long,
+        value_name = "DURATION|never|auto",
+        default_value = "auto",
+        env = "CHRONIK_EXEC_AGENT_TIMEOUT"
+    )]
+    agent_timeout: AgentTimeout,
+    #[command(flatten)]
+    configuration: ServerConfigArgs,
+    /// The server's data directory [default: the command's --data-dir or data_dir; for etcd also ETCD_DATA_DIR or its
+    /// --config-file]
+    ///
+    /// Before starting the server, exec reports to the agent the server's id and whether this directory has data. The
+    /// id is read from the server's own data if the agent's --server driver supports that; otherwise it is stored in
+    /// `.chronik-server-id` in this directory.
+    #[arg(long, value_name = "DIR")]
+    attest: Option<PathBuf>,
+    /// Process id of the `exec` that has rendered the command and supervises it
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+    /// Command to run; `{{ }}` templates in its arguments and environment are rendered from the decision
+    #[arg(last = true, required = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+pub(crate) async fn run(
+    mut args: ExecArgs,
+    output: &mut Output<'_>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Outcome, CliError> {
+    if let Some(parent) = args.parent {
+        let Err(error) = supervisor::exec_child(parent, &args.command);
+        return Err(ExecError::Start { command: args.command.swap_remove(0), error }.into());
+    }
+    let result = Box::pin(launch(&args, output, interrupt)).await;
+    if let Err(CliError::Exec(error)) = &result
+        && args.what.decides()
+        && let Ok(client) = args.at.client()
+    {
+        disk_report::send_exit(&client, symptoms::of_error(error)).await;
+    }
+    result
+}
+
+async fn launch(
+    args: &ExecArgs,
+    output: &mut Output<'_>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Outcome, CliError> {
+    let waited = run_interruptible(Box::pin(wait_for_launch(args, output)), interrupt).await;
+    let (mut command, supervised) = match waited.unwrap_or(Ok(End::Exit(Outcome::Stopped)))? {
+        End::Start(command, supervised) => (command, supervised),
+        End::Exit(outcome) => return Ok(outcome),
+    };
+    output.out.flush()?;
+    let Err(error) = match supervised {
+        Some(supervised) => Box::pin(supervisor::run(&command, supervised, &args.at, output)).await,
+        None => Err(command.exec()),
+    };
+    Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
+}
+
+async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End, CliError> {
+    let (configuration, command, condition) = (&args.configuration, &*args.command, args.what);
+    configuration.check()?;
+    let named = match &args.attest {
+        Some(dir) => Some(dir.clone()),
+        None => configuration.data_dir(command)?,
+    };
+    let dir = if condition.decides() { configuration.choose_data_dir(named, output)? } else { named };
+    if condition.decides() && dir.is_none() && configuration.has_built_in_template() {
+        return Err(NO_DATA_DIR.into());
+    }
+    let (client, waiting) = (&args.at.client()?, &mut WaitProgress::new(args.timeout, output));
+    let end = match &dir {
+        Some(dir) => {
+            let agent_timeout = if condition.decides() { args.agent_timeout } else { AgentTimeout::Never };
+            let launcher = Launcher {
+                client,
+                dir,
+                command,
+                configuration,
+                condition,
+                agent_timeout,
+                countdown: Countdown::new(agent_timeout),
+                is_volume_missing: false,
+                installation: None,
+                waiting,
+            };
+            Box::pin(launcher.run()).await
+        }
+        None => start_without_data_dir(client, args, waiting).await,
+    };
+    match end {
+        Err(CliError::Client(error)) if error.is_transient() => Ok(End::Exit(waiting.report_timeout()?)),
+        end => end,
+    }
+}
+
+/// Waits as the `wait` command does. A server needs a data directory if its agent has `--server`.
+async fn start_without_data_dir(
+    client: &Client,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<End, CliError> {
+    let (conditions, requester) = if args.what.decides() {
+        let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
+        if info.config.server.is_some() {
+            return Err(NO_DATA_DIR.into());
+        }
+        waiting.note("warning: no data directory is known, so a server that has lost its data may be initialised again; name it with --attest DIR");
+        (args.what.then_bootstrap().collect(), DecisionRequester::Server)
+    } else if let unmet @ Outcome::TimedOut = clone::wait(client, None, waiting).await? {
+        return Ok(End::Exit(unmet));
+    } else {
+        (vec![args.what], DecisionRequester::Launcher(None))
+    };
+    let mut last = None;
+    for condition in conditions {
+        match condition.wait(client, &requester, waiting.remaining(), waiting).await? {
+            ConditionWaitResult::Met(response) => last = Some(response),
+            unmet @ (ConditionWaitResult::TimedOut | ConditionWaitResult::Conflict(_)) => {
+                return Ok(End::Exit(outcome_if_unmet(&unmet, waiting)?.unwrap_or(Outcome::TimedOut)));
+            }
+        }
+    }
+    let decision: Decision = match last {
+        Some(response) if args.what.decides() => client.parse(args.what.path(), &response)?,
+        _ => waiting.retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await).await?,
+    };
+    let prepared = decision.prepare(client, (&args.configuration, &args.command), &[], None, waiting).await?;
+    Ok(End::Start(prepared.command, None))
+}

@@ -1,0 +1,186 @@
+//! The operator's part of the event loop. It runs on the loop's task, so its results are published in step with the snapshot.
+
+use std::{sync::Arc, time::Instant};
+
+use chronik_core::{
+    bootstrap::Author,
+    disaster_recovery::direct_launcher,
+    machine::Machine,
+    membership::{ReservedTag, held_back::HeldBack},
+    planner::SharedState,
+    status::Status,
+    survivors::Position,
+    wire::EncryptionStatus,
+};
+use tokio::sync::mpsc;
+
+use super::{
+    backup::{state::LauncherQuery, task::host_update::PendingUpdate},
+    clients::usable_servers::{UsableServers, own_claim},
+    repair::{change_events::ChangeEvents, survivor},
+    state::OperatorState,
+    status::{finding_log::FindingLog, report::Sources, tracker::StatusTracker},
+    turns::window_relay::MaintenanceRelay,
+};
+use crate::{
+    fingerprints::Secret,
+    notice::Event,
+    servers::{LocalServerState, PolledServerStatus},
+    snapshot::{AgentStartupInfo, Snapshot},
+};
+
+pub(crate) struct LoopHooks {
+    state: Arc<OperatorState>,
+    updates: mpsc::Receiver<PendingUpdate>,
+    queries: mpsc::Receiver<LauncherQuery>,
+    status: StatusTracker,
+    findings: FindingLog,
+    maintenance: MaintenanceRelay,
+    servers: UsableServers,
+    change_events: ChangeEvents,
+}
+
+/// A step of a recovery that needs the state machine.
+pub(crate) enum RecoveryInput {
+    Update(Box<PendingUpdate>),
+    Query(LauncherQuery),
+}
+
+/// What the operator adds to a snapshot.
+pub(crate) struct Assessment {
+    pub(crate) status: Status,
+    pub(crate) notices: Vec<Event>,
+    /// True if the status or the list of usable servers has changed.
+    pub(crate) has_changed: bool,
+}
+
+impl LoopHooks {
+    pub(super) fn new(
+        state: Arc<OperatorState>,
+        updates: mpsc::Receiver<PendingUpdate>,
+        queries: mpsc::Receiver<LauncherQuery>,
+    ) -> Self {
+        Self {
+            state,
+            updates,
+            queries,
+            status: StatusTracker::default(),
+            findings: FindingLog::default(),
+            maintenance: MaintenanceRelay::default(),
+            servers: UsableServers::default(),
+            change_events: ChangeEvents::default(),
+        }
+    }
+
+    /// Waits for an input. Returns `None` if only a new snapshot is needed. It is safe to cancel.
+    pub(crate) async fn next_input(&mut self) -> Option<RecoveryInput> {
+        tokio::select! {
+            biased;
+            Some(update) = self.updates.recv() => Some(RecoveryInput::Update(Box::new(update))),
+            Some(query) = self.queries.recv() => Some(RecoveryInput::Query(query)),
+            Some(()) = self.servers.probes.changed() => None,
+            else => std::future::pending().await,
+        }
+    }
+
+    /// Takes the next queued input of each kind.
+    pub(crate) fn queued_inputs(&mut self) -> impl Iterator<Item = RecoveryInput> + use<> {
+        let update = self.updates.try_recv().map(|update| RecoveryInput::Update(Box::new(update)));
+        update.into_iter().chain(self.queries.try_recv().map(RecoveryInput::Query))
+    }
+
+    pub(crate) fn handle_input(
+        &mut self,
+        input: RecoveryInput,
+        machine: &mut Machine,
+        by: &Author,
+        now: Instant,
+    ) {
+        match input {
+            RecoveryInput::Query(LauncherQuery { launcher, reply }) => {
+                reply.send(direct_launcher(machine, &launcher, by, now)).ok();
+            }
+            RecoveryInput::Update(update) => {
+                if let Some(event) = update.apply(machine, by, now) {
+                    self.change_events.recovery = Some(event);
+                }
+            }
+        }
+    }
+
+    /// Stores the planners' shared state. Returns true if it has changed.
+    pub(crate) fn record_shared(&self, latest: &SharedState) -> bool {
+        self.state.repair.record_shared(latest)
+    }
+
+    pub(crate) fn announce_installed_version(&self, machine: &mut Machine, now: Instant) {
+        machine
+            .council()
+            .replica()
+            .set_installed_version(self.state.launch.host().facts(now).installed_version);
+    }
+
+    /// Returns true if the last poll could not tell whether the server is up, for another reason than a timeout.
+    pub(crate) fn is_poll_inconclusive(&self) -> bool {
+        let health = &self.state.repair.get().server_health;
+        health.state == LocalServerState::Unknown && !health.has_timed_out
+    }
+
+    /// Publishes the features' results in gossip, and reaps terminated members.
+    pub(crate) fn announce(
+        &mut self,
+        machine: &mut Machine,
+        server: Option<&PolledServerStatus>,
+        encryption: &EncryptionStatus,
+        now: Instant,
+    ) {
+        let state = &*self.state;
+        self.maintenance.sync(machine, &state.turns, now);
+        let (health, terminations) = (&state.repair.get().server_health, &state.cloud.get().terminations);
+        let held =
+            HeldBack::of_reasons(machine.founding().decision.reasons()).map(|held| held.code.to_owned());
+        let claim = server.and_then(|seen| own_claim(machine, seen, state, now));
+        let position = server.and_then(|seen| survivor::position(machine, seen, state, now));
+        let mut secrets = state.tls.get().fingerprints.clone();
+        secrets.set(Secret::Gossip, encryption.keys.iter().map(ToString::to_string));
+        for (tag, value) in [
+            (ReservedTag::Secrets, &secrets.encode()),
+            (ReservedTag::Position, &position.map(Position::encode)),
+            (ReservedTag::Server, &claim.map(|claim| claim.word().to_owned())),
+            (ReservedTag::Voters, &health.shrink_target.map(|voters| voters.to_string())),
+            (ReservedTag::Settings, &health.settings),
+            (ReservedTag::Condition, &self.status.condition),
+            (ReservedTag::Held, &held),
+            (ReservedTag::Instance, &terminations.instance),
+            (ReservedTag::Terminated, &terminations.confirmations),
+        ] {
+            machine.set_tag(tag, value.as_deref(), now);
+        }
+        let terminated: Vec<_> = terminations.current(machine.membership()).map(|member| member.id).collect();
+        terminated.into_iter().for_each(|id| machine.reap(id, now));
+    }
+
+    /// Updates the verdict, the status and the usable servers, before `next` is published.
+    pub(crate) fn assess(&mut self, next: &Snapshot, now: Instant) -> Assessment {
+        self.state.repair.refresh_verdict(next);
+        let repair = &self.state.repair.get();
+        let sources = Sources { snapshot: next, state: &self.state, repair };
+        let status = self.status.assess(sources);
+        // An agent that is leaving no longer follows the others.
+        let has_new_servers = !next.leaving && self.servers.update(sources);
+        let changes =
+            self.change_events.update(&repair.shared.history, &next.membership, next.about.started, now);
+        let notices = changes.into_iter().chain(self.servers.poll_event(next)).collect();
+        self.servers.publish(&self.state.clients);
+        Assessment { status, notices, has_changed: self.status.has_changed || has_new_servers }
+    }
+
+    pub(crate) fn log_findings(&mut self, status: &Status, now: Instant) {
+        self.findings.update(status, self.state.repair.get().verdict.current.as_ref().map(|(it, _)| it), now);
+    }
+
+    /// Announces a new status, once its snapshot has been published.
+    pub(crate) fn publish_status(&self, about: &AgentStartupInfo) {
+        self.status.publish(&self.state.status, about.epoch);
+    }
+}

@@ -1,0 +1,10 @@
+//! Polls the local server, and grows and repairs its cluster's membership.
+
+pub(super) mod change_events;
+pub(super) mod change_request;
+pub mod command;
+pub(crate) mod endpoint;
+pub(crate) mod history_store;
+pub(crate) mod reconciler;
+pub(super) mod state;
+pub(super) mod survivor;

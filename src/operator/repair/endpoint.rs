@@ -1,0 +1,197 @@
+//! Handles `GET /v1/voters` and `POST /v1/voters/{add,remove,replace}`, which list and change the server
+//! cluster's membership.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri},
+    response::Response,
+};
+use chronik_core::{
+    bootstrap::Cluster,
+    membership::former_id,
+    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
+    node::Role,
+};
+
+use super::change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT};
+use crate::{
+    api::voters::{
+        ChangeRequestBody, Member, VoterChangeResponse, VoterChangeStatus, Voters, VotersResponse,
+        WaitingServerEntry,
+    },
+    handle::Handle,
+    http::{
+        endpoints::bootstrap,
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    servers::{LocalServerState, PolledServerStatus, ServerHealth},
+    snapshot::Snapshot,
+    storage::removal_record,
+};
+
+const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
+
+fn index(snapshot: &Snapshot) -> u64 {
+    snapshot.server.as_ref().map_or(0, |server| server.index)
+}
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &[])?;
+    let snapshot = api.snapshot(&query, index).await?;
+    let voters = build_voters_response(&api.handle, &snapshot)?;
+    let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));
+    let unindexed = (voters.data_lost.len(), &voters.versions, &voters.cluster_version);
+    let digest = BuildHasherDefault::<DefaultHasher>::new().hash_one(unindexed);
+    Ok(response.with_etag_suffix(&digest.to_string()).to_response(&headers))
+}
+
+pub(crate) async fn add(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Add, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+pub(crate) async fn remove(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Remove, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+pub(crate) async fn replace(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    forward_change_request(&api, ChangeOperation::Replace, read_json(&headers, body, CHANGE_BODY_HINT).await?)
+        .await
+}
+
+/// Returns an explanation if the agent cannot tell whether the local server is up: either the last poll's error, or
+/// that there has been no poll yet. Otherwise returns `None`.
+pub(crate) fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
+    let is_unknown = api.handle.operator.repair.get().server_health.state == LocalServerState::Unknown;
+    is_unknown.then(|| {
+        seen.troubles.first().map_or("the server has not been polled yet; retry", String::as_str).to_owned()
+    })
+}
+
+/// Forwards a membership change request to the leader's agent and returns its response.
+async fn forward_change_request(
+    api: &Api,
+    operation: ChangeOperation,
+    request: ChangeRequestBody,
+) -> Result<Response, Problem> {
+    let snapshot = api.handle.snapshot();
+    let seen = require_server_status(&snapshot)?;
+    let node = former_id::resolve_text(&snapshot.membership, &request.node);
+    let target = ChangeTarget { node: &node, accepts_data_loss: request.i_will_lose_data };
+    let removes_local_server = target.is_departure(operation, snapshot.about.id);
+    let response = change_request::forward(&api.handle, (operation, target), request.ticket).await;
+    let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
+        response.map_err(|error| describe_forward_error(api, seen, error))?;
+    // After `leave --for-good`, the agent may stop before it sees the new voter list.
+    if removes_local_server && verdict == ChangeResultKind::Made {
+        removal_record::write(&api.shared.configuration.now().config);
+    }
+    let verdict = match verdict {
+        ChangeResultKind::Done => VoterChangeStatus::Done,
+        ChangeResultKind::Plan => VoterChangeStatus::Plan,
+        ChangeResultKind::Made => VoterChangeStatus::Made,
+        ChangeResultKind::Waits => VoterChangeStatus::Waits,
+        ChangeResultKind::Refused => return Err(Problem::conflict(&text)),
+    };
+    Ok(ok_response(json(&VoterChangeResponse { verdict, text, ticket, newcomer: joiner })))
+}
+
+fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
+    if snapshot.myself().is_some_and(|me| me.role == Role::Observer) {
+        return Err(Problem::conflict(
+            &"this agent is an observer, and only the servers' agents manage voters: see `chronik-agent servers`",
+        ));
+    }
+    snapshot.server.as_deref().ok_or_else(|| {
+        Problem::conflict(
+            &"this agent does not manage a server: start it with --server, or use an agent that has that flag",
+        )
+    })
+}
+
+fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardError) -> Problem {
+    match error {
+        ForwardError::NoLeader => {
+            let server = &seen.server;
+            let detail = describe_unknown_state(api, seen).unwrap_or_else(|| {
+                format!(
+                    "{server} knows no leader, or the leader has no agent: start a majority of the voters, each with \
+                     its agent"
+                )
+            });
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+        }
+        ForwardError::TimedOut(name) => {
+            let detail = format!(
+                "the leader's agent, {name}, did not respond within {} s: retry",
+                LEADER_RESPONSE_TIMEOUT.as_secs()
+            );
+            Problem::new(StatusCode::GATEWAY_TIMEOUT, detail)
+        }
+        ForwardError::Stopped(stopped) => stopped.into(),
+    }
+}
+
+pub(crate) fn build_voters_response(handle: &Handle, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
+    let seen = require_server_status(snapshot)?;
+    // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
+    let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
+    let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
+    let has_vote = |id| newer.is_some_and(|cluster| cluster.has_voter(id));
+    let members = seen.members.iter().map(|member| Member {
+        member: member.member.clone(),
+        name: member.name.clone(),
+        id: member.id,
+        address: member.address.clone(),
+        votes: member.votes || member.id.is_some_and(has_vote),
+        up: member.up,
+    });
+    let waits = seen.waits.iter().map(|wait| WaitingServerEntry {
+        id: wait.id,
+        name: wait.name.clone(),
+        code: wait.code.to_owned(),
+        message: wait.message.clone(),
+    });
+    let voters = Voters {
+        index: seen.index,
+        server: seen.server.clone(),
+        answers: seen.answers,
+        leader: bootstrap::to_api_driver(seen).leader,
+        members: members.collect(),
+        waits: waits.collect(),
+    };
+    let ServerHealth { state, unknown, replication_pending, .. } =
+        handle.operator.repair.get().server_health.clone();
+    let data_lost =
+        handle.status(snapshot).problems.into_iter().filter(|problem| problem.code == "data_lost");
+    let verdict = handle.operator.repair.get().verdict.current.clone().map(|(verdict, _)| verdict);
+    let judged = verdict.iter().flat_map(|it| &it.members);
+    Ok(VotersResponse {
+        versions: judged.filter_map(|it| Some((it.name.clone(), it.version.clone()?))).collect(),
+        cluster_version: verdict.and_then(|it| Some(it.cluster_version?.to_string())),
+        data_lost: data_lost.filter_map(|problem| problem.node.zip(problem.fix)).collect(),
+        voters,
+        state: Some(state),
+        troubles: seen.troubles.clone(),
+        unknown,
+        replication_pending,
+    })
+}

@@ -1,0 +1,91 @@
+//! Holds what is known about the server's cluster, and about the local copy of its data.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use chronik_core::{
+    admission::RepairCause,
+    planner::SharedState,
+    survivors::{Outlived, Support},
+};
+
+use crate::{
+    operator::published::{Changes, Published},
+    servers::{Kind, PolledServerStatus, ServerHealth},
+    snapshot::{LostVoters, ShownVerdict, Snapshot},
+};
+
+#[derive(Debug)]
+pub(crate) struct Repair {
+    pub(super) state: Published<RepairState>,
+}
+
+impl Repair {
+    pub(crate) fn new(changes: &Changes) -> Self {
+        Self { state: Published::new(changes) }
+    }
+
+    pub(crate) fn get(&self) -> Arc<RepairState> {
+        self.state.get()
+    }
+
+    /// Stores the planners' latest state. Returns true if it has changed.
+    pub(crate) fn record_shared(&self, latest: &SharedState) -> bool {
+        self.get().shared != *latest && self.state.update(|state| state.shared.clone_from(latest))
+    }
+
+    /// Chooses the verdict to show with `snapshot`.
+    pub(crate) fn refresh_verdict(&self, snapshot: &Snapshot) {
+        self.state.update(|state| state.verdict = state.verdict.next(&state.shared, snapshot));
+    }
+
+    pub(crate) fn handle_poll(&self, seen: &PolledServerStatus) {
+        self.state.update(|state| state.copy.handle_poll(seen));
+    }
+
+    /// Stores the committed index that `exec` has read from the stopped server's data.
+    pub(crate) fn record_committed(&self, index: u64) {
+        self.state.update(|state| state.copy.committed = Some(index));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn update(&self, change: impl FnOnce(&mut RepairState)) {
+        self.state.update(change);
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct RepairState {
+    /// Updated just before the poll that it belongs to.
+    pub(crate) server_health: ServerHealth,
+    pub(crate) verdict: ShownVerdict,
+    pub(crate) data_loss: LostVoters,
+    /// The planners' verdict and history.
+    pub(crate) shared: SharedState,
+    /// The number of automatic repairs that this agent has made, by cause.
+    pub(crate) repairs: BTreeMap<RepairCause, u64>,
+    pub(crate) copy: LocalCopy,
+}
+
+/// What is known about the local copy of the data.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct LocalCopy {
+    pub(crate) support: Support,
+    /// The committed index, unless the server has had a leader since it was read.
+    pub(crate) committed: Option<u64>,
+    pub(crate) outlived: Outlived,
+}
+
+impl LocalCopy {
+    pub(crate) fn new(kind: Kind, outlived: Outlived) -> Self {
+        Self { support: kind.recovery_support(), committed: None, outlived }
+    }
+
+    pub(crate) fn handle_poll(&mut self, seen: &PolledServerStatus) {
+        if seen.leader.is_some() {
+            self.committed = None;
+        } else if seen.answers && self.support == Support::Ranked {
+            // A restarted server first has to apply its log again.
+            self.committed = self.committed.max(seen.applied);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Supplies the local facts for the rules of `voters recover`.
+
+use std::time::Instant;
+
+use chronik_core::{
+    machine::Machine,
+    survivors::{LocalServer, Position, Support},
+};
+
+use crate::{
+    handle::Handle,
+    operator::{backup::state::BackupLink, state::OperatorState},
+    servers::{LocalServerState, PolledServerStatus},
+};
+
+/// Returns what `voters recover` can do with this agent's kind of server.
+pub(crate) fn support(handle: &Handle) -> Support {
+    let is_closed = |link: &BackupLink| {
+        let state = link.state.borrow();
+        state.conflict.is_none() && state.record.as_ref().is_some_and(|it| it.order.is_some())
+    };
+    if handle.operator.backup.link.as_ref().is_some_and(is_closed) {
+        Support::Preempted
+    } else {
+        handle.operator.repair.get().copy.support
+    }
+}
+
+/// Returns true if `exec` can make a new cluster from the server's data, with or without a store.
+pub(crate) fn is_restorable(handle: &Handle) -> bool {
+    handle.operator.repair.get().copy.support == Support::Ranked
+}
+
+/// Returns the position that this agent announces.
+pub(crate) fn position(
+    machine: &Machine,
+    seen: &PolledServerStatus,
+    state: &OperatorState,
+    now: Instant,
+) -> Option<Position> {
+    let repair = state.repair.get();
+    if repair.copy.support == Support::None {
+        return None;
+    }
+    let server = LocalServer {
+        is_checked: repair.server_health.state != LocalServerState::Unknown,
+        has_leader: seen.leader.is_some(),
+        leader: seen.leader.as_ref().and_then(|leader| leader.id),
+        committed: repair.copy.committed,
+        obstacle: state.launch.host().obstacle(now).map(|it| it.kind),
+        outlived: &repair.copy.outlived,
+    };
+    Position::own(machine, server)
+}

@@ -1,0 +1,25 @@
+//! Handles `PUT /v1/server/space`, with which `exec` reports the volumes of the server that it supervises.
+
+use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
+
+use crate::{
+    disk_space::SpaceInstruction,
+    http::{
+        request::body::read_json,
+        response::{
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    os::clock::now,
+};
+
+const BODY_HINT: &str = r#"send {"volumes":[{"path":"/var/lib/etcd","free_bytes":1000,"size_bytes":2000}]}"#;
+
+pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+    let (report, mut instruction) =
+        (read_json(&headers, body, BODY_HINT).await?, SpaceInstruction::default());
+    api.handle.operator.space.launcher.send_modify(|it| instruction = it.handle_report(report, now()));
+    Ok(ok_response(json(&instruction)))
+}

@@ -1,0 +1,36 @@
+//! Holds the state of the defragmentation, and the volumes that `exec` reports.
+
+use std::sync::Arc;
+
+use chronik_core::defrag::Defragmenter;
+use tokio::sync::watch;
+
+use crate::{
+    disk_space::{LauncherSpace, OldCopies},
+    operator::published::{Changes, Published},
+};
+
+#[derive(Debug)]
+pub(crate) struct Space {
+    pub(super) defragmenter: Published<Defragmenter>,
+    /// The exchange with `exec`.
+    pub(super) launcher: watch::Sender<LauncherSpace>,
+}
+
+impl Space {
+    pub(crate) fn new(changes: &Changes) -> Self {
+        Self { defragmenter: Published::new(changes), launcher: watch::Sender::default() }
+    }
+
+    pub(crate) fn defragmenter(&self) -> Arc<Defragmenter> {
+        self.defragmenter.get()
+    }
+
+    pub(crate) fn launcher(&self) -> watch::Ref<'_, LauncherSpace> {
+        self.launcher.borrow()
+    }
+
+    pub(crate) fn record_old_copies(&self, copies: OldCopies) {
+        self.launcher.send_modify(|it| it.old_copies = copies);
+    }
+}

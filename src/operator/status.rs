@@ -1,0 +1,9 @@
+//! Combines the state of all features into the cluster's health and advice.
+
+pub(crate) mod command;
+pub(crate) mod endpoint;
+pub(super) mod finding_log;
+pub(super) mod host_checks;
+pub(crate) mod report;
+pub(super) mod state;
+pub(super) mod tracker;

@@ -1,0 +1,35 @@
+//! Holds the change index of the status, and its inputs from the configuration and the file system.
+
+use std::sync::Arc;
+
+use chronik_core::status::Problem;
+
+use crate::{
+    disk_space::VolumeSpace,
+    operator::published::{Changes, Published},
+};
+
+#[derive(Debug)]
+pub(crate) struct StatusInputs {
+    pub(super) state: Published<StatusState>,
+}
+
+impl StatusInputs {
+    pub(crate) fn new(changes: &Changes) -> Self {
+        Self { state: Published::new(changes) }
+    }
+
+    pub(crate) fn get(&self) -> Arc<StatusState> {
+        self.state.get()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct StatusState {
+    pub(crate) index: u64,
+    pub(crate) is_repair_off: bool,
+    pub(crate) statefulset: Option<String>,
+    pub(crate) notes: Vec<Problem>,
+    /// The volumes of the data and the state, as of the last check.
+    pub(crate) volumes: Vec<VolumeSpace>,
+}

@@ -1,0 +1,43 @@
+//! Follows the status from one snapshot to the next.
+
+use chronik_core::{
+    node::Epoch,
+    status::{Condition, Status},
+};
+
+use super::{report::Sources, state::StatusInputs};
+use crate::api::{Time, status::ClusterStatus};
+
+#[derive(Default)]
+pub(crate) struct StatusTracker {
+    last: Option<ClusterStatus>,
+    /// True if the last status differs from the one before.
+    pub(crate) has_changed: bool,
+    /// The value of the tag that tells the others of this host's part in the status.
+    pub(crate) condition: Option<String>,
+}
+
+impl StatusTracker {
+    pub(crate) fn assess(&mut self, sources: Sources<'_>) -> Status {
+        let status = sources.assess();
+        let shown = Some(comparable(sources.describe(&status)));
+        self.has_changed = std::mem::replace(&mut self.last, shown) != self.last;
+        self.condition = status.condition.as_ref().map(Condition::encode);
+        status
+    }
+
+    /// Ends the long polls if the status has changed.
+    pub(crate) fn publish(&self, inputs: &StatusInputs, epoch: Epoch) {
+        if self.has_changed {
+            // Counting from the epoch keeps a client from waiting on an index from before a restart.
+            inputs.state.update(|state| state.index = state.index.max(epoch.0).wrapping_add(1));
+        }
+    }
+}
+
+/// Clears the index, and the due time of a repair, which varies by milliseconds from one verdict to the next.
+fn comparable(mut status: ClusterStatus) -> ClusterStatus {
+    let planned = status.problems.iter_mut().filter_map(|problem| problem.next_action.as_mut());
+    planned.for_each(|next| next.due = Time(jiff::Timestamp::UNIX_EPOCH));
+    ClusterStatus { index: 0, ..status }
+}

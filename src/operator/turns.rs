@@ -1,0 +1,10 @@
+//! Maintenance turns, in which one host at a time may stop its server, and maintenance mode, which pauses repair.
+
+pub(crate) mod command;
+pub(crate) mod endpoint;
+pub(crate) mod fleet_lock;
+pub(super) mod state;
+pub(super) mod task;
+pub(super) mod window;
+pub(crate) mod window_endpoint;
+pub(super) mod window_relay;

@@ -1,0 +1,269 @@
+//! Implements `maintenance run`, `acquire` and `release`.
+
+use std::{
+    ffi::OsString,
+    io,
+    os::unix::process::ExitStatusExt as _,
+    path::Path,
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use chronik_core::{
+    escape::shown,
+    turn::{State, Until},
+};
+use clap::Args;
+use futures_util::{FutureExt as _, future::FusedFuture};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use tokio::time::sleep;
+
+use crate::{
+    api::maintenance::{DEFAULT_TURN_TIMEOUT, TurnRequest, TurnStatus},
+    cli::{
+        api_flags::ApiFlags,
+        client::{Client, ClientError, with_query},
+        error::CliError,
+        output::{Completion, Outcome, Output},
+    },
+    operator::turns::window::parse_duration,
+    os::{clock::now, shutdown},
+};
+
+const PATH: &str = "/v1/maintenance/turn";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which an agent that does not respond counts as restarting.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+/// Delay before a hint is printed, if the agent gives neither a grant nor a reason.
+const SILENCE: Duration = Duration::from_secs(30);
+/// Time that a turn gets to end if it was already overdue at its release.
+const LATE_RELEASE_TIME: Duration = Duration::from_secs(30);
+/// The exit code of a shell that cannot run a command.
+const NOT_RUN: u8 = 127;
+/// A shell adds this to the number of the signal that killed a command.
+const KILLED: u8 = 128;
+
+#[derive(Debug, Args)]
+pub(super) struct AcquireArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Time within which the host must be back. After it, the host may be replaced, and no other gets a turn
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_TURN_TIMEOUT)]
+    timeout: Duration,
+    /// Exit with code 3 if the turn is not granted within this time [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// Take the turn even if a restart of this server can make its data unreadable, as with Chronik
+    #[arg(long)]
+    i_will_lose_data: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RunArgs {
+    #[command(flatten)]
+    turn: AcquireArgs,
+    /// Keep the turn until the host has rebooted. A reboot through systemd is detected without this flag
+    #[arg(long)]
+    reboot: bool,
+    /// The command and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ReleaseArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Stop waiting for this host, which has not come back, and let the others continue
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+}
+
+impl AcquireArgs {
+    fn request(&self, owner: String, until: Until) -> TurnRequest {
+        let timeout = Some(humantime::format_duration(self.timeout).to_string());
+        TurnRequest { owner, timeout, until, i_will_lose_data: self.i_will_lose_data }
+    }
+}
+
+pub(super) async fn acquire(args: &AcquireArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let request = args.request("maintenance acquire".to_owned(), Until::Released);
+    await_grant(&args.at.client()?, &request, args.wait, output).await
+}
+
+pub(super) async fn release(args: &ReleaseArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let path = with_query(PATH, args.node.clone().map(|node| ("node", node)));
+    let before = retry(async || client.get_json(PATH).await).await?;
+    if args.node.is_none() && before.state == State::Idle {
+        say(output, "this host has no turn");
+        return Ok(Outcome::Done);
+    }
+    retry(async || client.delete(&path).await).await?;
+    let Some(node) = &args.node else { return await_end(&client, output).await };
+    say(output, &format!("the other hosts no longer wait for {node}, unless it still uses its turn"));
+    Ok(Outcome::Done)
+}
+
+pub(super) async fn run(
+    args: &RunArgs,
+    output: &mut Output<'_>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Completion, CliError> {
+    let (client, mut interrupt) = (args.turn.at.client()?, pin!(interrupt.fuse()));
+    // A process id alone can recur after a reboot, and in each container.
+    let owner = format!("maintenance run (process {}, {:04x})", std::process::id(), rand::random::<u16>());
+    let own_turn = with_query(PATH, [("owner", owner.clone())]);
+    let request = args.turn.request(owner, Until::Exit);
+    let waited = tokio::select! {
+        outcome = await_grant(&client, &request, args.turn.wait, output) => outcome?,
+        () = &mut interrupt => Outcome::Stopped,
+    };
+    if waited != Outcome::Done {
+        client.delete::<TurnStatus>(&own_turn).await.ok();
+        return Ok(waited.into());
+    }
+    let code = tokio::select! {
+        code = execute(args, interrupt.as_mut()) => code,
+        never = renew(&client, &request) => match never {},
+    };
+    let code = code.unwrap_or_else(|error| {
+        say(output, &format!("cannot run {}: {error}", Path::new(&args.command[0]).display()));
+        NOT_RUN
+    });
+    let finish = async {
+        // The reboot itself can kill the command.
+        if (code == 0 || code > KILLED) && (args.reboot || is_reboot(&args.command))
+            || shutdown::is_pending().await
+        {
+            // If the agent has already stopped, its next start releases the turn all the same.
+            client.put::<TurnStatus>(PATH, &TurnRequest { until: Until::Reboot, ..request }).await.ok();
+            say(output, "the turn lasts until this host has rebooted and its server is current");
+            return Ok(Outcome::Done);
+        }
+        if code != 0 {
+            // An agent of an earlier release rejects this, and takes the next request.
+            client.delete::<TurnStatus>(&with_query(PATH, [("failed", request.owner.clone())])).await.ok();
+        }
+        retry(async || client.delete(&own_turn).await).await?;
+        if code == 0 {
+            return await_end(&client, output).await;
+        }
+        say(
+            output,
+            "the command failed; if this server is down, the commands that wait on other hosts are cancelled",
+        );
+        Ok(Outcome::Failed)
+    };
+    let outcome = tokio::select! {
+        outcome = finish => outcome?,
+        () = interrupt => Outcome::Stopped,
+    };
+    Ok(Completion { exit_code: (code != 0).then_some(code), ..outcome.into() })
+}
+
+async fn await_grant(
+    client: &Client,
+    request: &TurnRequest,
+    limit: Option<Duration>,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let first = client.put(PATH, request).await.map_err(|error| error.explain_missing_route("upgrade it"));
+    let (mut status, start, mut said): (TurnStatus, _, _) = (first?, now(), None);
+    while status.state != State::Granted {
+        let is_silent = said.is_none() && now() >= start + SILENCE;
+        let hint =
+            "no turn has been granted yet; the leader's agent must be running, and of version 0.4.0 or later";
+        let reason = status.reason.or(is_silent.then(|| hint.to_owned()));
+        if let Some(reason) = reason.filter(|it| Some(it) != said.as_ref()) {
+            say(output, said.insert(reason));
+        }
+        if limit.is_some_and(|limit| now() >= start + limit) {
+            client.delete::<TurnStatus>(&with_query(PATH, [("owner", request.owner.clone())])).await.ok();
+            say(output, "the turn was not granted within --wait");
+            return Ok(Outcome::TimedOut);
+        }
+        sleep(POLL_INTERVAL).await;
+        status = retry(async || client.put(PATH, request).await).await?;
+    }
+    say(output, "it is this host's turn");
+    Ok(Outcome::Done)
+}
+
+async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let earliest_failure = now() + LATE_RELEASE_TIME;
+    loop {
+        let status = retry(async || client.get_json(PATH).await).await?;
+        match status.state {
+            State::Recovering => sleep(POLL_INTERVAL).await,
+            State::Overdue if now() < earliest_failure => sleep(POLL_INTERVAL).await,
+            State::Overdue => {
+                say(output, status.reason.as_deref().unwrap_or("the server has not come back in time"));
+                return Ok(Outcome::Failed);
+            }
+            State::Idle | State::Waiting | State::Granted => {
+                say(output, "the turn has ended");
+                return Ok(Outcome::Done);
+            }
+        }
+    }
+}
+
+/// Tells the agent that the command still runs. The command may itself restart the agent.
+async fn renew(client: &Client, request: &TurnRequest) -> std::convert::Infallible {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        client.put::<TurnStatus>(PATH, request).await.ok();
+    }
+}
+
+/// Runs the command, and returns its exit code as a shell would. After an interruption, its children must end too.
+async fn execute(
+    RunArgs { command, turn, .. }: &RunArgs,
+    interrupt: Pin<&mut impl FusedFuture<Output = ()>>,
+) -> io::Result<u8> {
+    let mut child = tokio::process::Command::new(&command[0]).args(&command[1..]).spawn()?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let status = tokio::select! {
+        status = child.wait() => status?,
+        () = interrupt => {
+            // A shell dies at once, while the update that it started goes on.
+            set_child_subreaper(Some(getpid())).ok();
+            pid.and_then(|pid| kill_process(pid, Signal::TERM).ok());
+            let (status, deadline) = (child.wait().await?, now() + turn.timeout);
+            while wait(WaitOptions::NOHANG).is_ok() && now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+            status
+        }
+    };
+    let code = status.code().or(status.signal().map(|signal| i32::from(KILLED) + signal));
+    Ok(code.and_then(|code| code.try_into().ok()).unwrap_or(1))
+}
+
+/// Recognises the usual reboot commands, also where the init system cannot be asked.
+fn is_reboot(command: &[OsString]) -> bool {
+    let words: Vec<_> = command.iter().filter_map(|word| Path::new(word).file_name()?.to_str()).collect();
+    let words = words.strip_prefix(&["sudo"]).unwrap_or(&words);
+    matches!(
+        words.strip_prefix(&["systemctl"]).unwrap_or(words),
+        ["reboot" | "soft-reboot" | "kexec" | "poweroff"] | ["shutdown", "-r" | "-h", ..]
+    )
+}
+
+async fn retry(
+    request: impl AsyncFn() -> Result<TurnStatus, ClientError>,
+) -> Result<TurnStatus, ClientError> {
+    let deadline = now() + RESTART_TIME;
+    loop {
+        match request().await {
+            Err(error) if error.is_transient() && now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result.map_err(|error| error.explain_missing_route("upgrade it")),
+        }
+    }
+}
+
+/// Reports progress. A closed terminal must not keep the turn from being released.
+fn say(output: &mut Output<'_>, text: &str) {
+    writeln!(output.err, "{}", shown(text)).ok();
+}

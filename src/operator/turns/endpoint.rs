@@ -1,0 +1,209 @@
+//! Handles `/v1/maintenance/turn`, which shows, requests and releases this host's maintenance turn.
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use chronik_core::{
+    defrag,
+    node::Role,
+    planner::Finding,
+    status::Code,
+    turn::{self, Ask, Purpose, Until},
+};
+
+use super::window::parse_duration;
+use crate::{
+    api::maintenance::{DEFAULT_TURN_TIMEOUT, TurnRequest, TurnStatus},
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    os::clock::now,
+    servers::LocalServerState,
+};
+
+const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
+const MAX_OWNER_BYTES: usize = 256;
+const NEEDED: &str =
+    "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
+const RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and can \
+                            stay unreadable after a restart; `chronik-agent status` names that data: accept this with \
+                            --i-will-lose-data, or with the FleetLock group i-will-lose-data";
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    Query::parse(&uri, &[])?;
+    let index = api.handle.operator.status.get().index;
+    Ok(IndexedResponse::with_content_etag(index, json(&status(&api))).to_response(&headers))
+}
+
+pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+    Ok(ok_response(json(&request(&api, read_json(&headers, body, BODY_HINT).await?)?)))
+}
+
+pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["owner", "node", "failed"])?;
+    if let Some(owner) = query.one("failed")? {
+        api.handle.operator.turns.turn.update(|turn| turn.fail(owner));
+    }
+    match query.one("node")? {
+        Some(name) => dismiss(&api, name)?,
+        None => release(&api, query.one("owner")?.or(query.one("failed")?)),
+    }
+    Ok(ok_response(json(&status(&api))))
+}
+
+/// Asks for the turn or renews the request, and returns its state for this owner.
+pub(crate) fn request(
+    api: &Api,
+    TurnRequest { owner, timeout, until, i_will_lose_data }: TurnRequest,
+) -> Result<TurnStatus, Problem> {
+    if !(1..=MAX_OWNER_BYTES).contains(&owner.len()) {
+        let detail =
+            format!("the client's name has {} bytes, instead of 1 to {MAX_OWNER_BYTES}", owner.len());
+        return Err(Problem::bad_request(detail));
+    }
+    let timeout =
+        parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT)).map_err(Problem::bad_request)?;
+    if api.shared.driver.is_none() {
+        if api.handle.snapshot().myself().is_none_or(|me| me.role == Role::Server) {
+            return Err(Problem::conflict(
+                &"this agent cannot tell when its server may stop: start it with --server, or with --role observer \
+                  if the host has no server",
+            ));
+        }
+        return Ok(TurnStatus {
+            state: turn::State::Granted,
+            owner: Some(owner),
+            reason: None,
+            ..status(api)
+        });
+    }
+    let is_repeated = api.handle.operator.turns.turn().is_granted(&owner);
+    if !is_repeated && let Some(refusal) = refusal(api, i_will_lose_data) {
+        release(api, Some(&owner));
+        return Err(Problem::conflict(&refusal));
+    }
+    let ask = Ask { owner: owner.clone(), purpose: Purpose::Restart, timeout, until };
+    let snapshot = api.handle.snapshot();
+    let repair = api.handle.operator.repair.get();
+    api.handle.operator.turns.turn.update(|turn| {
+        turn.request(ask, repair.shared.depends_on(snapshot.about.id, &snapshot.membership), now());
+    });
+    let status =
+        describe(api, api.handle.operator.turns.turn().request_state().unwrap_or(turn::State::Waiting));
+    if let Some(other) = status.owner.as_ref().filter(|it| **it != owner) {
+        let reason = Some(if other == defrag::OWNER {
+            "this host's database is defragmented first".to_owned()
+        } else {
+            format!(
+                "{other:?} has asked for this host's turn first; if that client is gone, run `chronik-agent maintenance release`"
+            )
+        });
+        return Ok(TurnStatus { state: turn::State::Waiting, reason, ..status });
+    }
+    // The host keeps the turn, because it may already be acting on the first answer.
+    if is_repeated && until == Until::Released && is_needed(api) {
+        return Ok(TurnStatus { state: turn::State::Waiting, reason: Some(NEEDED.to_owned()), ..status });
+    }
+    match finding(api, &Code::TurnRefused).filter(|_| status.state == turn::State::Waiting) {
+        Some(refusal) => {
+            release(api, Some(&owner));
+            Err(Problem::conflict(&refusal))
+        }
+        None => Ok(status),
+    }
+}
+
+/// Returns why a request must not even wait for a turn.
+fn refusal(api: &Api, i_will_lose_data: bool) -> Option<String> {
+    let state = api.handle.operator.repair.get();
+    match state.shared.failed_turn(api.handle.snapshot().about.id, api.handle.operator.turns.turn().ledger())
+    {
+        Some(Finding { message, .. }) => Some(format!(
+            "{message}; this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe"
+        )),
+        None => (!i_will_lose_data && risks_data(api)).then(|| RESTART_COST.to_owned()),
+    }
+}
+
+/// Returns true if stopping the local server now could cost the quorum.
+fn is_needed(api: &Api) -> bool {
+    let (snapshot, state) = (api.handle.snapshot(), api.handle.operator.repair.get());
+    state.server_health.state != LocalServerState::Down
+        && (state.verdict.current.is_none()
+            || state.shared.depends_on(snapshot.about.id, &snapshot.membership))
+}
+
+/// Returns true if the local server may be serving the only copy of some data, which it may not serve after a restart.
+fn risks_data(api: &Api) -> bool {
+    let (snapshot, health) = (api.handle.snapshot(), api.handle.operator.repair.get().server_health.clone());
+    api.shared.driver.as_deref().is_some_and(|driver| driver.kind().properties().has_pinned_data)
+        && snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(snapshot.about.id))
+        && health.state != LocalServerState::Down
+        && !health.is_empty
+}
+
+/// Releases the turn of `owner`, or else that of any client. The agent's own work is not affected.
+pub(crate) fn release(api: &Api, owner: Option<&str>) {
+    api.handle.operator.turns.turn.update(|turn| {
+        if let Some(ask) = turn.ask().filter(|it| it.purpose == Purpose::Restart).cloned() {
+            turn.release(owner.unwrap_or(&ask.owner), now());
+        }
+    });
+}
+
+fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
+    let TurnStatus { holder, mut overdue, .. } = status(api);
+    overdue.extend(holder);
+    if api.shared.driver.is_none() {
+        return Err(Problem::conflict(&"only an agent with --server can end another host's turn"));
+    }
+    if !overdue.iter().any(|it| it == name) {
+        return Err(Problem::conflict(&format!(
+            "{name:?} has no open turn; the hosts that have one are {overdue:?}"
+        )));
+    }
+    api.handle.operator.turns.turn.update(|turn| turn.dismiss(name));
+    Ok(())
+}
+
+pub(crate) fn status(api: &Api) -> TurnStatus {
+    describe(api, api.handle.operator.turns.turn().state(api.handle.snapshot().about.id))
+}
+
+fn describe(api: &Api, state: turn::State) -> TurnStatus {
+    let (own, repair) = (api.handle.operator.turns.turn(), api.handle.operator.repair.get());
+    let ledger = own.ledger().max(&repair.shared.turns);
+    let reason = match state {
+        turn::State::Waiting if repair.verdict.current.is_none() => {
+            Some("no agent reports that the cluster has a quorum".to_owned())
+        }
+        turn::State::Waiting => finding(api, &Code::TurnWaiting),
+        turn::State::Overdue => finding(api, &Code::TurnOverdue),
+        turn::State::Idle | turn::State::Granted | turn::State::Recovering => None,
+    };
+    TurnStatus {
+        state,
+        owner: own.ask().map(|ask| ask.owner.clone()),
+        reason,
+        holder: ledger.turn.as_ref().map(|turn| turn.name.clone()),
+        overdue: ledger.unfinished.iter().map(|turn| turn.name.clone()).collect(),
+    }
+}
+
+/// Returns the planner's finding about this host, with its fix.
+fn finding(api: &Api, code: &Code) -> Option<String> {
+    let (state, name) = (api.handle.operator.repair.get(), api.handle.snapshot().myself()?.name.to_string());
+    let mut findings = state.verdict.current.as_ref()?.0.findings.iter();
+    let Finding { message, fix, .. } =
+        findings.find(|it| it.node.as_ref() == Some(&name) && it.code == code.as_str())?;
+    Some(fix.as_ref().map_or_else(|| message.clone(), |fix| format!("{message}; {fix}")))
+}

@@ -1,0 +1,88 @@
+//! Offers this host's maintenance turn over the [FleetLock protocol](https://coreos.github.io/zincati/development/fleetlock/protocol/).
+
+use std::time::Duration;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::Response,
+};
+use chronik_core::turn::{State as TurnState, Until};
+
+use super::endpoint;
+use crate::{
+    api::maintenance::{FleetLockClient, FleetLockRequest, TurnRequest},
+    http::{
+        request::body::parse_json,
+        response::{
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    os::clock::now,
+};
+
+const BODY_HINT: &str = r#"send {"client_params":{"id":"node-1","group":"default"}}"#;
+/// The protocol has no other field for consent.
+const CONSENT_GROUP: &str = "i-will-lose-data";
+/// Time for which a request waits while nothing is in its way, apart from `--drain-time`. Clients retry only after minutes.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(22);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) async fn lock(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let FleetLockClient { id: owner, group } = client(&headers, body).await?;
+    let request = TurnRequest {
+        owner,
+        timeout: None,
+        until: Until::Released,
+        i_will_lose_data: group == CONSENT_GROUP,
+    };
+    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.draft.drain_time();
+    loop {
+        let status =
+            endpoint::request(&api, request.clone()).map_err(|it| it.for_fleet_lock("turn_refused"))?;
+        if status.state == TurnState::Granted {
+            return Ok(ok_response(json(&status)));
+        }
+        let late = (now() >= deadline).then(|| "the leader's agent has not granted the turn yet".to_owned());
+        if let Some(reason) = status.reason.or(late) {
+            return Err(Problem::new(StatusCode::CONFLICT, reason).for_fleet_lock("turn_waiting"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn unlock(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    endpoint::release(&api, Some(&client(&headers, body).await?.id));
+    Ok(ok_response(json(&endpoint::status(&api))))
+}
+
+/// Returns the client. The protocol's header keeps web pages out, as the content type does on other routes.
+async fn client(headers: &HeaderMap, body: Body) -> Result<FleetLockClient, Problem> {
+    let invalid = |problem: Problem| problem.for_fleet_lock("invalid_request");
+    if headers.get("fleet-lock-protocol").is_none_or(|value| value != "true") {
+        return Err(invalid(Problem::bad_request(
+            "the request needs the header `fleet-lock-protocol: true`",
+        )));
+    }
+    let FleetLockRequest { client_params: FleetLockClient { id, group } } =
+        parse_json(headers, body, BODY_HINT).await.map_err(invalid)?;
+    let is_label =
+        !group.is_empty() && group.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
+    if id.is_empty() || !is_label {
+        let detail =
+            format!("the client needs an id, and a group of letters, digits, dots and hyphens; {BODY_HINT}");
+        return Err(invalid(Problem::bad_request(detail)));
+    }
+    Ok(FleetLockClient { id, group })
+}

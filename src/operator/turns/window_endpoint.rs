@@ -1,0 +1,78 @@
+//! Handles `/v1/maintenance`, which shows, starts and ends maintenance mode.
+
+use std::time::Duration;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+
+use super::window;
+use crate::{
+    api::{
+        Time,
+        maintenance::{MaintenanceRequest, MaintenanceStatus},
+    },
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+    os::clock::now,
+    snapshot::{Clock, Snapshot},
+};
+
+const BODY_HINT: &str = r#"send {"duration":"30m"}"#;
+/// How long a change waits for the servers' agents to confirm it. It covers a snapshot refresh and a round trip of
+/// gossip.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    Query::parse(&uri, &[])?;
+    let snapshot = api.handle.snapshot();
+    let body = json(&status(&api, &snapshot));
+    Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
+}
+
+pub(crate) async fn start(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let MaintenanceRequest { duration } = read_json(&headers, body, BODY_HINT).await?;
+    set(&api, window::parse_duration(&duration).map_err(Problem::bad_request)?).await
+}
+
+pub(crate) async fn end(State(api): State<Api>) -> Result<Response, Problem> {
+    set(&api, Duration::ZERO).await
+}
+
+/// Returns the state of maintenance mode as this agent knows it.
+pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
+    let (state, now) = (api.handle.operator.turns.window(), now());
+    let until = state.until(now);
+    MaintenanceStatus {
+        active: until.is_some(),
+        until: until.map(|end| Time::at(&snapshot.about, end)),
+        remaining_s: until.map(|end| (end - now).as_secs()),
+        unconfirmed: state.unconfirmed(&snapshot.membership, now),
+    }
+}
+
+/// Sets the window, and waits until the other agents repeat it, so that the caller can shut this host down at once.
+async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
+    let (snapshot, now) = (api.handle.snapshot(), now());
+    let unix_ms = Clock { instant: now, wall: snapshot.about.started.wall_at(now) }.unix_ms();
+    api.handle.operator.turns.window.update(|it| it.set(duration, &snapshot.membership, unix_ms, now));
+    let confirmed = api.handle.wait_for(|snapshot| status(api, snapshot).unconfirmed.is_empty());
+    if let Ok(Err(stopped)) = tokio::time::timeout(CONFIRMATION_TIMEOUT, confirmed).await {
+        return Err(stopped.into());
+    }
+    Ok(ok_response(json(&status(api, &api.handle.snapshot()))))
+}
