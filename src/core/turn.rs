@@ -10,8 +10,10 @@ mod host;
 mod ledger;
 #[cfg(test)]
 mod model_check;
+mod restart;
 
 pub use self::{
     host::{Ask, DEFAULT_DRAIN_TIME, HostTurn, State, Until},
     ledger::{Ledger, Purpose, Report, Request, Turn},
+    restart::{RestartFacts, RestartRefusal, RestartResponse},
 };

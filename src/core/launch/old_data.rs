@@ -10,6 +10,7 @@ use super::obstacle::{
 };
 use crate::{
     bootstrap::{Cluster, Reason, Status},
+    membership::Member,
     node::NodeId,
 };
 
@@ -67,6 +68,14 @@ pub struct Evidence {
     pub running: Vec<String>,
 }
 
+/// What another voter's agent says about its server.
+#[derive(Debug, Clone, Copy)]
+pub struct VoterResponse<'a> {
+    pub member: &'a Member,
+    pub has_begun: bool,
+    pub applied: Option<u64>,
+}
+
 impl Local {
     /// Returns true if the server of `me` last held data of this cluster, and the settings allow moving that aside.
     pub fn allows_rebuild(self, status: &Status, me: NodeId) -> bool {
@@ -114,6 +123,34 @@ impl Local {
 }
 
 impl Evidence {
+    /// `leader` is the agent that has planned the local server's removal, and whether it still lists that server.
+    /// `has_index` is true if this kind of server has a log index, which an agent reports only while its server responds.
+    pub fn from_responses(
+        (data, cluster): (OldData, &Cluster),
+        status: &Status,
+        leader: Option<(NodeId, bool)>,
+        responses: &[VoterResponse<'_>],
+        has_index: bool,
+    ) -> Self {
+        let holds_data = |id: NodeId| status.holders.values().any(|holder| *holder == id);
+        let is_running = |it: &&VoterResponse<'_>| {
+            let is_up =
+                if has_index { it.applied.is_some() } else { it.member.founding.server_up == Some(true) };
+            it.has_begun && is_up && holds_data(it.member.id)
+        };
+        let leader = leader.and_then(|(id, lists_server)| {
+            let VoterResponse { member, applied, .. } = *responses.iter().find(|it| it.member.id == id)?;
+            Some(LeaderEvidence {
+                name: member.name.to_string(),
+                is_same_cluster: holds_data(id),
+                lists_server,
+                applied,
+            })
+        });
+        let running = responses.iter().filter(is_running).map(|it| it.member.name.to_string()).collect();
+        Self { data, leader, voters: cluster.voters.len(), running }
+    }
+
     /// Returns a description of the evidence if the data may be moved aside.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use super::obstacle::{Obstacle, ObstacleKind};
+use crate::{bootstrap::Status, membership::Membership, node::NodeId, quorum::Quorum};
 
 /// What the agent knows when a launcher is about to start such a server on existing data.
 #[derive(Debug, Clone, Copy)]
@@ -19,6 +20,27 @@ pub struct Resume {
 }
 
 impl Resume {
+    /// Returns `None` unless the decision lets the server start in an established cluster.
+    pub fn of(
+        (membership, status, quorum): (&Membership, &Status, &Quorum),
+        me: NodeId,
+        is_superseded: bool,
+        needs_contact: bool,
+    ) -> Option<Self> {
+        let group = status.decision.group().filter(|group| group.established)?;
+        let agents =
+            if needs_contact { group.voters.as_slice() } else { &[] }.iter().filter_map(|voter| voter.id);
+        let is_in_contact = |id: &NodeId| {
+            let is_alive = membership.members.get(id).is_some_and(|it| it.status.is_active());
+            *id == me || is_alive && !quorum.stale
+        };
+        Some(Self {
+            is_superseded,
+            voters: agents.clone().count(),
+            in_contact: agents.filter(is_in_contact).count(),
+        })
+    }
+
     /// Returns the reason why the server must not start. `file` holds the volume record.
     pub fn refusal(self, server_id: &str, file: &Path) -> Option<Obstacle> {
         if self.is_superseded {

@@ -8,7 +8,7 @@ use chronik_core::{
     bootstrap::Cluster,
     launch::{
         Obstacle, ObstacleKind,
-        old_data::{Evidence, LeaderEvidence, Local, OldData},
+        old_data::{Evidence, Local, OldData, VoterResponse},
     },
     membership::Member,
     membership_rpc::{ChangeOperation, ChangeResultKind, ReportedServerState},
@@ -96,26 +96,22 @@ async fn collect_evidence(
     let ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
     let leader = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &ids, snapshot.about.id)).await;
     let reports = api.handle.survey_ways(ids).await?;
-    let holds_data = |id: NodeId| snapshot.founding.holders.values().any(|holder| *holder == id);
-    let is_running = |peer: &&&Member| {
-        let has_index = reports.values().any(|it| it.applied.is_some());
-        reports.get(&peer.id).is_some_and(|report| {
-            // Not every kind of server has a log index, which an agent reports only while its server responds.
-            let is_up =
-                if has_index { report.applied.is_some() } else { peer.founding.server_up == Some(true) };
-            report.server == ReportedServerState::Begun && is_up && holds_data(peer.id)
+    let responses = Vec::from_iter(peers.into_iter().filter_map(|member| {
+        let report = reports.get(&member.id)?;
+        Some(VoterResponse {
+            member,
+            has_begun: report.server == ReportedServerState::Begun,
+            applied: report.applied,
         })
-    };
-    let leader = leader.ok().flatten().and_then(|(id, lists_server)| {
-        Some(LeaderEvidence {
-            name: peers.iter().find(|peer| peer.id == id)?.name.to_string(),
-            is_same_cluster: holds_data(id),
-            lists_server,
-            applied: reports.get(&id)?.applied,
-        })
-    });
-    let running = peers.iter().filter(is_running).map(|peer| peer.name.to_string()).collect();
-    Ok(Evidence { data, leader, voters: cluster.voters.len(), running })
+    }));
+    let has_index = reports.values().any(|it| it.applied.is_some());
+    Ok(Evidence::from_responses(
+        (data, cluster),
+        &snapshot.founding,
+        leader.ok().flatten(),
+        &responses,
+        has_index,
+    ))
 }
 
 /// Asks each agent to plan the local server's removal, which changes nothing. Only the leader's agent does so, and only

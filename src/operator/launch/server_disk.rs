@@ -6,7 +6,6 @@ use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use chronik_core::{
     escape::shown,
     launch::{Disk, Obstacle, ObstacleKind, Report, resume_guard::Resume},
-    node::NodeId,
     server_version::MinorVersion,
 };
 
@@ -25,7 +24,6 @@ use crate::{
     operator::space,
     os::{clock::now, mounts},
     servers::ServerFlag,
-    snapshot::Snapshot,
     storage::{files::VOLUMES, volume_record},
 };
 
@@ -61,11 +59,12 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     let server = server.map(|it| (it.report.server_id.to_string(), it.report.has_state));
     // A server that can be recovered alone must be able to start alone.
     let needs_contact = kind.is_some_and(|it| it.recovery.is_none());
+    let (view, me) = ((&*snapshot.membership, &*snapshot.founding, &*snapshot.quorum), snapshot.about.id);
     let resuming = server.as_ref().filter(|(_, has_state)| *has_state);
-    let refusal = resuming
-        .and_then(|(id, _)| resume(&snapshot, record.is_superseded(id), needs_contact)?.refusal(id, &file));
-    let allows_rebuild =
-        old_data::local(api, &snapshot).allows_rebuild(&snapshot.founding, snapshot.about.id);
+    let refusal = resuming.and_then(|(id, _)| {
+        Resume::of(view, me, record.is_superseded(id), needs_contact)?.refusal(id, &file)
+    });
+    let allows_rebuild = old_data::local(api, &snapshot).allows_rebuild(&snapshot.founding, me);
     let can_recover = api.handle.operator.backup.link.as_ref().is_some_and(|link| link.snapshots.is_some());
     let mut disk = Disk {
         volume: unreadable.or_else(|| record.find_missing(&dirs, &file)),
@@ -128,19 +127,4 @@ fn unreadable_record(file: &Path, error: &io::Error) -> Obstacle {
              the directory as it is"
         )),
     }
-}
-
-fn resume(snapshot: &Snapshot, is_superseded: bool, needs_contact: bool) -> Option<Resume> {
-    let group = snapshot.founding.decision.group().filter(|group| group.established)?;
-    let agents =
-        if needs_contact { group.voters.as_slice() } else { &[] }.iter().filter_map(|voter| voter.id);
-    let is_in_contact = |id: &NodeId| {
-        let is_alive = snapshot.membership.members.get(id).is_some_and(|it| it.status.is_active());
-        *id == snapshot.about.id || is_alive && !snapshot.quorum.stale
-    };
-    Some(Resume {
-        is_superseded,
-        voters: agents.clone().count(),
-        in_contact: agents.filter(is_in_contact).count(),
-    })
 }

@@ -14,7 +14,6 @@ mod refused_changes;
 pub(crate) mod removal_watch;
 mod repair_log;
 mod replication;
-mod second_voter;
 mod space_alarm;
 mod verify_server;
 mod voter_agents;
@@ -29,7 +28,7 @@ use chronik_core::{
     gossip::Settings,
     membership_rpc::{ChangeResult, ChangeResultKind, ChangeTarget},
     node::{ClusterName, Endpoints},
-    planner::{Request, TIMEOUT_GRACE},
+    planner::{Request, TIMEOUT_GRACE, second_voter},
     string_enum::StringEnum as _,
 };
 use tokio::sync::mpsc;

@@ -11,7 +11,7 @@ use chronik_core::{
     node::Role,
     planner::Finding,
     status::Code,
-    turn::{self, Ask, Purpose, Until},
+    turn::{self, Ask, Purpose, RestartFacts, RestartRefusal, RestartResponse},
 };
 
 use super::window::parse_duration;
@@ -34,6 +34,8 @@ const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
 const MAX_OWNER_BYTES: usize = 256;
 const NEEDED: &str =
     "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
+const CANCELLED: &str =
+    "this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe";
 const RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and can \
                             stay unreadable after a restart; `chronik-agent status` names that data: accept this with \
                             --i-will-lose-data, or with the FleetLock group i-will-lose-data";
@@ -86,60 +88,45 @@ pub(crate) fn request(
             ..status(api)
         });
     }
-    let is_repeated = api.handle.operator.turns.turn().is_granted(&owner);
-    if !is_repeated && let Some(refusal) = refusal(api, i_will_lose_data) {
-        release(api, Some(&owner));
-        return Err(Problem::conflict(&refusal));
-    }
-    let ask = Ask { owner: owner.clone(), purpose: Purpose::Restart, timeout, until };
+    request_restart(api, &Ask { owner, purpose: Purpose::Restart, timeout, until }, i_will_lose_data)
+}
+
+fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
+    let (turns, repair) = (&api.handle.operator.turns, api.handle.operator.repair.get());
     let snapshot = api.handle.snapshot();
-    let repair = api.handle.operator.repair.get();
-    api.handle.operator.turns.turn.update(|turn| {
-        turn.request(ask, repair.shared.depends_on(snapshot.about.id, &snapshot.membership), now());
-    });
-    let status =
-        describe(api, api.handle.operator.turns.turn().request_state().unwrap_or(turn::State::Waiting));
-    if let Some(other) = status.owner.as_ref().filter(|it| **it != owner) {
-        let reason = Some(if other == defrag::OWNER {
-            "this host's database is defragmented first".to_owned()
-        } else {
-            format!(
+    let failed = repair.shared.failed_turn(snapshot.about.id, turns.turn().ledger());
+    let refused = finding(api, &Code::TurnRefused);
+    let facts = RestartFacts {
+        is_rollout_stopped: failed.is_some(),
+        risks_data: !i_will_lose_data && risks_data(api),
+        is_server_needed: repair.shared.depends_on(snapshot.about.id, &snapshot.membership),
+        is_server_down: repair.server_health.state == LocalServerState::Down,
+        lacks_verdict: repair.verdict.current.is_none(),
+        is_refused: refused.is_some(),
+    };
+    let mut response = RestartResponse::Open;
+    turns.turn.update(|turn| response = turn.request_restart(ask, facts, now()));
+    let status = describe(api, turns.turn().request_state().unwrap_or(turn::State::Waiting));
+    let reason = match response {
+        RestartResponse::Open => return Ok(status),
+        RestartResponse::Suspended => NEEDED.to_owned(),
+        RestartResponse::OtherOwner => match status.owner.as_deref().unwrap_or_default() {
+            defrag::OWNER => "this host's database is defragmented first".to_owned(),
+            other => format!(
                 "{other:?} has asked for this host's turn first; if that client is gone, run `chronik-agent maintenance release`"
-            )
-        });
-        return Ok(TurnStatus { state: turn::State::Waiting, reason, ..status });
-    }
-    // The host keeps the turn, because it may already be acting on the first answer.
-    if is_repeated && until == Until::Released && is_needed(api) {
-        return Ok(TurnStatus { state: turn::State::Waiting, reason: Some(NEEDED.to_owned()), ..status });
-    }
-    match finding(api, &Code::TurnRefused).filter(|_| status.state == turn::State::Waiting) {
-        Some(refusal) => {
-            release(api, Some(&owner));
-            Err(Problem::conflict(&refusal))
+            ),
+        },
+        RestartResponse::Cancelled(refusal) => {
+            return Err(Problem::conflict(&match refusal {
+                RestartRefusal::RolloutStopped => {
+                    format!("{}; {CANCELLED}", failed.map_or("", |it| &it.message))
+                }
+                RestartRefusal::RisksData => RESTART_COST.to_owned(),
+                RestartRefusal::ByPlanner => refused.unwrap_or_default(),
+            }));
         }
-        None => Ok(status),
-    }
-}
-
-/// Returns why a request must not even wait for a turn.
-fn refusal(api: &Api, i_will_lose_data: bool) -> Option<String> {
-    let state = api.handle.operator.repair.get();
-    match state.shared.failed_turn(api.handle.snapshot().about.id, api.handle.operator.turns.turn().ledger())
-    {
-        Some(Finding { message, .. }) => Some(format!(
-            "{message}; this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe"
-        )),
-        None => (!i_will_lose_data && risks_data(api)).then(|| RESTART_COST.to_owned()),
-    }
-}
-
-/// Returns true if stopping the local server now could cost the quorum.
-fn is_needed(api: &Api) -> bool {
-    let (snapshot, state) = (api.handle.snapshot(), api.handle.operator.repair.get());
-    state.server_health.state != LocalServerState::Down
-        && (state.verdict.current.is_none()
-            || state.shared.depends_on(snapshot.about.id, &snapshot.membership))
+    };
+    Ok(TurnStatus { state: turn::State::Waiting, reason: Some(reason), ..status })
 }
 
 /// Returns true if the local server may be serving the only copy of some data, which it may not serve after a restart.
@@ -151,13 +138,8 @@ fn risks_data(api: &Api) -> bool {
         && !health.is_empty
 }
 
-/// Releases the turn of `owner`, or else that of any client. The agent's own work is not affected.
-pub(crate) fn release(api: &Api, owner: Option<&str>) {
-    api.handle.operator.turns.turn.update(|turn| {
-        if let Some(ask) = turn.ask().filter(|it| it.purpose == Purpose::Restart).cloned() {
-            turn.release(owner.unwrap_or(&ask.owner), now());
-        }
-    });
+pub(super) fn release(api: &Api, owner: Option<&str>) {
+    api.handle.operator.turns.turn.update(|turn| turn.release_restart(owner, now()));
 }
 
 fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {

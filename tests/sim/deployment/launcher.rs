@@ -7,7 +7,7 @@ use chronik_core::{
     launch::{
         self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle, ObstacleKind,
         Permission, Report,
-        old_data::{Evidence, LeaderEvidence, Local},
+        old_data::{Evidence, Local, VoterResponse},
     },
     planner::{HostReport, Safeguard},
 };
@@ -193,20 +193,14 @@ impl Deployment {
                 && self.raft.answers(*peer)
                 && cluster.has_voter(self.node_id(*peer))
         };
-        let leader = self.raft.leader.filter(responds).map(|leader| LeaderEvidence {
-            name: format!("n{leader}"),
-            is_same_cluster: self
-                .world
-                .machine(leader)
-                .founding()
-                .cluster
-                .as_ref()
-                .is_some_and(|it| it.id == cluster.id),
-            lists_server: raft::member_at(self.raft.configuration(), host).is_some(),
-            applied: None,
-        });
-        let running = (0..self.hosts.len()).filter(responds).map(|peer| format!("n{peer}")).collect();
-        Evidence { data, leader, voters: cluster.voters.len(), running }.check()
+        let lists_server = raft::member_at(self.raft.configuration(), host).is_some();
+        let leader = self.raft.leader.filter(responds).map(|leader| (self.node_id(leader), lists_server));
+        let machine = self.world.machine(host);
+        let responses = Vec::from_iter((0..self.hosts.len()).filter(responds).filter_map(|peer| {
+            let member = machine.membership().active().find(|it| it.id == self.node_id(peer))?;
+            Some(VoterResponse { member, has_begun: true, applied: None })
+        }));
+        Evidence::from_responses((data, cluster), machine.founding(), leader, &responses, false).check()
     }
 
     pub(super) fn agents_connect(&self, host: HostIndex, peer: HostIndex) -> bool {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chronik_core::{
     planner::Safeguard,
-    turn::{Ask, HostTurn, Purpose, Until},
+    turn::{Ask, HostTurn, Purpose, RestartFacts, RestartResponse, Until},
 };
 
 use super::{
@@ -77,24 +77,23 @@ impl Deployment {
         let Some(job) = self.hosts[host].job.filter(|it| !it.is_cancelled && self.has_agent(host)) else {
             return;
         };
-        let (me, turn) = (self.node_id(host), &mut self.hosts[host].turn);
+        let (me, is_server_needed) = (self.node_id(host), self.seems_needed(host));
         let shared = self.world.machine_mut(host).unwrap().council().replica().state();
-        if !turn.is_granted(OWNER)
-            && shared.failed_turn(me, turn.ledger()).is_some()
-            && self.setup.mutant != Some(Safeguard::StoppedRollout)
-        {
-            turn.release(OWNER, self.world.now);
-            self.hosts[host].job = Some(Job { is_cancelled: true, ..job });
-            return;
-        }
+        let is_rollout_stopped = shared.failed_turn(me, self.hosts[host].turn.ledger()).is_some()
+            && self.setup.mutant != Some(Safeguard::StoppedRollout);
+        let facts = RestartFacts { is_rollout_stopped, is_server_needed, ..RestartFacts::default() };
         let ask = Ask {
             owner: OWNER.to_owned(),
             purpose: Purpose::Restart,
             timeout: TURN_TIMEOUT,
             until: Until::Exit,
         };
-        let is_needed = self.seems_needed(host);
-        self.hosts[host].turn.request(ask, is_needed, self.world.now);
+        if let RestartResponse::Cancelled(_) =
+            self.hosts[host].turn.request_restart(&ask, facts, self.world.now)
+        {
+            self.hosts[host].job = Some(Job { is_cancelled: true, ..job });
+            return;
+        }
         match job.granted_at {
             None if self.hosts[host].turn.is_granted(OWNER) => {
                 self.note(format_args!("n{host} has the turn"));

@@ -14,7 +14,7 @@ use chronik_core::{
     node::{Endpoints, NodeId},
     planner::{
         self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView, Update,
-        WaitingServer,
+        WaitingServer, second_voter,
     },
     string_enum::StringEnum as _,
 };
@@ -26,7 +26,7 @@ use super::{
     refused_changes::RefusalTracker,
     repair_log,
     replication::ReplicationMonitor,
-    second_voter, space_alarm,
+    space_alarm,
 };
 use crate::{
     handle::{
@@ -118,7 +118,10 @@ impl ChangeApplier {
     /// Confirms its admission to a second voter that has yet to start, whether or not the local server still leads.
     pub(super) async fn notify_second_voter(&mut self) -> Result<(), Stopped> {
         let Some(joiner) = self.second_voter.take() else { return Ok(()) };
-        let Some(status) = second_voter::status(joiner, &self.handle.snapshot()) else { return Ok(()) };
+        let snapshot = self.handle.snapshot();
+        let Some(status) = second_voter::status(joiner, &snapshot.founding, &snapshot.membership) else {
+            return Ok(());
+        };
         self.second_voter = Some(joiner);
         self.handle.council(MembershipRpcCommand::Tell(vec![(joiner, status)])).await
     }

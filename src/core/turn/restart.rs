@@ -1,0 +1,77 @@
+//! Decides how a client's request to restart its host is answered.
+
+use std::time::Instant;
+
+use super::{
+    host::{Ask, HostTurn, State, Until},
+    ledger::Purpose,
+};
+
+/// What the agent knows when the request arrives.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestartFacts {
+    /// True if another host's turn has failed or is overdue.
+    pub is_rollout_stopped: bool,
+    /// True if the server may hold the only copy of some data, and the client has not accepted that.
+    pub risks_data: bool,
+    /// True if the quorum depends on the local server.
+    pub is_server_needed: bool,
+    pub is_server_down: bool,
+    pub lacks_verdict: bool,
+    /// True if the planner has found that this host cannot get a turn by waiting.
+    pub is_refused: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestartResponse {
+    /// The request waits or has been granted.
+    Open,
+    /// Another client has asked for this host's turn first.
+    OtherOwner,
+    /// The client must wait. The host keeps the turn, because it may already be acting on the first answer.
+    Suspended,
+    Cancelled(RestartRefusal),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestartRefusal {
+    RolloutStopped,
+    RisksData,
+    ByPlanner,
+}
+
+impl HostTurn {
+    /// Makes or renews a client's request.
+    pub fn request_restart(&mut self, ask: &Ask, facts: RestartFacts, now: Instant) -> RestartResponse {
+        let is_repeated = self.is_granted(&ask.owner);
+        if !is_repeated && facts.is_rollout_stopped {
+            return self.cancel(ask, RestartRefusal::RolloutStopped, now);
+        }
+        if !is_repeated && facts.risks_data {
+            return self.cancel(ask, RestartRefusal::RisksData, now);
+        }
+        self.request(ask.clone(), facts.is_server_needed, now);
+        let may_cost_quorum = !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
+        if self.ask().is_some_and(|open| open.owner != ask.owner) {
+            RestartResponse::OtherOwner
+        } else if is_repeated && ask.until == Until::Released && may_cost_quorum {
+            RestartResponse::Suspended
+        } else if facts.is_refused && self.request_state().is_none_or(|state| state == State::Waiting) {
+            self.cancel(ask, RestartRefusal::ByPlanner, now)
+        } else {
+            RestartResponse::Open
+        }
+    }
+
+    /// Releases the turn of `owner`, or else that of any client. The agent's own work is not affected.
+    pub fn release_restart(&mut self, owner: Option<&str>, now: Instant) {
+        if let Some(ask) = self.ask().filter(|it| it.purpose == Purpose::Restart).cloned() {
+            self.release(owner.unwrap_or(&ask.owner), now);
+        }
+    }
+
+    fn cancel(&mut self, ask: &Ask, refusal: RestartRefusal, now: Instant) -> RestartResponse {
+        self.release_restart(Some(&ask.owner), now);
+        RestartResponse::Cancelled(refusal)
+    }
+}
