@@ -15,5 +15,4 @@ pub(crate) mod notices;
 pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;
-pub(super) mod server_status;
 pub(crate) mod ui;

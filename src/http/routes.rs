@@ -18,7 +18,7 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, members, metrics,
-        notices, quorum, reachability, rtt, server_status, ui,
+        notices, quorum, reachability, rtt, ui,
     },
     openapi::{self, Route},
     response::{
@@ -34,7 +34,7 @@ use crate::{
         backup,
         clients::{self, health},
         cloud,
-        launch::{old_data, server_disk},
+        launch::{old_data, server_disk, server_status},
         repair, space, status, tls,
         turns::{self, fleet_lock, window_endpoint},
     },
@@ -292,7 +292,7 @@ fn local_server_routes() -> Vec<Route> {
         put(
             "/v1/server",
             "tell the agent the local server's id and whether it has data; sent every 10 s as a heartbeat",
-            local_server::put,
+            server_status::put_server,
         )
         .parameter::<bool>("launcher", "True if a launcher such as `exec` reports on the server's behalf.")
         .parameter::<String>(

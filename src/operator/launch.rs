@@ -3,4 +3,5 @@
 pub mod exec;
 pub(crate) mod old_data;
 pub(crate) mod server_disk;
+pub(crate) mod server_status;
 pub(super) mod state;

@@ -1,5 +1,5 @@
 //! Collects the features' states. Each feature keeps the writable side of its own private, so the others can only read it
-//! or call its methods. The sidecar sees only the methods of [`OperatorState`].
+//! or call its methods.
 
 use std::time::Instant;
 
@@ -56,8 +56,8 @@ impl OperatorState {
     }
 
     pub(crate) fn handle_poll(&self, seen: &PolledServerStatus, now: Instant) {
-        self.launch.handle_poll(seen.answers, now);
         self.repair.handle_poll(seen);
+        self.launch.handle_poll(seen.answers, now);
     }
 
     pub(crate) fn verdict_index(&self) -> u64 {

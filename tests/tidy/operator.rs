@@ -15,9 +15,9 @@ pub(super) const ENTRY_FILES: [&str; 6] = [
 /// Returns the sidecar's files that import the operator, or reach it through a field.
 pub(super) fn find_entry_files(files: &[(String, String)]) -> Vec<&str> {
     let uses_field = |text| {
-        let continues_name =
-            |rest: &str| rest.starts_with(|next: char| next.is_alphanumeric() || next == '_');
-        code(without_tests(text)).split(".operator").skip(1).any(|rest| !continues_name(rest))
+        let is_other_item =
+            |rest: &str| rest.starts_with(|next: char| next.is_alphanumeric() || "_(".contains(next));
+        code(without_tests(text)).split(".operator").skip(1).any(|rest| !is_other_item(rest))
     };
     files
         .iter()
@@ -54,7 +54,7 @@ fn detects_entry_files_and_upward_imports() {
     let files = [
         ("src/x.rs", "use crate::{api, operator::a};"),
         ("src/y.rs", "fn f() { handle.operator.get() }"),
-        ("src/z.rs", "fn f() { it.operator_name() } // crate::operator"),
+        ("src/z.rs", "fn f() { it.operator().operator_name } // crate::operator"),
         ("src/operator.rs", ""),
         ("src/operator/a.rs", ""),
         ("src/operator/a/state.rs", ""),

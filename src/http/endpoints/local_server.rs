@@ -21,12 +21,7 @@ use crate::{
     api::bootstrap as schema,
     http::{
         request::{body::read_json, query::Query},
-        response::{
-            IndexedResponse,
-            cache::ApiResponseCache,
-            json::{json, ok_response},
-            problem::Problem,
-        },
+        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem},
         state::Api,
     },
     servers::{ClusterMatch, Identity},
@@ -73,13 +68,13 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 }
 
 /// Handles `PUT /v1/server`, with which the local server reports its identity and state. Returns the bootstrap decision
-/// for that server.
-pub(crate) async fn put(
-    State(api): State<Api>,
+/// for that server, and its id unless a launcher has sent the report.
+pub(crate) async fn handle_report(
+    api: &Api,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Problem> {
+) -> Result<(schema::BootstrapResponse, Option<String>), Problem> {
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
     let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
     let value = |name: &str| pairs.into_iter().find_map(|(key, value)| (key == name).then_some(value));
@@ -91,20 +86,16 @@ pub(crate) async fn put(
     let report = ServerReport {
         server_id: parse_server_id(&request.server_id)?,
         has_state: request.has_state,
-        cluster_id: named.or(request.group.and_then(|group| resolve_cluster_id(&api, group))),
+        cluster_id: named.or(request.group.and_then(|group| resolve_cluster_id(api, group))),
         once: request.once,
         starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
     api.shared.last_report.set(&report, is_launcher, configured);
     let decision =
-        if request.begun { api.handle.begin(report).await? } else { forward_report(&api, report).await? };
+        if request.begun { api.handle.begin(report).await? } else { forward_report(api, report).await? };
     let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
-    let mut response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
-    if api.handle.status_link.is_some() && !is_launcher {
-        super::server_status::complete_decision(&api, &request.server_id, &mut response).await?;
-    }
-    Ok(ok_response(json(&response)))
+    Ok((to_api_bootstrap(&bootstrap, &api.handle.snapshot()), (!is_launcher).then_some(request.server_id)))
 }
 
 /// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that

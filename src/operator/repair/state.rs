@@ -35,7 +35,11 @@ impl Repair {
 
     /// Chooses the verdict to show with `snapshot`.
     pub(crate) fn refresh_verdict(&self, snapshot: &Snapshot) {
-        self.state.update(|state| state.verdict = state.verdict.next(&state.shared, snapshot));
+        let last = self.get();
+        let next = last.verdict.next(&last.shared, snapshot);
+        if next != last.verdict {
+            self.state.update(|state| state.verdict = next);
+        }
     }
 
     pub(crate) fn handle_poll(&self, seen: &PolledServerStatus) {

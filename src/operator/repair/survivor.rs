@@ -38,7 +38,8 @@ pub(crate) fn position(
     state: &OperatorState,
     now: Instant,
 ) -> Option<Position> {
-    let repair = state.repair.get();
+    // The index is written before the obstacle is cleared, so it is read afterwards.
+    let (host, repair) = (state.launch.host(), state.repair.get());
     if repair.copy.support == Support::None {
         return None;
     }
@@ -47,7 +48,7 @@ pub(crate) fn position(
         has_leader: seen.leader.is_some(),
         leader: seen.leader.as_ref().and_then(|leader| leader.id),
         committed: repair.copy.committed,
-        obstacle: state.launch.host().obstacle(now).map(|it| it.kind),
+        obstacle: host.obstacle(now).map(|it| it.kind),
         outlived: &repair.copy.outlived,
     };
     Position::own(machine, server)

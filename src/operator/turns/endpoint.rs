@@ -11,7 +11,7 @@ use chronik_core::{
     node::Role,
     planner::Finding,
     status::Code,
-    turn::{self, Ask, Purpose, RestartFacts, RestartRefusal, RestartResponse},
+    turn::{self, Ask, HostTurn, Purpose, RestartFacts, RestartRefusal, RestartResponse},
 };
 
 use super::window::parse_duration;
@@ -104,9 +104,13 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
         lacks_verdict: repair.verdict.current.is_none(),
         is_refused: refused.is_some(),
     };
-    let mut response = RestartResponse::Open;
-    turns.turn.update(|turn| response = turn.request_restart(ask, facts, now()));
-    let status = describe(api, turns.turn().request_state().unwrap_or(turn::State::Waiting));
+    let (mut response, mut after) = (RestartResponse::Open, HostTurn::default());
+    turns.turn.update(|turn| {
+        response = turn.request_restart(ask, facts, now());
+        // A later read could show another client's grant.
+        after.clone_from(turn);
+    });
+    let status = describe(api, &after, after.request_state().unwrap_or(turn::State::Waiting));
     let reason = match response {
         RestartResponse::Open => return Ok(status),
         RestartResponse::Suspended => NEEDED.to_owned(),
@@ -158,11 +162,12 @@ fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
 }
 
 pub(crate) fn status(api: &Api) -> TurnStatus {
-    describe(api, api.handle.operator.turns.turn().state(api.handle.snapshot().about.id))
+    let own = api.handle.operator.turns.turn();
+    describe(api, &own, own.state(api.handle.snapshot().about.id))
 }
 
-fn describe(api: &Api, state: turn::State) -> TurnStatus {
-    let (own, repair) = (api.handle.operator.turns.turn(), api.handle.operator.repair.get());
+fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
+    let repair = api.handle.operator.repair.get();
     let ledger = own.ledger().max(&repair.shared.turns);
     let reason = match state {
         turn::State::Waiting if repair.verdict.current.is_none() => {

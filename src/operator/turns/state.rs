@@ -45,10 +45,11 @@ impl Turns {
         });
     }
 
-    /// Requests, renews or releases the turn for a defragmentation.
+    /// Requests, renews or releases the turn for a defragmentation. The caller holds the defragmenter's lock, so no
+    /// update of the turn may take that.
     pub(crate) fn follow_defragmenter(
         &self,
-        defragmenter: &mut Defragmenter,
+        defragmenter: &Defragmenter,
         is_server_needed: bool,
         now: Instant,
     ) {

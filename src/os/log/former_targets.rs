@@ -46,6 +46,7 @@ const MOVED: &[(&str, &str)] = &[
     ("chronik_agent::host::state_dir::modes", "chronik_agent::storage::state_dir::permissions"),
     ("chronik_agent::host::transport", "chronik_agent::net::transport"),
     ("chronik_agent::host::watchdog", "chronik_agent::os::watchdog"),
+    ("chronik_agent::http::endpoints::server_status", "chronik_agent::operator::launch::server_status"),
     ("chronik_agent::statefulset", "chronik_agent::operator::cloud::statefulset"),
     ("chronik_agent::agent::aws_lifecycle", "chronik_agent::operator::cloud::aws_lifecycle"),
     (

@@ -1,4 +1,4 @@
-//! Models each server's database file and quota, and drives the defragmenter as `agent/defrag` does.
+//! Models each server's database file and quota, and drives the defragmenter as `operator/space/task` does.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Handles `PUT /v1/server/status`, with which a running server reports its cluster and receives its next step.
+//! Serves a server that calls its agent instead of running under `exec` (`--server api`).
 
 use axum::{
     body::Body,
@@ -9,10 +9,12 @@ use axum::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::old_data;
 use crate::{
     api::bootstrap::BootstrapResponse,
     handle::HandleError,
     http::{
+        endpoints::local_server,
         request::{body::read_json, query::Query},
         response::{
             json::{json, ok_response},
@@ -20,7 +22,6 @@ use crate::{
         },
         state::Api,
     },
-    operator::launch::old_data,
     servers::{ServerStep, StatusRefused},
 };
 
@@ -34,6 +35,7 @@ pub(crate) struct ServerStatusResponse {
     step: Option<ServerStep>,
 }
 
+/// Handles `PUT /v1/server/status`, with which a running server reports its cluster and receives its next step.
 pub(crate) async fn put(
     State(api): State<Api>,
     uri: Uri,
@@ -47,8 +49,22 @@ pub(crate) async fn put(
     }
 }
 
+/// Handles `PUT /v1/server`. Without `--server api`, that is the sidecar's response alone.
+pub(crate) async fn put_server(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let (mut response, server_id) = local_server::handle_report(&api, uri, headers, body).await?;
+    if let Some(server_id) = server_id.filter(|_| api.handle.status_link.is_some()) {
+        complete_decision(&api, &server_id, &mut response).await?;
+    }
+    Ok(ok_response(json(&response)))
+}
+
 /// Adds what a server needs in order to start without `exec`.
-pub(super) async fn complete_decision(
+async fn complete_decision(
     api: &Api,
     server_id: &str,
     response: &mut BootstrapResponse,
