@@ -64,7 +64,10 @@ pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
 pub use decision::reason::list_format::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
-pub use decision::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
+pub use decision::reason::{
+    Reason, ReasonEntry,
+    wait_cause::{TypedReason, WaitCause},
+};
 pub use decision::recovery::RecoveryRequest;
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
@@ -117,7 +120,7 @@ pub struct Bootstrap {
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     wait_reasons: Vec<Reason>,
     /// A reason from the backup store to take part in no ballot, and not to start the server.
-    hold: Option<Reason>,
+    hold: Option<TypedReason>,
     outcome: DecisionOutcome,
 }
 
@@ -209,7 +212,7 @@ impl Bootstrap {
 
     /// Sets or clears a reason to take part in no ballot, and not to start the local server.
     #[doc(hidden)]
-    pub fn set_hold(&mut self, hold: Option<Reason>, now: Instant) {
+    pub fn set_hold(&mut self, hold: Option<TypedReason>, now: Instant) {
         if self.hold != hold {
             self.hold = hold;
             self.finish_input(now);
@@ -246,6 +249,8 @@ impl Bootstrap {
 
     /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
     /// then on this agent does not vote, save its record or tell the server to bootstrap.
+    ///
+    /// [`Reason::NotAdmitted`] means that the state may be a copy, and keeps the server from starting at all.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.inputs.set_fault(fault);
         self.finish_input(now);

@@ -483,7 +483,7 @@ impl Machine {
     }
 
     /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves
-    /// state.
+    /// state. [`Bootstrap::handle_fault`] lists the reasons.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.refresh_tracker.mark_outdated();
         self.bootstrap.handle_fault(fault, now);

@@ -36,7 +36,6 @@ use instruction::{Conflict, Decision, Group, LocalServerRole};
 use reason::{
     Reason,
     list_format::{DisplayList, Founders, UnmatchedVoters},
-    wait_cause::WaitCause,
 };
 
 /// The instruction for the local server (such as wait, bootstrap or join), together with the cluster that it refers to
@@ -68,7 +67,7 @@ impl DecisionOutcome {
         let is_alive = |id| inputs.is_alive(id);
         let cluster = selected.and_then(|id| context.active.cluster(id, &is_alive));
         let decision = match (&cluster, context.conflict(selected)) {
-            _ if let Some(fault) = inputs.fault().filter(|it| WaitCause::is_quarantine(it.cause())) => {
+            _ if let Some(fault) = inputs.fault().filter(|it| it.is_quarantine_fault()) => {
                 Decision::Wait { reasons: vec![fault.clone()] }
             }
             (_, Some(conflict)) if conflict.duplicate.is_some() => Decision::Conflict(conflict),

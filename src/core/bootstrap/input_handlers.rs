@@ -486,7 +486,7 @@ impl Bootstrap {
             let mut preconditions =
                 id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, self.paxos.record());
             data_identity::claim(self.paxos.record(), &mut self.inputs, &preconditions.reasons);
-            preconditions.reasons.extend(self.hold.clone());
+            preconditions.reasons.extend(self.hold.as_ref().map(|hold| hold.reason.clone()));
             let Self { inputs, paxos, timers, outbox, .. } = self;
             Proposer { inputs, paxos, timers, outbox, now }.drive(preconditions)
         };
@@ -660,9 +660,9 @@ impl Bootstrap {
         self.hold_recovery();
         // A server whose agent has lost its state waits anyway, and its other reasons say how to go on.
         let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
-        let is_needless = |hold: &Reason| is_orphaned && hold.cause() == WaitCause::CLUSTER_EXISTS.code;
-        if let Some(hold) = self.hold.clone().filter(|hold| !is_needless(hold)) {
-            let reasons = self.inputs.fault().cloned().into_iter().chain([hold]).collect();
+        let is_needless = |cause| is_orphaned && cause == WaitCause::CLUSTER_EXISTS;
+        if let Some(hold) = self.hold.as_ref().filter(|hold| !is_needless(hold.cause)) {
+            let reasons = self.inputs.fault().cloned().into_iter().chain([hold.reason.clone()]).collect();
             self.outcome.decision = Decision::Wait { reasons };
             self.outcome.warnings.clear();
         }

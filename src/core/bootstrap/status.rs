@@ -44,6 +44,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the fault of an agent that stays away from its cluster because its state may be a copy.
+    #[doc(hidden)]
+    pub fn quarantine(&self) -> Option<&Reason> {
+        self.fault.as_ref().filter(|fault| fault.is_quarantine_fault())
+    }
+
     /// Replaces the status with `next`. If anything changed, increments the index and returns true.
     pub fn update(&mut self, next: Self) -> bool {
         let next = Self { index: self.index, ..next };

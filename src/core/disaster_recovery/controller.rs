@@ -42,7 +42,7 @@ use super::{
     record::ClusterRecord,
     request::{Plan, Request},
 };
-use crate::bootstrap::Reason;
+use crate::bootstrap::TypedReason;
 
 /// How long the launcher stays alert after a question or a new record, within which the next step normally follows.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ impl Controller {
     }
 
     /// Returns the reason with which bootstrap must wait until the first [`Action::Apply`].
-    pub fn initial_hold(&self) -> Reason {
+    pub fn initial_hold(&self) -> TypedReason {
         findings::explain(Hold::StoreUnread, &self.state, None, false, "")
     }
 

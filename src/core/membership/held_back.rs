@@ -33,6 +33,12 @@ impl HeldBack {
         Self::ALL.into_iter().find(|held| reasons.iter().any(|reason| reason.cause() == held.code))
     }
 
+    /// Returns true if `reason` says that the local server's data is lost, outdated or of another cluster.
+    /// Unlike [`Self::of_reasons`], this leaves out a reinstalled host, whose server is known to be empty.
+    pub(crate) fn is_data_fault(reason: &Reason) -> bool {
+        Self::ALL.iter().any(|held| held.code == reason.code())
+    }
+
     /// Returns the fault that a voter's agent announces, or a new agent that has the endpoints of a departed one.
     pub fn of_voter(voter: &Voter, membership: &Membership) -> Option<Self> {
         if let Some(agent) = membership.agent_of(voter).filter(|agent| agent.status.is_active()) {

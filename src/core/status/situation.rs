@@ -7,7 +7,7 @@ use super::{
     voters::{ServerStatus, VoterState},
 };
 use crate::{
-    bootstrap::{Attestation, Reason, WaitCause},
+    bootstrap::{Attestation, Reason},
     disaster_recovery::Hold,
     membership::MemberStatus,
     problem_code::Code,
@@ -176,9 +176,7 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     let is_forming = quorum.status == QuorumStatus::Forming
         || !facts.is_established() && (facts.server.is_some() || quorum.has_quorum() && !has_quorum);
     match facts.store().and_then(|store| store.hold) {
-        _ if bootstrap.fault.as_ref().is_some_and(|it| WaitCause::is_quarantine(it.cause())) => {
-            Phase::Quarantine
-        }
+        _ if bootstrap.quarantine().is_some() => Phase::Quarantine,
         // The other servers may be slow to stop, or unable to.
         Some(Hold::Recovering | Hold::Importing) if !has_quorum || is_writable != Some(true) => {
             Phase::Recovering

@@ -6,7 +6,6 @@ use axum::{
     http::{HeaderMap, Request},
     response::Response,
 };
-use chronik_core::bootstrap::WaitCause;
 use tokio::sync::oneshot;
 
 use super::bootstrap::to_api_bootstrap;
@@ -43,5 +42,5 @@ pub(crate) async fn post(
 pub(crate) fn refusal(api: &Api, request: &Request<Body>) -> Option<Problem> {
     let is_guarded = ["/v1/bootstrap/", "/v1/voters/"].iter().any(|it| request.uri().path().starts_with(it));
     let snapshot = is_guarded.then(|| api.handle.snapshot())?;
-    snapshot.founding.fault.as_ref().filter(|it| WaitCause::is_quarantine(it.cause())).map(Problem::conflict)
+    snapshot.founding.quarantine().map(Problem::conflict)
 }

@@ -94,6 +94,14 @@ fn fault_stops_voting_saving_and_bootstrap() {
 }
 
 #[test]
+fn quarantine_is_the_only_reason_whatever_its_wording() {
+    let mut host = Host::new(config(3));
+    let fault = Reason::NotAdmitted { why: "a copy".to_owned(), remedy: String::new() };
+    host.machine.handle_fault(fault.clone(), host.now);
+    assert_eq!(host.machine.decision().reasons(), [fault]);
+}
+
+#[test]
 fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
     let mut host = Host::new(config(3));
     let prepare = |round| prepare(round, 3);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use super::{encoding, messages::ControllerState, records::Records, view::View};
 use crate::{
-    bootstrap::{ClusterId, Reason, WaitCause},
+    bootstrap::{ClusterId, TypedReason, WaitCause},
     disaster_recovery::{
         evidence::Peer, local::Hold, ownership, record::ClusterRecord, steps::RECORD_POLL_INTERVAL,
     },
@@ -80,39 +80,39 @@ pub(super) fn explain(
     error: Option<&String>,
     has_snapshots: bool,
     restore: &str,
-) -> Reason {
+) -> TypedReason {
     let detail = |text: Option<&String>| text.map(|text| format!(" ({})", shown(text))).unwrap_or_default();
     let recorded = state.record.as_ref().map(|record| record.cluster_id.to_string()).unwrap_or_default();
     match hold {
         Hold::StoreUnread => WaitCause::STORE_UNREAD
-            .reason(&detail(state.store_error.as_ref()), "make sure that this host can read the --backup URL"),
+            .typed_reason(&detail(state.store_error.as_ref()), "make sure that this host can read the --backup URL"),
         Hold::ClusterExists if !has_snapshots => WaitCause::CLUSTER_EXISTS
-            .reason(&recorded, "bring its members back; to start again, use another --backup URL"),
-        Hold::ClusterExists | Hold::Recovering if state.conflict.is_some() => WaitCause::CLUSTER_EXISTS.reason(
+            .typed_reason(&recorded, "bring its members back; to start again, use another --backup URL"),
+        Hold::ClusterExists | Hold::Recovering if state.conflict.is_some() => WaitCause::CLUSTER_EXISTS.typed_reason(
             &recorded,
             &format!(
                 "it had another --retry-join or namespace: use another --backup URL, and for a copy of its data, \
                  --restore-from; if these hosts are its successors, {restore}"
             ),
         ),
-        Hold::ClusterExists => WaitCause::CLUSTER_EXISTS.reason(
+        Hold::ClusterExists => WaitCause::CLUSTER_EXISTS.typed_reason(
             &recorded,
             &format!("wait for its members, or if they are lost, {restore}; to start empty, use another --backup URL"),
         ),
-        Hold::Importing => WaitCause::RECOVERING.reason(
+        Hold::Importing => WaitCause::RECOVERING.typed_reason(
             &detail(state.waiting.as_ref()),
             "wait, or correct any error and restart the agents; to start empty, remove --restore-from",
         ),
-        Hold::Recovering => WaitCause::RECOVERING.reason(
+        Hold::Recovering => WaitCause::RECOVERING.typed_reason(
             &detail(state.store_error.as_ref().or(state.waiting.as_ref()).or(error)),
             "correct any error, or else wait; if it cannot finish, see \"A recovery that cannot finish\" in runbook.md",
         ),
-        Hold::Replaced if state.conflict.is_some() => WaitCause::CLUSTER_REPLACED.reason(
+        Hold::Replaced if state.conflict.is_some() => WaitCause::CLUSTER_REPLACED.typed_reason(
             &detail(error),
             "the new cluster has another --retry-join or namespace; if it has replaced this one by mistake, run \
              `chronik-agent backup reinstate`",
         ),
-        Hold::Replaced => WaitCause::CLUSTER_REPLACED.reason(
+        Hold::Replaced => WaitCause::CLUSTER_REPLACED.typed_reason(
             &detail(error),
             &format!(
                 "run the server through `exec`, which moves the data aside once it reaches the new cluster; if that is \

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{ClusterId, Reason, ServerId},
+    bootstrap::{ClusterId, ServerId, TypedReason},
     disaster_recovery::{
         evidence::{Census, HostReport, LogEnd, StoredBackup},
         local::{Hold, Staged, Task},
@@ -86,7 +86,7 @@ pub enum Event {
 /// What the agent must apply to bootstrap and gossip, all at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostUpdate {
-    pub hold: Option<Reason>,
+    pub hold: Option<TypedReason>,
     pub replaced: BTreeSet<ClusterId>,
     pub adopt: Option<ClusterId>,
     pub report: HostReport,

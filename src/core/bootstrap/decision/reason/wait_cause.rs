@@ -15,6 +15,14 @@ pub struct WaitCause {
     pub sentence: &'static str,
 }
 
+/// A reason to wait together with its cause, which the [`Reason`] has only as text.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TypedReason {
+    pub(crate) cause: WaitCause,
+    pub(crate) reason: Reason,
+}
+
 impl WaitCause {
     pub(crate) const INCOMPATIBLE_PEER: Self = Self {
         code: "incompatible_peer",
@@ -131,6 +139,10 @@ impl WaitCause {
     pub fn reason(self, details: &str, remedy: &str) -> Reason {
         Reason::NotAdmitted { why: self.sentence.replace("{}", details), remedy: remedy.to_owned() }
     }
+
+    pub(crate) fn typed_reason(self, details: &str, remedy: &str) -> TypedReason {
+        TypedReason { cause: self, reason: self.reason(details, remedy) }
+    }
 }
 
 impl Reason {
@@ -138,12 +150,27 @@ impl Reason {
     pub fn cause(&self) -> &'static str {
         WaitCause::of(self).map_or(self.code(), |cause| cause.code)
     }
+
+    /// For a fault of the agent's state, returns true if that state may be a copy. Every other fault has its own variant.
+    pub(crate) fn is_quarantine_fault(&self) -> bool {
+        matches!(self, Self::NotAdmitted { .. })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::bootstrap::AdmissionDelay;
+
+    /// The details can contain a node's name, and must not be able to turn one cause into another.
+    #[test]
+    fn no_cause_opens_with_the_words_of_another() {
+        for cause in WaitCause::ALL {
+            let opening = cause.sentence.split("{}").next().unwrap();
+            let alike = WaitCause::ALL.iter().filter(|it| it.sentence.starts_with(opening));
+            assert_eq!(Vec::from_iter(alike), [cause]);
+        }
+    }
 
     #[test]
     fn each_cause_is_recognised_and_the_leader_cannot_imitate_it() {
