@@ -538,7 +538,10 @@ impl Planner {
                 | Safeguard::StoppedRollout
                 | Safeguard::DefragTurn
                 | Safeguard::DefragConditions
-                | Safeguard::SpareRoom,
+                | Safeguard::SpareRoom
+                | Safeguard::SecondVoter
+                | Safeguard::RemovalIntent
+                | Safeguard::ResumeGuard,
             ) => facts,
             Some(Safeguard::CurrentCopies) => Facts { lagging: none.lagging, ..facts },
             Some(Safeguard::DefragHold) => Facts { defragmenting: none.defragmenting, ..facts },

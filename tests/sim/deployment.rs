@@ -11,6 +11,7 @@ pub(crate) mod oracle;
 pub(crate) mod raft;
 mod reconciler;
 mod recovery;
+mod removal;
 pub(crate) mod space;
 mod status;
 pub(crate) mod store;
@@ -92,6 +93,10 @@ pub(crate) struct Setup {
     pub(crate) repairs: bool,
     /// True if an agent is killed once before and once after each membership change that it makes.
     pub(crate) restarts_at_each_step: bool,
+    /// True if the members have no ordinals, whatever the kind of server.
+    pub(crate) is_unnumbered: bool,
+    /// True if a start on old data needs the launcher's resume guard, as it does for NATS.
+    pub(crate) rejoins_on_start: bool,
     /// The rule that the planners run without.
     pub(crate) mutant: Option<Safeguard>,
     pub(crate) recovery: Recovery,
@@ -110,6 +115,8 @@ struct Host {
     lifecycle: Lifecycle,
     /// The history in the agent's state directory.
     history: History,
+    /// True if the agent's state directory has `removed.json`.
+    is_removal_recorded: bool,
     /// The earliest time at which the service manager starts the agent.
     restart_at: Duration,
     reconciler: Reconciler,
@@ -184,6 +191,8 @@ impl Setup {
             is_idle: false,
             repairs: true,
             restarts_at_each_step: false,
+            is_unnumbered: false,
+            rejoins_on_start: false,
             mutant: None,
             recovery: Recovery::Off,
         }
@@ -281,6 +290,11 @@ impl Deployment {
         }
     }
 
+    /// Changes `--voters` on every host.
+    pub(crate) fn set_voters(&mut self, voters: usize) {
+        self.setup.voters = voters;
+    }
+
     /// Runs until every fault, whose time counts from now, has begun and ended.
     pub(crate) fn run_schedule(&mut self, faults: &[Fault]) {
         let start = self.now;
@@ -342,6 +356,7 @@ impl Deployment {
             }
             if self.has_agent(host) {
                 self.run_launcher(host);
+                self.watch_removal(host);
                 self.run_reconciler(host);
                 self.run_job(host);
             }
@@ -395,6 +410,10 @@ impl Deployment {
 
     pub(crate) fn has_data(&self, host: HostIndex) -> bool {
         self.raft.servers[host].data.is_some()
+    }
+
+    pub(crate) fn has_server(&self, host: HostIndex) -> bool {
+        self.raft.servers[host].process.is_some()
     }
 
     fn has_agent(&self, host: HostIndex) -> bool {

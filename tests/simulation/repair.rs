@@ -11,6 +11,7 @@
 mod advice;
 mod ownership;
 mod recovery;
+mod rejoining;
 mod scenarios;
 mod sizes;
 mod space;

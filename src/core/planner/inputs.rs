@@ -237,6 +237,12 @@ pub enum Safeguard {
     SpareRoom,
     /// A spare whose progress is unknown does not shorten the wait for a voter that may return with its data.
     ProvenSpare,
+    /// A second voter starts although its admission has suspended the quorum.
+    SecondVoter,
+    /// A running server that is removed with its own tool stays out, and keeps its data.
+    RemovalIntent,
+    /// A server such as NATS, which would erase its data after a removal, restarts only in contact with a majority.
+    ResumeGuard,
 }
 
 impl Inputs<'_> {

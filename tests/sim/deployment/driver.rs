@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::planner::{Evidence, ListedMember, ServerView};
+use chronik_core::planner::{Evidence, ListedMember, Safeguard, ServerView, second_voter};
 use chronik_core::{
     bootstrap::{EstablishedReport, ServerReport, VoterRef, VoterReport},
     membership::Member,
@@ -53,7 +53,10 @@ impl Deployment {
     pub(super) fn server_view(&self, host: HostIndex) -> ServerView {
         let (version, members) = self.raft.applied_configuration(host).unwrap();
         let listed = |(id, seat): (&MemberId, &Seat)| {
-            let has_run = (self.setup.kind == ServerKind::Etcd).then(|| self.raft.has_run.contains(id));
+            let is_new = !self.raft.has_run.contains(id);
+            // Without numbers, the leader's driver remembers the voter that it has added, as the hooks driver does.
+            let is_remembered = is_new && self.setup.is_unnumbered && self.raft.leader == Some(host);
+            let has_run = (self.setup.kind == ServerKind::Etcd || is_remembered).then_some(!is_new);
             let member = ListedMember {
                 name: format!("n{}", seat.host),
                 node: self.agent_of(host, (*id, seat), has_run),
@@ -68,7 +71,13 @@ impl Deployment {
         ServerView {
             abilities: self.setup.kind.abilities(),
             me: server_id(self.raft.data(host).member),
-            leader: self.raft.process(host).leader.map(server_id),
+            // In the worst case, a suspended voter has stepped down by the next poll.
+            leader: self
+                .raft
+                .process(host)
+                .leader
+                .filter(|_| self.raft.suspended_voter() != Some(host))
+                .map(server_id),
             index: (self.setup.kind != ServerKind::WithoutProgress)
                 .then_some(self.raft.data(host).applied as u64),
             version: (self.setup.kind == ServerKind::ZooKeeper).then_some(version as u64),
@@ -120,8 +129,7 @@ impl Deployment {
         let is_known = voters().count() == cluster.voters.len()
             && voters().all(|it| it.node.is_none_or(|node| cluster.has_voter(node)));
         let (last, current) = (self.hosts[host].reconciler.reported, (version, cluster.config_index));
-        if view.leader.is_none() || last.is_some_and(|last| last == current || last.0 == version && is_known)
-        {
+        if last.is_some_and(|last| last == current || last.0 == version && is_known) {
             return;
         }
         let voter = |member: &ListedMember| {
@@ -136,6 +144,13 @@ impl Deployment {
             highest_number: view.members.values().filter_map(|member| member.number).max(),
             adopt: false,
         };
+        // The other kinds stand for servers that support `voters recover`, after which such a list may be outdated.
+        let is_second_voter = self.setup.kind == ServerKind::WithoutLearners
+            && self.setup.mutant != Some(Safeguard::SecondVoter)
+            && second_voter::is_admitted(&report, cluster, &self.hosts[host].history, self.node_id(host));
+        if view.leader.is_none() && !is_second_voter {
+            return;
+        }
         if self
             .world
             .drive_machine(host, |machine, now| machine.bootstrap().established(&report, now))

@@ -129,6 +129,7 @@ impl Deployment {
                 self.clear_data_dir(host);
                 self.world.wipe(host);
                 self.hosts[host].history = History::default();
+                self.hosts[host].is_removal_recorded = false;
                 self.hosts[host].recovery.record = None;
             }
             FaultKind::Corruption => {

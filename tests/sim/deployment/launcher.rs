@@ -1,6 +1,6 @@
 //! Stands in for `exec` under a service manager: makes the checks that the shipped table asks for, and obeys it.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use chronik_core::bootstrap::{Decision, ServerReport};
 use chronik_core::{
@@ -8,6 +8,7 @@ use chronik_core::{
         self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle, ObstacleKind,
         Permission, Report,
         old_data::{Evidence, Local, VoterResponse},
+        resume_guard::Resume,
     },
     planner::{HostReport, Safeguard},
 };
@@ -103,14 +104,34 @@ impl Deployment {
     fn report_disk(&mut self, host: HostIndex, report: Report) -> Disk {
         let is_missing = self.suffers(host, &[FaultKind::LateVolume]);
         let volume = is_missing.then(|| ObstacleKind::VolumeMissing.because("the volume is not mounted"));
+        let refusal = self.check_resume(host);
         let is_mutant = self.setup.mutant == Some(Safeguard::DataOfIncompatibleServer);
         let (installed_version, cluster_version) =
             (Some(self.server_version(host)), (!is_mutant).then_some(CLUSTER_VERSION));
         self.hosts[host].launcher.history.handle_report(
             Report { installed_version, cluster_version, ..report },
-            Disk { volume, ..Disk::default() },
+            Disk { volume, refusal, ..Disk::default() },
             self.world.now,
         )
+    }
+
+    fn check_resume(&self, host: HostIndex) -> Option<Obstacle> {
+        if !self.setup.rejoins_on_start
+            || !self.has_data(host)
+            || self.setup.mutant == Some(Safeguard::ResumeGuard)
+        {
+            return None;
+        }
+        let machine = self.world.machine(host);
+        // No fault brings an old volume back.
+        let (is_superseded, needs_contact) = (false, true);
+        let resume = Resume::of(
+            (machine.membership(), machine.founding(), machine.quorum()),
+            machine.me().id,
+            is_superseded,
+            needs_contact,
+        )?;
+        resume.refusal(&format!("n{host}"), Path::new("volumes.json"))
     }
 
     fn ask_permission(&mut self, host: HostIndex) -> Permission {
@@ -156,7 +177,7 @@ impl Deployment {
             if let (Decision::Bootstrap(group), false) = (&decision, has_data) {
                 let host_of = |id| (0..self.setup.voters).find(|host| self.node_id(*host) == id).unwrap();
                 let founders: Vec<_> = group.founders.iter().map(|founder| host_of(founder.id)).collect();
-                self.raft.bootstrap(host, &founders);
+                self.raft.bootstrap(host, &founders, self.setup.is_unnumbered);
             } else if !has_data {
                 self.raft.join(host);
             }
@@ -184,7 +205,7 @@ impl Deployment {
         let local = Local {
             is_repair_off: !self.setup.repairs,
             is_incompatible: self.hosts[host].launcher.history.mismatch(self.world.now).is_some(),
-            is_kept_out: self.is_kept_out(host),
+            is_kept_out: self.hosts[host].is_removal_recorded || self.is_removed_on_request(host),
             ..Local::default()
         };
         let (data, cluster) = local.check(self.world.machine(host).founding(), self.node_id(host))?;
@@ -207,7 +228,7 @@ impl Deployment {
         self.has_agent(host) && self.has_agent(peer) && !self.world.network.is_cut_either_way(host, peer)
     }
 
-    fn is_kept_out(&self, host: HostIndex) -> bool {
+    fn is_removed_on_request(&self, host: HostIndex) -> bool {
         !self.world.never_ran(host) && self.hosts[host].history.keeps_out(self.node_id(host)) == Some(true)
     }
 
@@ -219,7 +240,7 @@ impl Deployment {
     /// Returns true if the host's server is a member or can become one.
     pub(super) fn is_usable(&self, host: HostIndex) -> bool {
         self.hosts[host].lifecycle == Lifecycle::InService
-            && !self.is_kept_out(host)
+            && !self.is_removed_on_request(host)
             && !self.suffers(host, &[FaultKind::BrokenServer])
     }
 

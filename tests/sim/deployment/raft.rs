@@ -141,10 +141,11 @@ impl Raft {
     }
 
     /// Initialises the data of one of the `founders`.
-    pub(super) fn bootstrap(&mut self, host: HostIndex, founders: &[HostIndex]) {
-        let seats = (first_member(self.cluster)..).zip(founders).map(|(id, host)| {
-            (id, Seat { host: *host, is_voter: true, number: (self.kind != ServerKind::Etcd).then_some(id) })
-        });
+    pub(super) fn bootstrap(&mut self, host: HostIndex, founders: &[HostIndex], is_unnumbered: bool) {
+        let has_numbers = self.kind != ServerKind::Etcd && !is_unnumbered;
+        let seats = (first_member(self.cluster)..)
+            .zip(founders)
+            .map(|(id, host)| (id, Seat { host: *host, is_voter: true, number: has_numbers.then_some(id) }));
         self.configurations[0] = seats.collect();
         let member = member_at(&self.configurations[0], host).unwrap();
         let log = self.committed[..1].to_vec();
@@ -178,14 +179,22 @@ impl Raft {
         self.servers[host].data = Some(Data { member, log, applied: 1, term: 0, is_corrupt: false });
     }
 
-    /// Initialises the data of a joining server, if the leader lists a member at its address. Only etcd
+    /// Initialises the data of a joining server, if the cluster lists a member at its address. Only etcd
     /// refuses a member that has run before.
     pub(super) fn join(&mut self, host: HostIndex) {
-        let is_reached = self.leader.is_some_and(|leader| self.connects(host, leader));
+        let is_reached = self.leader.or(self.suspended_voter()).is_some_and(|peer| self.connects(host, peer));
         let member = member_at(self.configuration(), host)
             .filter(|id| is_reached && !(self.kind == ServerKind::Etcd && self.has_run.contains(id)));
         self.servers[host].data =
             member.map(|member| Data { member, log: Vec::new(), applied: 0, term: 0, is_corrupt: false });
+    }
+
+    /// Returns the host of a single voter that has added a second one, and cannot lead until that one runs.
+    pub(super) fn suspended_voter(&self) -> Option<HostIndex> {
+        let before = &self.configurations[self.version().checked_sub(1)?];
+        let first = before.values().next().filter(|_| before.len() == 1)?.host;
+        let is_second_new = self.voters().any(|(id, _)| !self.has_run.contains(&id));
+        (is_second_new && self.kind == ServerKind::WithoutLearners && self.answers(first)).then_some(first)
     }
 
     /// Starts a server. It exits at once unless it has intact data.

@@ -6,7 +6,8 @@ use std::{
 };
 
 use chronik_core::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, ServerView, Update, WriteCheck,
+    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView, Update,
+    WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
 };
 use chronik_core::{
     admission::{Change, JoiningServer, NamedMember},
@@ -35,6 +36,10 @@ const TERMINATION_DELAY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Reconciler {
     planner: Planner,
+    new_voter: NewVoter,
+    pub(super) removal: RemovalIntent,
+    /// True if the server responded to the last poll, and named a leader if its kind can.
+    pub(super) serves: bool,
     round: Option<Round>,
     next_round: Duration,
     is_acting: bool,
@@ -141,7 +146,11 @@ impl Deployment {
         if is_due {
             self.hosts[host].reconciler.next_round = self.now + POLL_INTERVAL;
         }
-        let Some(view) = self.poll_server(host) else {
+        let view = self.poll_server(host);
+        self.hosts[host].reconciler.serves =
+            view.as_ref().is_some_and(|it| it.leader.is_some() || it.abilities.is_status_optional);
+        self.notify_second_voter(host);
+        let Some(view) = view else {
             self.hosts[host].reconciler.is_acting = false;
             self.observe_turn(host, false);
             self.publish(host, Update { host: self.host_report(host), ..Update::default() });
@@ -188,6 +197,7 @@ impl Deployment {
             Phase::Change { plan, version, .. } if self.raft.version() == version => {
                 let update = self.hosts[host].reconciler.planner.applied(&plan, self.world.now);
                 self.publish(host, update);
+                self.report_new_voter(host, &plan, &round.view);
                 self.respond(round.request.as_ref(), plan.response);
                 self.hosts[host].reconciler.next_round = self.now;
                 return None;
@@ -196,6 +206,25 @@ impl Deployment {
             waiting @ (Phase::Announcement(_) | Phase::Change { .. }) => waiting,
         };
         Some(round)
+    }
+
+    fn report_new_voter(&mut self, host: HostIndex, plan: &Plan, view: &ServerView) {
+        let cluster_id = self.world.machine(host).founding().cluster.as_ref().unwrap().id;
+        let new_voter = &mut self.hosts[host].reconciler.new_voter;
+        if self.setup.mutant != Some(Safeguard::SecondVoter)
+            && let Some(report) = new_voter.applied(plan, &view.abilities, view.index, cluster_id)
+        {
+            let result =
+                self.world.drive_machine(host, |machine, now| machine.bootstrap().established(&report, now));
+            self.note(format_args!("n{host} records the new voter: {result:?}"));
+        }
+    }
+
+    fn notify_second_voter(&mut self, host: HostIndex) {
+        let (machine, new_voter) = (self.world.machine(host), &mut self.hosts[host].reconciler.new_voter);
+        if let Some((to, status)) = new_voter.status(machine.founding(), machine.membership()) {
+            self.world.drive_machine(host, |machine, _| machine.council().tell(to, status));
+        }
     }
 
     fn follow_plan(&mut self, host: HostIndex, plan: Plan, request: Option<&Request>) -> Option<Phase> {

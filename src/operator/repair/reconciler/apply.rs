@@ -8,13 +8,14 @@ use std::{
 
 use chronik_core::{
     admission::{Change, ClusterObservation, JoiningServer, NamedMember, ObservedHealth},
-    bootstrap::{AdmissionStatus, Cluster, ClusterId, EstablishedReport, VoterRef, VoterReport},
+    bootstrap::{AdmissionStatus, Cluster, ClusterId},
     membership::Membership,
     membership_rpc::{ChangeResult, ChangeResultKind},
-    node::{Endpoints, NodeId},
+    node::Endpoints,
     planner::{
         self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView, Update,
-        WaitingServer, second_voter,
+        WaitingServer,
+        second_voter::{NewVoter, voter_list_with},
     },
     string_enum::StringEnum as _,
 };
@@ -70,8 +71,7 @@ pub(super) struct ChangeApplier {
     replication: ReplicationMonitor,
     pending_joins: PendingJoins,
     hashing: Hashing,
-    /// The server that this agent has added to a single voter, until it runs.
-    second_voter: Option<NodeId>,
+    new_voter: NewVoter,
     /// The time from the start of the last poll to the next.
     pub(super) interval: Duration,
 }
@@ -97,7 +97,7 @@ impl ChangeApplier {
             replication,
             pending_joins,
             hashing: Hashing::default(),
-            second_voter: None,
+            new_voter: NewVoter::default(),
             interval: POLL_INTERVAL,
         }
     }
@@ -117,13 +117,11 @@ impl ChangeApplier {
 
     /// Confirms its admission to a second voter that has yet to start, whether or not the local server still leads.
     pub(super) async fn notify_second_voter(&mut self) -> Result<(), Stopped> {
-        let Some(joiner) = self.second_voter.take() else { return Ok(()) };
         let snapshot = self.handle.snapshot();
-        let Some(status) = second_voter::status(joiner, &snapshot.founding, &snapshot.membership) else {
+        let Some(status) = self.new_voter.status(&snapshot.founding, &snapshot.membership) else {
             return Ok(());
         };
-        self.second_voter = Some(joiner);
-        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner, status)])).await
+        self.handle.council(MembershipRpcCommand::Tell(vec![status])).await
     }
 
     /// Starts afresh in a restored cluster. The old members would otherwise seem to have been removed by hand.
@@ -185,10 +183,7 @@ impl ChangeApplier {
                 repair_log::record(&planned.records, Some(planned.waited), &self.handle);
                 self.link.share(self.planner.applied(&plan, now())).await?;
                 self.interval = Duration::ZERO;
-                return self
-                    .report_new_voter(planned, reported, cluster, &plan.observation)
-                    .await
-                    .map(|()| status);
+                return self.report_new_voter(&plan, &view, reported.index, cluster).await.map(|()| status);
             };
             status.response = Some(ChangeResult::of(ChangeResultKind::Refused)(format!(
                 "{change}: {error}; retry in a moment"
@@ -340,28 +335,18 @@ impl ChangeApplier {
         ServerRequestError { place: self.driver.place(), path: String::new(), fault }
     }
 
-    /// Right after a voter is added, reports the new voter list to the bootstrap state machine, if the next poll
-    /// might not. A server that reports no log index may list its members by number alone, which does not show the
-    /// node that has the new number. And a [second voter](second_voter) suspends the quorum.
+    /// Records the new voter list right after a change, if the next poll might not.
     async fn report_new_voter(
         &mut self,
-        planned: &PlannedChange,
-        response: &ServerPollResult,
+        plan: &Plan,
+        view: &ServerView,
+        index: Option<u64>,
         cluster: &Cluster,
-        observation: &ClusterObservation,
     ) -> Result<(), Stopped> {
-        let (Change::AdmitVoter(joiner), false) = (&planned.step.change, planned.is_takeover) else {
+        let Some(report) = self.new_voter.applied(plan, &view.abilities, index, cluster.id) else {
             return Ok(());
         };
-        let is_second = observation.list.members.values().filter(|member| member.is_voter).count() == 1;
-        if self.driver.joins_itself() || !is_second && (response.index.is_some() || joiner.number.is_none()) {
-            return Ok(());
-        }
-        // A new number already tells a former voter that it has been added again.
-        self.second_voter = joiner.number.is_none().then_some(joiner.node);
-        // The lowest version that the changed list can have.
-        let index = response.index.map(|index| index.saturating_add(1));
-        match self.handle.establish(voter_list_with(joiner, cluster.id, index, observation)).await {
+        match self.handle.establish(report).await {
             Err(HandleError::Stopped(stopped)) => Err(stopped),
             // The next poll repeats this report and surfaces any rejection.
             Ok(()) | Err(HandleError::Unwritten(_) | HandleError::Refused(_)) => Ok(()),
@@ -380,26 +365,6 @@ impl ChangeApplier {
         let wait = Some(planner::delay_from_error(&problem, remedy));
         let status = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
         self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, status)])).await
-    }
-}
-
-/// Returns the observed voters with `joiner`, which displaces any voter that has its number.
-fn voter_list_with(
-    joiner: &JoiningServer,
-    cluster_id: ClusterId,
-    config_index: Option<u64>,
-    observation: &ClusterObservation,
-) -> EstablishedReport {
-    let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
-    let members = observation.list.members.values();
-    let staying = members.filter(|it| it.is_voter && (it.number.is_none() || it.number != joiner.number));
-    let listed = staying.filter_map(|member| Some(voter(member.node?, member.number)));
-    EstablishedReport {
-        cluster_id,
-        config_index,
-        voters: listed.chain([voter(joiner.node, joiner.number)]).collect(),
-        highest_number: joiner.number,
-        adopt: false,
     }
 }
 
