@@ -4,6 +4,7 @@
 //! Each kind has its own folder, with a descriptor that `registry.rs` lists. All other modules are shared.
 
 mod admin_credential;
+pub(crate) mod capabilities;
 mod chronik;
 mod client;
 mod data_ownership;
@@ -32,14 +33,7 @@ mod zookeeper;
 pub(crate) use self::etcd::{plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd};
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
-    etcd::{
-        enable_auth::enable_auth as enable_etcd_auth,
-        hashes::EtcdHashes,
-        offline_defrag::OfflineDefrag,
-        peer_scheme::{StartingMember, etcd_members_at},
-        shared_port::has_lost_plain_grpc,
-        space::EtcdSpace,
-    },
+    etcd::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
     hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks, status_link::StatusLink},
     preflight::check_files,

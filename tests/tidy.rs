@@ -392,6 +392,20 @@ fn only_the_entry_files_name_the_operator() {
 }
 
 #[test]
+fn operator_does_not_single_out_etcd() {
+    let allowed = ["src/servers/", "src/config", "src/operator/setup/", "src/operator/tls/etcd_auth.rs"];
+    let found = sources().into_iter().filter(|(path, text)| {
+        let code = code(without_tests(text));
+        (code.contains("Kind::Etcd") || code.contains("ServerFlag::Etcd"))
+            && !allowed.iter().any(|it| path.starts_with(it))
+    });
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "ask for a capability or a property in `servers/descriptor`",
+    );
+}
+
+#[test]
 fn features_follow_documented_order() {
     let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
     assert_no_violations(

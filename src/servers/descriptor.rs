@@ -6,6 +6,7 @@ use chronik_core::{node::Endpoints, signing::NodeKey};
 
 use super::{
     admin_credential,
+    capabilities::{Defrag, ManagedTls, PeerInspection},
     client::{tls::TlsFiles, url::Url},
     driver::{Driver, ServerDataDirs},
     error::Fault,
@@ -18,7 +19,7 @@ use super::{
 pub(super) struct Descriptor<A> {
     pub(super) properties: Properties,
     pub(super) address: AddressSyntax<A>,
-    pub(super) new_snapshots: NewSnapshots<A>,
+    pub(super) capabilities: Capabilities<A>,
     pub(super) new_driver: NewDriver<A>,
 }
 
@@ -28,6 +29,22 @@ type NewDriver<A> = fn(&A, &Endpoints, &TlsFiles, Option<&NodeKey>) -> Box<dyn D
 
 /// Like [`NewDriver`], for the server's snapshots. Returns `None` if it has none.
 type NewSnapshots<A> = fn(&A, &Endpoints, &TlsFiles) -> Option<Arc<dyn Snapshots>>;
+
+/// Creates a capability from the server's address and the TLS and credential files. It must not do any I/O.
+type NewCapability<A, T> = fn(A, TlsFiles) -> Arc<T>;
+
+/// The constructors of the optional operations that a kind of server supports.
+pub(super) struct Capabilities<A> {
+    pub(super) snapshots: NewSnapshots<A>,
+    pub(super) defrag: Option<NewCapability<A, dyn Defrag>>,
+    pub(super) managed_tls: Option<NewCapability<A, dyn ManagedTls>>,
+    pub(super) peer_inspection: Option<NewCapability<A, dyn PeerInspection>>,
+}
+
+impl<A> Capabilities<A> {
+    pub(super) const NONE: Self =
+        Self { snapshots: |_, _, _| None, defrag: None, managed_tls: None, peer_inspection: None };
+}
 
 /// The part of a [`Descriptor`] that does not depend on the server's address.
 #[derive(Debug)]
@@ -48,6 +65,15 @@ pub(crate) struct Properties {
     pub(crate) learner_restore: Option<&'static str>,
     /// True if polls and the stopped server's data both show its committed index.
     pub(crate) has_committed_index: bool,
+    /// True if every voter holds all the data.
+    #[cfg_attr(not(feature = "aws"), expect(dead_code, reason = "only --aws-lifecycle reads it"))]
+    pub(crate) is_fully_replicated: bool,
+    /// True if `exec` restarts the server without its agent, unless `--agent-timeout` says otherwise.
+    pub(crate) restarts_without_agent: bool,
+    /// True if `voters recover` can make a new cluster from the local data, without a backup store.
+    pub(crate) recovers_without_store: bool,
+    /// True if a server that rejects the agent's login is known to serve its clients.
+    pub(crate) serves_if_login_refused: bool,
     /// How `clone detach` gives copied data a new identity; `None` if the server has no tool for that.
     pub(crate) detach: Option<Detach>,
     /// The subdirectory of the usual data directory in which a distribution's own service keeps its data.
@@ -74,6 +100,10 @@ impl Properties {
             has_pinned_data: false,
             learner_restore: None,
             has_committed_index: false,
+            is_fully_replicated: false,
+            restarts_without_agent: false,
+            recovers_without_store: false,
+            serves_if_login_refused: false,
             detach: None,
             package_subdir: None,
             templates: &[],

@@ -3,30 +3,32 @@
 mod agent_user;
 mod authenticated_client;
 mod auto_tls;
+mod capabilities;
 mod cluster_id;
 mod cluster_version;
 mod database;
+mod defrag;
 pub(super) mod descriptor;
 pub(super) mod enable_auth;
 mod export;
 mod grpc;
-pub(super) mod hashes;
+mod hashes;
 mod installation;
 mod local_member;
 mod log_tail;
 mod merge_user_config;
 mod messages;
-pub(super) mod offline_defrag;
+mod offline_defrag;
 mod peer_client;
-pub(super) mod peer_scheme;
+mod peer_scheme;
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(super) mod plain_settings;
 mod progress;
 mod restore;
 mod restore_tools;
-pub(super) mod shared_port;
+mod shared_port;
 mod snapshots;
-pub(super) mod space;
+mod space;
 mod status_from_metrics;
 mod takeover;
 #[cfg(all(feature = "tls", feature = "backup"))]

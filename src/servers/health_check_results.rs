@@ -28,7 +28,7 @@ pub enum LocalServerState {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServerHealth {
     pub(crate) state: LocalServerState,
-    /// True if the server is an etcd that serves clients, but rejects the agent.
+    /// True if the server serves clients, but rejects the agent.
     pub(crate) is_login_refused: bool,
     /// True if the poll got no answer in time. The state is then unknown at first, and down if that lasts.
     pub(crate) has_timed_out: bool,

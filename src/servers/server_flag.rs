@@ -7,6 +7,7 @@ use chronik_core::{node::Endpoints, signing::NodeKey, string_enum::StringEnum, s
 use chronik_providers::nearest;
 
 use super::{
+    capabilities::{Defrag, ManagedTls, PeerInspection},
     client::{tls::TlsFiles, url::Url},
     descriptor::Properties,
     driver::Driver,
@@ -39,6 +40,12 @@ macro_rules! define_dispatch {
                     $(Self::$variant => &$module::DESCRIPTOR.properties,)*
                 }
             }
+
+            pub(crate) fn has_peer_inspection(self) -> bool {
+                match self {
+                    $(Self::$variant => $module::DESCRIPTOR.capabilities.peer_inspection.is_some(),)*
+                }
+            }
         }
 
         impl ServerFlag {
@@ -62,8 +69,26 @@ macro_rules! define_dispatch {
             /// Returns the server's snapshots, if it has any. Hooks are given the endpoints `own`.
             pub(crate) fn snapshots_at(&self, own: &Endpoints, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
                 match self {
-                    $(Self::$variant(address) => ($module::DESCRIPTOR.new_snapshots)(address, own, tls),)*
+                    $(Self::$variant(address) => ($module::DESCRIPTOR.capabilities.snapshots)(address, own, tls),)*
                 }
+            }
+
+            pub(crate) fn defrag(&self, tls: &TlsFiles) -> Option<Arc<dyn Defrag>> {
+                Some(match self {
+                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.defrag?(it.clone(), tls.clone()),)*
+                })
+            }
+
+            pub(crate) fn managed_tls(&self, tls: &TlsFiles) -> Option<Arc<dyn ManagedTls>> {
+                Some(match self {
+                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.managed_tls?(it.clone(), tls.clone()),)*
+                })
+            }
+
+            pub(crate) fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
+                Some(match self {
+                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.peer_inspection?(it.clone(), tls.clone()),)*
+                })
             }
 
             /// Returns true if the agent connects to the server over TLS.

@@ -12,6 +12,7 @@ use chronik_core::{
 use super::old_data;
 use crate::{
     api::server_disk::{DiskReport, DiskVerdict},
+    config::Config,
     handle::Stopped,
     http::{
         request::body::read_json,
@@ -23,7 +24,6 @@ use crate::{
     },
     operator::space,
     os::{clock::now, mounts},
-    servers::ServerFlag,
     storage::{files::VOLUMES, volume_record},
 };
 
@@ -108,10 +108,14 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         clone: api.handle.quarantine.borrow().as_ref().and_then(|link| link.task.clone()),
         can_recover,
         can_recover_without_store: !can_recover
-            && matches!(api.shared.configuration.now().config.server, Some(ServerFlag::Etcd(_))),
+            && recovers_without_store(&api.shared.configuration.now().config),
         is_replaced: snapshot.founding.replaced_data().is_some(),
-        can_defragment: space::task::is_enabled(&api.shared.configuration.now().config),
+        can_defragment: space::state::auto_defrag(&api.shared.configuration.now().config).is_some(),
     }
+}
+
+fn recovers_without_store(config: &Config) -> bool {
+    config.server.as_ref().is_some_and(|it| it.kind().properties().recovers_without_store)
 }
 
 fn cluster_version(api: &Api) -> Option<MinorVersion> {

@@ -262,8 +262,8 @@ impl Reconciler {
                     "{}; the server's state is unknown until this is fixed",
                     self.driver.explain(&error)
                 );
-                let is_login_refused =
-                    matches!(error.fault, Fault::Secret(_)) && self.driver.kind() == Kind::Etcd;
+                let is_login_refused = matches!(error.fault, Fault::Secret(_))
+                    && self.driver.kind().properties().serves_if_login_refused;
                 self.handle_failed_poll(
                     ServerHealth { is_login_refused, ..health(LocalServerState::Unknown) },
                     problem,

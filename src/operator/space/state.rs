@@ -6,8 +6,10 @@ use chronik_core::defrag::Defragmenter;
 use tokio::sync::watch;
 
 use crate::{
+    config::Config,
     disk_space::{LauncherSpace, OldCopies},
     operator::published::{Changes, Published},
+    servers::capabilities::Defrag,
 };
 
 #[derive(Debug)]
@@ -33,4 +35,9 @@ impl Space {
     pub(crate) fn record_old_copies(&self, copies: OldCopies) {
         self.launcher.send_modify(|it| it.old_copies = copies);
     }
+}
+
+/// Returns the means to defragment the local server, if `--auto-defrag` applies to it.
+pub(crate) fn auto_defrag(config: &Config) -> Option<Arc<dyn Defrag>> {
+    config.server.as_ref().filter(|_| config.draft.auto_defrag)?.defrag(&config.server_tls)
 }

@@ -1,6 +1,6 @@
-//! Watches the local etcd's database, and carries out the decisions of the [`Defragmenter`].
+//! Watches the local server's database, and carries out the decisions of the [`Defragmenter`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use chronik_core::{
     defrag::{self, Database, Defragmenter, Inputs, Method},
@@ -9,10 +9,9 @@ use chronik_core::{
 use tokio::time::sleep;
 
 use crate::{
-    config::Config,
     handle::{Handle, live_config::LiveConfig},
     os::clock::now,
-    servers::{EtcdSpace, Fault, ServerFlag},
+    servers::{Fault, capabilities::Defrag},
 };
 
 /// The metrics are a large page, so they are read only once in this many polls while all is well.
@@ -23,22 +22,16 @@ const WATCHED_PERCENT: u64 = 25;
 const TURN_INTERVAL: Duration = Duration::from_millis(250);
 
 struct DatabaseWatch {
-    etcd: EtcdSpace,
+    server: Arc<dyn Defrag>,
     handle: Handle,
     configuration: LiveConfig,
 }
 
-/// Returns true if `--auto-defrag` applies to the local server.
-pub(crate) fn is_enabled(config: &Config) -> bool {
-    config.draft.auto_defrag && matches!(config.server, Some(ServerFlag::Etcd(_)))
-}
-
-/// Returns at once unless the server is etcd.
+/// Returns at once unless the server can be defragmented.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
-    let Some(ServerFlag::Etcd(url)) = &config.server else { return };
-    let watch =
-        DatabaseWatch { etcd: EtcdSpace::new(url.clone(), config.server_tls.clone()), handle, configuration };
+    let Some(server) = config.server.as_ref().and_then(|it| it.defrag(&config.server_tls)) else { return };
+    let watch = DatabaseWatch { server, handle, configuration };
     loop {
         watch.pause().await;
         if let Some(method) = watch.observe().await {
@@ -68,11 +61,11 @@ impl DatabaseWatch {
 
     async fn observe(&self) -> Option<Method> {
         let (turn, repair) = (self.handle.operator.turns.turn(), self.handle.operator.repair.get());
-        let reading = self.etcd.read().await;
+        let reading = self.server.read().await;
         let launcher = self.handle.operator.space.launcher().launcher(now());
         let inputs = Inputs {
             me: self.handle.snapshot().about.id,
-            is_enabled: is_enabled(&self.configuration.now().config),
+            is_enabled: self.configuration.now().config.draft.auto_defrag,
             has_turn: reading.is_ok() && turn.is_granted(defrag::OWNER),
             database: match reading {
                 // A compaction that waits for a defragmentation blocks the metrics too.
@@ -94,7 +87,7 @@ impl DatabaseWatch {
         let (start, Database { file_bytes, used_bytes, .. }) = (now(), self.database().unwrap_or_default());
         tracing::info!(file_bytes, used_bytes, "defragmenting the database");
         let result = match method {
-            Method::Online => self.etcd.defragment().await.map_err(|error| error.to_string()),
+            Method::Online => self.server.defragment().await.map_err(|error| error.to_string()),
             Method::Offline => self.order_launcher().await,
         };
         match &result {

@@ -21,7 +21,7 @@ use crate::{
         finding::{Finding, TlsReport, TlsState, Watched},
         host::HostCertificate,
     },
-    servers::{Kind, ServerFlag, presented_chain},
+    servers::{Kind, ServerFlag, capabilities::ManagedTls, presented_chain},
 };
 
 /// The time between handshakes while nothing is wrong. A port that rejects the agent's certificate logs each one.
@@ -37,6 +37,7 @@ struct CertificateWatch {
     handle: Handle,
     config: Arc<Config>,
     server: ServerFlag,
+    managed: Option<Arc<dyn ManagedTls>>,
     own: Option<HostCertificate>,
     /// The chains of the local server's ports by role, and when they were read.
     presented: BTreeMap<&'static str, (Instant, Vec<Certificate>)>,
@@ -45,15 +46,15 @@ struct CertificateWatch {
 /// Returns at once if there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let settings = config.draft.tls.clone();
-    let may_use_tls =
-        |it: &ServerFlag| it.is_secure() || it.kind() == Kind::Etcd || settings.ca_file.is_some();
+    let managed = config.server.as_ref().and_then(|it| it.managed_tls(&config.server_tls));
+    let may_use_tls = |it: &ServerFlag| it.is_secure() || managed.is_some() || settings.ca_file.is_some();
     let Some(server) = config.server.clone().filter(|it| cfg!(feature = "tls") && may_use_tls(it)) else {
         return;
     };
     let own = settings.ca_file.map(|ca_file| {
         HostCertificate::new(ca_file, config.state_dir.clone(), Vec::new(), Some(settings.lifetime.0))
     });
-    let mut watch = CertificateWatch { handle, config, server, own, presented: BTreeMap::new() };
+    let mut watch = CertificateWatch { handle, config, server, managed, own, presented: BTreeMap::new() };
     loop {
         if let Some(tls) = watch.check().await {
             watch.handle.operator.tls.state.update(|state| state.tls = tls);
@@ -130,7 +131,7 @@ impl CertificateWatch {
 
     async fn probe_local_server(&mut self) {
         let (snapshot, is_automatic) = (self.handle.snapshot(), self.own.is_some());
-        let has_tls = self.server.is_secure() || is_automatic && self.server.kind() == Kind::Etcd;
+        let has_tls = self.server.is_secure() || is_automatic && self.managed.is_some();
         let answers = snapshot.server.as_ref().is_some_and(|it| it.answers);
         // Automatic TLS has one certificate for both ports, but before its first leader, etcd serves only its peers.
         let needs_peer = if is_automatic {
@@ -185,8 +186,7 @@ impl CertificateWatch {
     }
 
     fn peer_address(&self, endpoints: &Endpoints) -> Option<String> {
-        let peer = Kind::Etcd.facts().endpoints.first().filter(|_| self.server.kind() == Kind::Etcd)?;
-        Some(peer.of(endpoints)?.1.to_owned())
+        self.managed.as_ref()?.peer_address(endpoints).map(str::to_owned)
     }
 
     /// Returns the certificate of each role that ends first. Of the `trusted` CAs, only those in use count.

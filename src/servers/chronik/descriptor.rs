@@ -3,7 +3,7 @@
 use super::{Chronik, KEY_HEADER, RAFT, default_data_dir, merge_user_config};
 use crate::servers::{
     client::{http::Client, url::Url},
-    descriptor::{AddressSyntax, Descriptor, Properties},
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
@@ -15,7 +15,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("chronik", "Chronik 2.10 or later", FACTS)
     },
     address: AddressSyntax::url(str::parse),
-    new_snapshots: |_, _, _| None,
+    capabilities: Capabilities::NONE,
     new_driver: |url, endpoints, tls, _| {
         Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret(KEY_HEADER), endpoints))
     },

@@ -2,11 +2,14 @@
 
 use std::{ffi::OsString, path::Path, sync::Arc};
 
-use super::{CLIENT, Etcd, PEER, merge_user_config, restore, snapshots::EtcdSnapshots};
+use super::{
+    CLIENT, Etcd, PEER, capabilities::EtcdAccess, defrag::EtcdDefrag, merge_user_config, restore,
+    snapshots::EtcdSnapshots,
+};
 use crate::servers::{
     admin_credential,
     client::{http::Client, url::Url},
-    descriptor::{AddressSyntax, Demo, DemoAddresses, Descriptor, Detach, Properties},
+    descriptor::{AddressSyntax, Capabilities, Demo, DemoAddresses, Descriptor, Detach, Properties},
     error::Fault,
     kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
@@ -16,6 +19,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         check_secret,
         has_committed_index: true,
+        is_fully_replicated: true,
+        restarts_without_agent: true,
+        recovers_without_store: true,
+        serves_if_login_refused: true,
         // A learner keeps naming its leader, and with `--force-new-cluster` it panics with "removed all voters".
         learner_restore: Some(
             "move the contents of its data directory DIR, and of any --wal-dir, to OLD, run `etcdutl snapshot restore \
@@ -29,7 +36,12 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("etcd", "etcd 3.4 or later", FACTS)
     },
     address: AddressSyntax::url(str::parse),
-    new_snapshots: |url, _, tls| Some(Arc::new(EtcdSnapshots::new(Client::new(url.clone(), tls.clone())))),
+    capabilities: Capabilities {
+        snapshots: |url, _, tls| Some(Arc::new(EtcdSnapshots::new(Client::new(url.clone(), tls.clone())))),
+        defrag: Some(|url, tls| Arc::new(EtcdDefrag::new(Client::new(url, tls)))),
+        managed_tls: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
+        peer_inspection: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
+    },
     new_driver: |url, endpoints, tls, _| {
         Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), endpoints))
     },

@@ -32,21 +32,21 @@ const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// One pass over the members.
 #[derive(Debug)]
-pub(crate) struct EtcdHashes {
+pub(super) struct EtcdHashes {
     session: Session,
     local: Identity,
     timeout: Duration,
 }
 
 impl EtcdHashes {
-    pub(crate) fn new(url: Url, tls: TlsFiles, local: Identity, data_bytes: u64) -> Self {
+    pub(super) fn new(url: Url, tls: TlsFiles, local: Identity, data_bytes: u64) -> Self {
         let timeout = MIN_TIMEOUT + Duration::from_secs(data_bytes / MIN_BYTES_PER_SECOND);
         Self { session: Session::new(Client::new(url, tls)), local, timeout }
     }
 
     /// Hashes the local member, and then those `others` that respond. A member applies no write while it hashes, so
     /// they take turns.
-    pub(crate) async fn read(
+    pub(super) async fn read(
         &self,
         others: &[ServerId],
         revision: Option<u64>,

@@ -12,27 +12,22 @@ use super::{
 };
 use crate::servers::subprocess;
 
-#[derive(Debug, Default)]
-pub(crate) struct OfflineDefrag(Installation);
-
-impl OfflineDefrag {
-    /// Returns the tool's command for the data in `dir`, which belongs to `server`. Blocks, but is cheap to repeat.
-    pub(crate) fn command(&self, server: &[OsString], dir: &Path) -> io::Result<Command> {
-        let launch = command_line(server);
-        let mut command = installation::command(&launch, &self.0.restore_tool(&launch)?);
-        command.args(["defrag", "--data-dir"]).arg(dir);
-        // The new file must belong to the server's user.
-        let owner = fs::metadata(dir.join(DATABASE))?;
-        if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-            command.uid(owner.uid()).gid(owner.gid());
-        }
-        Ok(command)
+/// Returns the tool's command for the data in `dir`, which belongs to `server`.
+pub(super) fn command(installed: &Installation, server: &[OsString], dir: &Path) -> io::Result<Command> {
+    let launch = command_line(server);
+    let mut command = installation::command(&launch, &installed.restore_tool(&launch)?);
+    command.args(["defrag", "--data-dir"]).arg(dir);
+    // The new file must belong to the server's user.
+    let owner = fs::metadata(dir.join(DATABASE))?;
+    if rustix::process::geteuid().is_root() && owner.uid() != 0 {
+        command.uid(owner.uid()).gid(owner.gid());
     }
+    Ok(command)
+}
 
-    /// Runs that command. If it is cancelled, etcd removes the unfinished copy at its next start.
-    pub(crate) async fn run(command: Command) -> Result<(), String> {
-        let tool = command.as_std().get_program().display().to_string();
-        let result = subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES).await;
-        result.map(drop).map_err(|why| format!("{tool} failed ({why})"))
-    }
+/// Runs the tool. If it is cancelled, etcd removes the unfinished copy at its next start.
+pub(super) async fn run(command: Command) -> Result<(), String> {
+    let tool = command.as_std().get_program().display().to_string();
+    let result = subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES).await;
+    result.map(drop).map_err(|why| format!("{tool} failed ({why})"))
 }

@@ -20,30 +20,13 @@ use super::{
     takeover::api_urls,
 };
 use crate::servers::{
+    capabilities::{PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
-    driver::{CHANGE_TIMEOUT, ServerDataDirs, ServerMember, ServerRequestError},
+    driver::{CHANGE_TIMEOUT, ServerMember, ServerRequestError},
 };
 
-/// A member that is about to start.
-pub(crate) struct StartingMember<'a> {
-    pub(crate) dirs: &'a ServerDataDirs,
-    pub(crate) endpoints: &'a Endpoints,
-    /// The voters of the existing cluster, if there is one.
-    pub(crate) voters: &'a [Endpoints],
-    pub(crate) files: &'a TlsFiles,
-    pub(crate) allows_plain: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct PeerSchemes {
-    /// Set if the member's own port is plain.
-    pub(crate) plain: Option<PlainPeerCause>,
-    /// For a joining member, which must repeat the member list exactly: the scheme of each `HOST:PORT`.
-    pub(crate) listed: BTreeMap<String, String>,
-}
-
 impl StartingMember<'_> {
-    pub(crate) async fn settle(&self) -> PeerSchemes {
+    pub(super) async fn settle(&self) -> PeerSchemes {
         match self.dirs.etcd_peer_urls().ok().flatten() {
             Some((_, urls)) if has_tls(&urls) => PeerSchemes::default(),
             Some((id, _)) => PeerSchemes { plain: self.switch(id).await.err(), listed: BTreeMap::new() },
@@ -121,10 +104,7 @@ impl StartingMember<'_> {
 }
 
 /// Returns the cluster id and the members that the peer port of `voter` reports, in either scheme.
-pub(crate) async fn etcd_members_at(
-    voter: &Endpoints,
-    files: &TlsFiles,
-) -> Option<(String, Vec<ServerMember>)> {
+pub(super) async fn members_at(voter: &Endpoints, files: &TlsFiles) -> Option<(String, Vec<ServerMember>)> {
     let (_, address) = PEER.of(voter)?;
     let url = Url { is_secure: files.cert.is_some(), ..Url::of_port(address).ok()? };
     let peers = EtcdPeerClient::new(Client::new(url, files.clone()));

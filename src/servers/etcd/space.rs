@@ -1,18 +1,14 @@
-//! Measures and defragments the running etcd's database, and clears its NOSPACE alarm.
+//! Measures the running etcd's database.
 
-use chronik_core::defrag::{self, Database};
+use chronik_core::defrag::Database;
 
 use super::{
-    authenticated_client::Session,
     local_member::{METRICS, READ_TIMEOUT},
-    messages::{ALARM, Alarm, AlarmRequest, Alarms, DEACTIVATE, DEFRAGMENT, Empty, NO_SPACE},
-    progress::{self, COMMIT_TIMEOUT, SpaceFix},
     status_from_metrics::{Metrics, number},
 };
 use crate::servers::{
-    client::{http::Client, tls::TlsFiles, url::Url},
-    driver::{Fault, ServerPollResult, ServerRequestError},
-    health_check_results::WriteCheck,
+    client::http::Client,
+    driver::{Fault, ServerRequestError},
 };
 
 const RAFT_SNAPSHOTS: [&str; 3] = [
@@ -20,39 +16,6 @@ const RAFT_SNAPSHOTS: [&str; 3] = [
     "etcd_network_snapshot_receive_inflights_total",
     "etcd_server_snapshot_apply_in_progress_total",
 ];
-
-#[derive(Debug)]
-pub(crate) struct EtcdSpace(Session);
-
-impl EtcdSpace {
-    pub(crate) fn new(url: Url, tls: TlsFiles) -> Self {
-        Self(Session::new(Client::new(url, tls)))
-    }
-
-    pub(crate) async fn read(&self) -> Result<Database, ServerRequestError> {
-        read(&self.0.client).await
-    }
-
-    pub(crate) async fn defragment(&self) -> Result<(), ServerRequestError> {
-        self.0.call(DEFRAGMENT, &Empty {}, defrag::TIMEOUT).await.map(|Empty {}| ())
-    }
-
-    /// Clears the NOSPACE alarms, including those of former members, and no others. Returns true if there were any.
-    pub(crate) async fn clear_alarm(&self) -> Result<bool, ServerRequestError> {
-        let query = AlarmRequest { alarm: NO_SPACE, ..AlarmRequest::default() };
-        let Alarms { alarms } = self.0.call(ALARM, &query, COMMIT_TIMEOUT).await?;
-        for &Alarm { member } in &alarms {
-            let request = AlarmRequest { action: DEACTIVATE, member, alarm: NO_SPACE };
-            let Empty {} = self.0.call(ALARM, &request, COMMIT_TIMEOUT).await?;
-        }
-        Ok(!alarms.is_empty())
-    }
-
-    /// Returns the alarm in `poll`, with the fix that applies with `--auto-defrag`.
-    pub(crate) fn describe_alarm(poll: &ServerPollResult) -> Option<WriteCheck> {
-        progress::alarm(&poll.troubles, SpaceFix::Agents)
-    }
-}
 
 /// Reads the metrics. Unlike `Status`, they need no login, which a learner lacks, and do not wait for a defragmentation.
 pub(super) async fn read(client: &Client) -> Result<Database, ServerRequestError> {

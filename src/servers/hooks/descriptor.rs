@@ -6,7 +6,7 @@ use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check, snapshots};
 use crate::{
     os::spelling::{absolute_path, is_path},
     servers::{
-        descriptor::{AddressSyntax, Descriptor, Properties},
+        descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
         kind::ServerKindProperties,
     },
 };
@@ -22,7 +22,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
         uses_tls: |_| false,
         check: |dir| if dir.as_os_str().is_empty() { Ok(()) } else { check(dir) },
     },
-    new_snapshots: |dir, endpoints, _| snapshots::of(dir, endpoints),
+    capabilities: Capabilities {
+        snapshots: |dir, endpoints, _| snapshots::of(dir, endpoints),
+        ..Capabilities::NONE
+    },
     new_driver: |dir, endpoints, _, _| {
         hooks_driver(dir, endpoints, Default::default(), DEFAULT_SERVER_TIMEOUT)
     },

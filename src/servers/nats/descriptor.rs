@@ -3,7 +3,7 @@
 use super::{Nats, merge_user_config};
 use crate::servers::{
     client::url::{Schemes, Url},
-    descriptor::{AddressSyntax, Descriptor, Properties},
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
@@ -14,7 +14,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("nats", "NATS with JetStream, 2.9 or later", FACTS)
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
-    new_snapshots: |_, _, _| None,
+    capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, key| Box::new(Nats::new(url.clone(), tls.clone(), key)),
 };
 

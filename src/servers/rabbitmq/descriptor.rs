@@ -3,7 +3,7 @@
 use super::{RabbitMq, merge_user_config};
 use crate::servers::{
     client::url::{Schemes, Url},
-    descriptor::{AddressSyntax, Descriptor, Properties},
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
@@ -14,7 +14,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later", FACTS)
     },
     address: AddressSyntax::host_port(parse_address),
-    new_snapshots: |_, _, _| None,
+    capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, _| Box::new(RabbitMq::new(url.clone(), tls.clone())),
 };
 

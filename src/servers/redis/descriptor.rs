@@ -8,7 +8,7 @@ use super::{
 };
 use crate::servers::{
     client::url::{Schemes, Url},
-    descriptor::{AddressSyntax, Descriptor, Properties},
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
@@ -20,7 +20,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("redis", "Redis with Sentinel, 6.2 or later", FACTS)
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
-    new_snapshots: |_, _, _| None,
+    capabilities: Capabilities::NONE,
     new_driver: |url, endpoints, tls, _| Box::new(Redis::new(url.clone(), tls.clone(), endpoints)),
 };
 

@@ -8,18 +8,19 @@ use super::{
 };
 use crate::servers::{
     client::url::Url,
-    descriptor::{AddressSyntax, Descriptor, Properties},
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        is_fully_replicated: true,
         templates: &[TEMPLATE],
         ..Properties::new("zookeeper", "ZooKeeper 3.5 or later", FACTS)
     },
     address: AddressSyntax::host_port(parse_address),
-    new_snapshots: |_, _, _| None,
+    capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, _| Box::new(ZooKeeper::new(url.clone(), tls.clone())),
 };
 

@@ -25,7 +25,7 @@ use crate::{
     handle::{Handle, live_config::LiveConfig},
     operator::repair::{change_request, reconciler::observe::desired},
     os::clock::now,
-    servers::{Kind, launch::data_dir::unix_ms},
+    servers::launch::data_dir::unix_ms,
 };
 
 /// Interval between checks. The group is asked only while a server is broken.
@@ -177,7 +177,7 @@ impl GroupHealth<'_> {
             broken_for: now() - *self.broken_since.get(server)?,
             timeout: settings.replace_failed.map(|timeout| timeout.max(minimum)),
             responds: agent.status == MemberStatus::Alive,
-            is_fully_replicated: matches!(config.server.as_ref()?.kind(), Kind::Etcd | Kind::ZooKeeper),
+            is_fully_replicated: config.server.as_ref()?.kind().properties().is_fully_replicated,
             copy: DataCopy::of(&snapshot, server.node),
             current_voters,
             desired_voters: settings.voters.map_or(0, VoterCount::get),

@@ -16,7 +16,8 @@ use crate::{
     os::private_file,
     pki::{self, settings::TlsSettings},
     servers::{
-        Driver, Kind, ServerDataDirs, ServerFlag, TlsFiles,
+        Driver, ServerDataDirs, ServerFlag, TlsFiles,
+        capabilities::{ManagedTls, PeerInspection},
         launch::{
             data_archive::DataEntries,
             data_dir::{self, DataDir},
@@ -85,11 +86,12 @@ impl Location {
             secret_sources(&info, tls.ca_file.iter().chain(&settings.backup_key_file))
                 .filter_map(|path| private_file::variable(path).map(OsString::from))
                 .collect();
+        let has_managed_tls = server.as_ref().is_some_and(|it| it.managed_tls(&tls_files(&info)).is_some());
         let driver = server.map(|server| server.driver(&Endpoints::new(), &tls_files(&info), None));
         let kind = driver.as_ref().map(|driver| driver.kind());
         if uses_defaults {
             let mut values = driver.as_ref().map_or(Ok(Vec::new()), |it| it.values())?;
-            if kind == Some(Kind::Etcd) && tls.ca_file.is_some() && !tls.allows_plain {
+            if has_managed_tls && tls.ca_file.is_some() && !tls.allows_plain {
                 // The scheme of a restored member.
                 values.push(("scheme", "https".to_owned()));
             }
@@ -146,8 +148,12 @@ impl LocalServer {
         self.info.config.server.as_ref()?.parse().ok()
     }
 
-    pub(super) fn is_etcd(&self) -> bool {
-        self.flag().is_some_and(|it| it.kind() == Kind::Etcd)
+    pub(super) fn managed_tls(&self) -> Option<Arc<dyn ManagedTls>> {
+        self.flag()?.managed_tls(&self.tls_files())
+    }
+
+    pub(super) fn peer_inspection(&self) -> Option<Arc<dyn PeerInspection>> {
+        self.flag()?.peer_inspection(&self.tls_files())
     }
 
     pub(super) fn tls_files(&self) -> TlsFiles {

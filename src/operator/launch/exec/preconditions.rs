@@ -20,7 +20,7 @@ use crate::{
     api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse, Voter},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::{
-        ServerDataDirs, etcd_members_at,
+        ServerDataDirs,
         launch::data_dir::{self, DataDir, DataDirInspection},
     },
 };
@@ -146,22 +146,21 @@ pub(super) async fn peers(
     server.data.join_files(&voters, true).await.map_err(|why| Delayed.because(why))
 }
 
-/// Returns a voter whose etcd belongs to another cluster. An agent that cannot gossip with it would not know.
+/// Returns a voter whose server belongs to another cluster. An agent that cannot gossip with it would not know.
 ///
 /// The name must match too, because an unrelated deployment may have taken over the address.
 async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<String> {
-    let me = server.data.identity().filter(|_| server.is_etcd())?;
+    let (me, peers) = (server.data.identity()?, server.peer_inspection()?);
     // Under a wrong --cluster, the agent knows only the voters that share the mistake.
     let recorded = ResumeRecord::read(&server.dirs.dir)
         .filter(|it| Some(&it.data) == DataIdentity::of(server).as_ref())
         .and_then(|it| Decision::try_from(it.decision).ok())
         .filter(|it| it.response.cluster_id != decision.response.cluster_id && !decision.response.recover);
     let voters = recorded.iter().chain([decision]).flat_map(|it| it.response.voters.iter().flatten());
-    let files = server.tls_files();
     let check = async |voter: &Voter| {
         let name = voter.name.as_ref().filter(|it| **it != server.info.config.node_name)?.to_string();
         let (cluster, members) =
-            tokio::time::timeout(PEER_TIMEOUT, etcd_members_at(&voter.endpoints, &files)).await.ok()??;
+            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&voter.endpoints)).await.ok()??;
         (cluster != me.group && members.iter().any(|it| it.name == name)).then_some(name)
     };
     join_all(voters.map(check)).await.into_iter().flatten().next()

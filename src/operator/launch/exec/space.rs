@@ -1,18 +1,15 @@
 //! Reports the supervised server's volumes, and defragments a spare when the agent asks for that.
 
-use std::{iter::once, path::PathBuf, sync::Arc, time::Duration};
+use std::{iter::once, path::PathBuf, time::Duration};
 
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::local_server::LocalServer;
 use crate::{
     cli::{api_flags::ApiFlags, client::KeepAlive},
     disk_space::{DefragStage, OldCopies, SpaceInstruction, SpaceReport, VolumeSpace},
     os::systemd,
-    servers::{Kind, OfflineDefrag, ServerDataDirs, launch::data_archive},
+    servers::{ServerDataDirs, capabilities::OfflineDefrag, launch::data_archive},
 };
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +22,7 @@ const START_EXTENSION: Duration = Duration::from_secs(600);
 
 /// A defragmentation that can begin once the server has stopped.
 pub(super) struct Defragmentation {
-    command: Command,
+    job: OfflineDefrag,
     volumes: Vec<VolumeSpace>,
 }
 
@@ -35,7 +32,7 @@ pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
 
 /// Reports until the agent asks for a defragmentation.
 pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentation {
-    let tool = server.flag().filter(|it| it.kind() == Kind::Etcd).map(|_| Arc::new(OfflineDefrag::default()));
+    let tool = server.flag().and_then(|it| it.defrag(&server.tls_files()));
     let (mut stored_bytes, mut most_bytes) = (None, None);
     let keep_alive = KeepAlive::default();
     loop {
@@ -44,28 +41,28 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
             let (tool, dirs, command) = (tool.clone(), server.dirs.clone(), server.command.clone());
             // A hung disk must not keep signals from reaching the server.
             let inspection = tokio::task::spawn_blocking(move || {
-                let command = tool.map(|it| it.command(&command, &dirs.dir)).transpose();
+                let job = tool.map(|it| it.prepare_offline(&command, &dirs.dir)).transpose();
                 let volumes = Vec::from_iter(all(&dirs).map_while(|dir| VolumeSpace::of(dir)));
                 let is_listed = round == 0 && volumes.iter().any(VolumeSpace::is_nearly_full);
                 let (old_copies, error) =
-                    (is_listed.then(|| old_copies(&dirs)), command.as_ref().err().map(ToString::to_string));
+                    (is_listed.then(|| old_copies(&dirs)), job.as_ref().err().map(ToString::to_string));
                 let stored_bytes = if round == 0 {
                     Some(all(&dirs).map(|dir| data_archive::data_bytes(dir)).sum())
                 } else {
                     stored_bytes
                 };
-                (SpaceReport { volumes, old_copies, stored_bytes, defrag: None, error }, command)
+                (SpaceReport { volumes, old_copies, stored_bytes, defrag: None, error }, job)
             });
-            let Ok((report, command)) = inspection.await else { continue };
+            let Ok((report, job)) = inspection.await else { continue };
             stored_bytes = report.stored_bytes;
             if most_bytes.is_some() && stored_bytes > most_bytes {
                 systemd::extend_timeout(START_EXTENSION);
             }
             most_bytes = most_bytes.max(stored_bytes);
             if send(api, &keep_alive, &report).await.is_some_and(|it| it.defragment)
-                && let Ok(Some(command)) = command
+                && let Ok(Some(job)) = job
             {
-                return Defragmentation { command, volumes: report.volumes };
+                return Defragmentation { job, volumes: report.volumes };
             }
         }
     }
@@ -86,7 +83,7 @@ impl Defragmentation {
             }
         };
         let result = tokio::select! {
-            result = Box::pin(OfflineDefrag::run(self.command)) => result,
+            result = self.job => result,
             never = reporting => never,
         };
         (report.defrag, report.error) = (Some(DefragStage::Finished), result.err());

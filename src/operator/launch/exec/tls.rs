@@ -25,7 +25,8 @@ use crate::{
         host::{HostCertificate, server_names},
     },
     servers::{
-        Kind, ServerFlag, StartingMember, has_lost_plain_grpc,
+        Kind,
+        capabilities::StartingMember,
         launch::{error::ExecError, setting_origin::config_error},
         presented_chain,
     },
@@ -50,7 +51,7 @@ fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostC
     let mut names = server_names(&config.cluster, endpoints);
     names.extend(settings.names.iter().cloned().chain(local).chain([config.node_name.to_string()]));
     // Any other server would go on presenting its first certificate.
-    let is_reloaded = server.is_etcd() || server.configuration.tls_reload.is_some();
+    let is_reloaded = server.managed_tls().is_some() || server.configuration.tls_reload.is_some();
     let dir = std::path::absolute(&server.dirs.dir).unwrap_or_else(|_| server.dirs.dir.clone());
     Some(HostCertificate::new(
         settings.ca_file.clone()?,
@@ -75,14 +76,14 @@ pub(super) fn ensure_certificate(server: &LocalServer) {
         .refresh(|ca| ca.is_trusted_by(&last) && find_anchor(ca.certificates(), &chain).is_none(), now());
 }
 
-/// Returns true if an etcd with `--tls-allow-plain` has come up without serving its plain clients.
+/// Returns true if a server with `--tls-allow-plain` has come up without serving its plain clients.
 pub(super) async fn has_started_badly(server: &LocalServer) -> bool {
-    let Some(ServerFlag::Etcd(url)) = server.flag().filter(|_| server.settings.tls.allows_plain) else {
+    let Some(managed) = server.managed_tls().filter(|_| server.settings.tls.allows_plain) else {
         return false;
     };
     loop {
         sleep(START_CHECK_INTERVAL).await;
-        if let Some(is_lost) = has_lost_plain_grpc(&url, &server.tls_files()).await {
+        if let Some(is_lost) = managed.has_lost_plain_clients().await {
             return is_lost;
         }
     }
@@ -110,7 +111,7 @@ impl ServerTls {
         let [ca, cert, key] = certificate.files().map(|it| it.display().to_string());
         let files = json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
         let mut tls = Self { certificate, plain: None, template_variables: vec![("auto_tls", files)] };
-        if server.is_etcd() {
+        if let Some(managed) = server.managed_tls() {
             let is_new = decision.response.decision == DecisionName::Bootstrap;
             let voters = &if is_new { Vec::new() } else { decision.voter_endpoints() };
             let member = StartingMember {
@@ -120,7 +121,7 @@ impl ServerTls {
                 files: &server.tls_files(),
                 allows_plain,
             };
-            let schemes = Box::pin(member.settle()).await;
+            let schemes = managed.settle_schemes(&member).await;
             tls.template_variables.extend([
                 ("scheme", json!(if schemes.plain.is_some() { "http" } else { "https" })),
                 ("peer_schemes", json!(schemes.listed)),

@@ -19,10 +19,7 @@ use super::{
 use crate::{
     api,
     cli::{error::CliError, output::wait_progress::WaitProgress},
-    servers::{
-        etcd_members_at,
-        launch::{error::ExecError, setting_origin::config_error},
-    },
+    servers::launch::{error::ExecError, setting_origin::config_error},
 };
 
 /// As long as returning agents look for a recovered cluster.
@@ -57,7 +54,7 @@ impl AgentTimeout {
     /// Returns true if `server` gets a resume record.
     pub(super) fn applies_to(self, server: &LocalServer) -> Result<bool, ExecError> {
         match self {
-            Self::Auto => Ok(server.is_etcd()),
+            Self::Auto => Ok(server.flag().is_some_and(|it| it.kind().properties().restarts_without_agent)),
             Self::Never => Ok(false),
             Self::After(_) if server.data.rejoins_on_start() => Err(config_error(
                 "this server cannot restart without its agent, because it would erase its data if it had been removed"
@@ -143,11 +140,10 @@ impl RecordedServer {
         }
         let (own, voters) = (&self.node.endpoints, self.decision.voter_endpoints());
         let (own_port, ports) = tokio::join!(probe(own), join_all(voters.iter().map(probe)));
-        let running =
-            voters.iter().zip(&ports).filter(|(_, port)| **port == Port::Open && self.server.is_etcd());
+        let running = voters.iter().zip(&ports).filter(|(_, port)| **port == Port::Open);
         tls::ensure_certificate(&self.server);
-        let files = self.server.tls_files();
-        let lists = join_all(running.map(|(voter, _)| etcd_members_at(voter, &files))).await;
+        let peers = self.server.peer_inspection();
+        let lists = join_all(running.filter_map(|(voter, _)| Some(peers.as_ref()?.members_at(voter)))).await;
         let (lists, me) = (Vec::from_iter(lists.iter().flatten()), self.server.data.identity());
         Findings {
             is_running: own_port == Port::Open,

@@ -4,10 +4,7 @@ use chronik_core::planner::{HashRequest, Hashes};
 use tokio::task::JoinSet;
 
 use super::observe::Poll;
-use crate::{
-    config::Config,
-    servers::{EtcdHashes, ServerFlag},
-};
+use crate::config::Config;
 
 /// At most one pass.
 #[derive(Debug, Default)]
@@ -15,19 +12,16 @@ pub(super) struct Hashing(JoinSet<Hashes>);
 
 impl Hashing {
     /// Starts a pass, and aborts the previous one.
-    pub(super) fn start(
-        &mut self,
-        HashRequest { others, revision }: HashRequest,
-        poll: Poll<'_>,
-        config: &Config,
-    ) {
-        let Some(ServerFlag::Etcd(url)) = &config.server else { return };
+    pub(super) fn start(&mut self, request: HashRequest, poll: Poll<'_>, config: &Config) {
+        let Some(peers) = config.server.as_ref().and_then(|it| it.peer_inspection(&config.server_tls)) else {
+            return;
+        };
         let (local, bytes) = (poll.response.identity.clone(), poll.driver.data_bytes().unwrap_or(0));
-        let etcd = EtcdHashes::new(url.clone(), config.server_tls.clone(), local, bytes);
+        let hashes = peers.hashes(request, local, bytes);
         self.0 = JoinSet::new();
         self.0.spawn(async move {
-            let hashes = Box::pin(etcd.read(&others, revision)).await;
             hashes
+                .await
                 .inspect_err(|error| tracing::info!(%error, "cannot compare the members' data"))
                 .unwrap_or_default()
         });

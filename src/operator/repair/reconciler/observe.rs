@@ -13,7 +13,7 @@ use crate::{
     config::Config,
     handle::Handle,
     os::clock::now,
-    servers::{Driver, Identity, Kind, ServerMember, ServerPollResult, WriteCheck},
+    servers::{Driver, Identity, ServerMember, ServerPollResult, WriteCheck},
     snapshot::Snapshot,
 };
 
@@ -105,7 +105,7 @@ impl Poll<'_> {
                 can_move_voter: driver.can_move_voter(),
                 joins_itself: driver.joins_itself(),
                 can_hand_over: driver.hand_over(response, &response.identity.member).is_some(),
-                has_hashes: kind == Kind::Etcd,
+                has_hashes: kind.has_peer_inspection(),
                 takeover,
             },
             me: response.identity.server_id(kind)?,

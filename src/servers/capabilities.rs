@@ -1,0 +1,85 @@
+//! Defines the operations that only some kinds of server support, apart from [snapshots](super::snapshots).
+//!
+//! The operator asks for a capability instead of testing the kind. These traits are private, unlike the released `Driver`.
+
+use std::{collections::BTreeMap, ffi::OsString, fmt::Debug, io, path::Path};
+
+use chronik_core::{
+    certificate::PlainPeerCause,
+    defrag::Database,
+    node::Endpoints,
+    planner::{HashRequest, Hashes},
+};
+use futures_util::future::BoxFuture;
+
+use super::{
+    client::tls::TlsFiles,
+    driver::{
+        Identity, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollResult, ServerRequestError,
+    },
+    health_check_results::WriteCheck,
+};
+
+/// Reclaims the unused space in the local server's database.
+pub(crate) trait Defrag: Debug + Send + Sync {
+    fn read(&self) -> BoxFuture<'_, Result<Database, ServerRequestError>>;
+
+    /// Defragments the running server, which pauses meanwhile.
+    fn defragment(&self) -> ServerChangeFuture<'_>;
+
+    /// Prepares to defragment the data in `dir`, which belongs to the command `server`. Blocks, but is cheap to repeat.
+    fn prepare_offline(&self, server: &[OsString], dir: &Path) -> io::Result<OfflineDefrag>;
+
+    /// Clears the alarms about space, including those of former members, and no others. Returns true if there were any.
+    fn clear_alarm(&self) -> BoxFuture<'_, Result<bool, ServerRequestError>>;
+
+    /// Returns the alarm in `poll`, with the fix that applies with `--auto-defrag`.
+    fn describe_alarm(&self, poll: &ServerPollResult) -> Option<WriteCheck>;
+}
+
+/// A defragmentation that begins when it is awaited. The server must have stopped by then.
+pub(crate) type OfflineDefrag = BoxFuture<'static, Result<(), String>>;
+
+/// Inspects the other members of the local server's cluster, without their agents.
+pub(crate) trait PeerInspection: Debug + Send + Sync {
+    /// Returns the cluster id and the members that the server of `voter` reports. The local server need not run.
+    fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
+
+    /// Hashes the data of the `local` member, whose size is `data_bytes`, and then that of the requested ones.
+    fn hashes(
+        &self,
+        request: HashRequest,
+        local: Identity,
+        data_bytes: u64,
+    ) -> BoxFuture<'static, Result<Hashes, ServerRequestError>>;
+}
+
+/// A server whose client and peer ports `exec` configures for TLS. It loads a renewed certificate by itself.
+pub(crate) trait ManagedTls: Debug + Send + Sync {
+    /// Returns the `HOST:PORT` at which the server with these endpoints accepts its peers.
+    fn peer_address<'a>(&self, endpoints: &'a Endpoints) -> Option<&'a str>;
+
+    /// Returns the schemes with which `member` must start, after moving it to TLS if that is safe.
+    fn settle_schemes<'a>(&'a self, member: &'a StartingMember<'a>) -> BoxFuture<'a, PeerSchemes>;
+
+    /// Returns whether the server has started without serving its plain clients; `None` if that is not known yet.
+    fn has_lost_plain_clients(&self) -> BoxFuture<'_, Option<bool>>;
+}
+
+/// A member that is about to start.
+pub(crate) struct StartingMember<'a> {
+    pub(crate) dirs: &'a ServerDataDirs,
+    pub(crate) endpoints: &'a Endpoints,
+    /// The voters of the existing cluster, if there is one.
+    pub(crate) voters: &'a [Endpoints],
+    pub(crate) files: &'a TlsFiles,
+    pub(crate) allows_plain: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct PeerSchemes {
+    /// Set if the member's own port is plain.
+    pub(crate) plain: Option<PlainPeerCause>,
+    /// For a joining member, which must repeat the member list exactly: the scheme of each `HOST:PORT`.
+    pub(crate) listed: BTreeMap<String, String>,
+}

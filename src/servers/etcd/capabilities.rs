@@ -1,0 +1,51 @@
+//! Offers etcd's TLS handling and its checks of other members as capabilities.
+
+use chronik_core::{
+    node::Endpoints,
+    planner::{HashRequest, Hashes},
+};
+use futures_util::future::BoxFuture;
+
+use super::{PEER, hashes::EtcdHashes, peer_scheme, shared_port};
+use crate::servers::{
+    capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
+    client::{tls::TlsFiles, url::Url},
+    driver::{Identity, ServerMember, ServerRequestError},
+};
+
+/// The address and credentials of the local etcd.
+#[derive(Debug)]
+pub(super) struct EtcdAccess {
+    pub(super) url: Url,
+    pub(super) tls: TlsFiles,
+}
+
+impl PeerInspection for EtcdAccess {
+    fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>> {
+        Box::pin(peer_scheme::members_at(voter, &self.tls))
+    }
+
+    fn hashes(
+        &self,
+        request: HashRequest,
+        local: Identity,
+        data_bytes: u64,
+    ) -> BoxFuture<'static, Result<Hashes, ServerRequestError>> {
+        let hashes = EtcdHashes::new(self.url.clone(), self.tls.clone(), local, data_bytes);
+        Box::pin(async move { Box::pin(hashes.read(&request.others, request.revision)).await })
+    }
+}
+
+impl ManagedTls for EtcdAccess {
+    fn peer_address<'a>(&self, endpoints: &'a Endpoints) -> Option<&'a str> {
+        Some(PEER.of(endpoints)?.1)
+    }
+
+    fn settle_schemes<'a>(&'a self, member: &'a StartingMember<'a>) -> BoxFuture<'a, PeerSchemes> {
+        Box::pin(member.settle())
+    }
+
+    fn has_lost_plain_clients(&self) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(shared_port::has_lost_plain_grpc(&self.url, &self.tls))
+    }
+}
