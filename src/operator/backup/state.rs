@@ -33,9 +33,9 @@ pub(crate) struct BackupLink {
     /// `None` if the server's data cannot be backed up and restored.
     pub(crate) snapshots: Option<Arc<dyn Snapshots>>,
     /// Only the task writes these two.
-    pub(crate) state: watch::Sender<ControllerState>,
-    pub(crate) listing: watch::Sender<Listing>,
-    pub(crate) commands: mpsc::Sender<BackupCommand>,
+    pub(super) state: watch::Sender<ControllerState>,
+    pub(super) listing: watch::Sender<Listing>,
+    pub(super) commands: mpsc::Sender<BackupCommand>,
 }
 
 // The public `Handle` holds a link, and must stay unwind safe. The snapshots keep only connections and caches.
@@ -60,6 +60,34 @@ pub(crate) struct LauncherQuery {
 }
 
 impl BackupLink {
+    pub(crate) fn new(
+        store: BackupStore,
+        snapshots: Option<Arc<dyn Snapshots>>,
+        state: ControllerState,
+        commands: mpsc::Sender<BackupCommand>,
+    ) -> Self {
+        Self {
+            store,
+            snapshots,
+            state: watch::Sender::new(state),
+            listing: watch::Sender::default(),
+            commands,
+        }
+    }
+
+    pub(crate) fn state(&self) -> watch::Ref<'_, ControllerState> {
+        self.state.borrow()
+    }
+
+    pub(crate) fn listing(&self) -> watch::Ref<'_, Listing> {
+        self.listing.borrow()
+    }
+
+    /// Tells the task that the local server has asked to leave its cluster. The notice is dropped if the queue is full.
+    pub(crate) fn notify_leaving(&self) {
+        self.commands.try_send(BackupCommand::Leaving).ok();
+    }
+
     /// Returns how to store a backup, or the reason why this host must not.
     pub(crate) fn encoding(&self) -> Result<Encoding, String> {
         let state = self.state.borrow();

@@ -17,7 +17,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream, FuturesUnordered},
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use self::{
     cloud::Providers,
@@ -84,13 +84,8 @@ impl BackupTask {
         let saved = cluster_record::read(&config.state_dir);
         let controller = Box::new(Controller::new(saved, rand::random(), now()));
         let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
-        let link = BackupLink {
-            store: BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys()),
-            snapshots,
-            state: watch::Sender::new(controller.state().clone()),
-            listing: watch::Sender::default(),
-            commands: sender,
-        };
+        let store = BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys());
+        let link = BackupLink::new(store, snapshots, controller.state().clone(), sender);
         machine.bootstrap().set_hold(Some(controller.initial_hold()), now());
         machine.finish_input(now());
         Some(Self {

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use crate::{
     handle::{Handle, Stopped},
-    operator::backup::state::BackupCommand,
     os::clock::now,
     servers::LocalServerState,
     snapshot::Snapshot,
@@ -42,7 +41,7 @@ pub(crate) async fn forward(
     }
     if let Some(link) = &handle.operator.backup.link {
         // The request is repeated, so a full queue loses nothing.
-        link.commands.try_send(BackupCommand::Leaving).ok();
+        link.notify_leaving();
     }
     let response = send_to_leader(handle, (operation, target), ticket).await;
     let obstacle = match response.as_ref().map(|it| (it.verdict, &it.text)) {

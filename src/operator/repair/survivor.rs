@@ -16,7 +16,7 @@ use crate::{
 /// Returns what `voters recover` can do with this agent's kind of server.
 pub(crate) fn support(handle: &Handle) -> Support {
     let is_closed = |link: &BackupLink| {
-        let state = link.state.borrow();
+        let state = link.state();
         state.conflict.is_none() && state.record.as_ref().is_some_and(|it| it.order.is_some())
     };
     if handle.operator.backup.link.as_ref().is_some_and(is_closed) {

@@ -51,7 +51,7 @@ pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStat
 impl Sources<'_> {
     pub(crate) fn assess(self) -> Status {
         let (Self { snapshot, state, .. }, about) = (self, &self.snapshot.about);
-        let store = self.state.backup.link.as_ref().map(|link| link.state.borrow().clone());
+        let store = self.state.backup.link.as_ref().map(|link| link.state().clone());
         let seeds = snapshot
             .discovery
             .providers
@@ -220,7 +220,7 @@ impl Sources<'_> {
 
     fn backup_status(self, link: &BackupLink) -> BackupStatus {
         let last_recovery = self.last_recovery();
-        let (state, listing) = (link.state.borrow(), link.listing.borrow());
+        let (state, listing) = (link.state(), link.listing());
         let recorded_cluster_id = state.record.as_ref().map(|record| record.cluster_id);
         let cluster_id =
             self.snapshot.founding.cluster.as_ref().map(|cluster| cluster.id).or(recorded_cluster_id);
@@ -241,7 +241,7 @@ impl Sources<'_> {
     }
 
     fn last_recovery(self) -> Option<LastRecovery> {
-        let state = self.state.backup.link.as_ref()?.state.borrow();
+        let state = self.state.backup.link.as_ref()?.state();
         let it = state.record.as_ref()?.last_recovery.as_ref()?;
         state.conflict.is_none().then(|| LastRecovery {
             at: Time(timestamp(it.unix_ms)),

@@ -160,16 +160,11 @@ impl Case {
         snapshot.quorum =
             Quorum::assess(&snapshot.membership, &snapshot.founding, None, unheard.as_ref(), None).into();
         let (mut api, ..) = fixture::api();
-        let link = backup.map(|state| BackupLink {
-            store: crate::backup_store::BackupStore::open(
-                &"/store".parse().unwrap(),
-                &snapshot.about.cluster,
-            ),
-            snapshots: "etcd".parse::<crate::servers::ServerFlag>().unwrap().snapshots(&Default::default()),
-            state: tokio::sync::watch::Sender::new(state),
-            listing: Default::default(),
-            commands: tokio::sync::mpsc::channel(1).0,
-        });
+        let store =
+            crate::backup_store::BackupStore::open(&"/store".parse().unwrap(), &snapshot.about.cluster);
+        let snapshots = "etcd".parse::<crate::servers::ServerFlag>().unwrap().snapshots(&Default::default());
+        let link =
+            backup.map(|state| BackupLink::new(store, snapshots, state, tokio::sync::mpsc::channel(1).0));
         Arc::make_mut(&mut api.handle).operator = OperatorState::new(Backups { link, launcher: None }).into();
         let answers = snapshot.server.as_ref().unwrap().answers;
         let state = if answers { LocalServerState::Up } else { LocalServerState::Down };
