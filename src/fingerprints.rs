@@ -116,8 +116,9 @@ impl Fingerprints {
     }
 }
 
-/// The rotations of a secrets file. It is a comment, which earlier releases skip, and which `setup` copies to the gossip
-/// key file. Without it, `setup` accepts no skipped step, and a rotation starts anew.
+/// The rotation history of a secrets file. It is stored as a comment line, so that earlier releases ignore it, and
+/// `setup` copies it to the gossip key file. If the line is missing, `setup` lets no host skip a rotation step, and the
+/// next rotation starts a new history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct History {
     /// The number of steps taken.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServerClaim {
     Leader,
-    /// The server lags, or has not responded since the agent started.
+    /// The server lags, is being drained for maintenance, or has not responded since the agent started.
     Unusable,
     /// The agent cannot check the server, for example because its login is refused.
     Unchecked,

@@ -144,7 +144,7 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
 }
 
 fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
-    // A server that is told to listen on its former address exits.
+    // A crash loop is not a separate fault: a server exits if it is still configured to listen on its former address.
     let has_other_fault = voter.held.is_some()
         || voter.server == ServerStatus::DataLost
         || voter.condition.as_ref().is_some_and(|it| it.needs_operator() && it.code != Code::CrashLoop);
