@@ -45,6 +45,9 @@ pub(crate) trait PeerInspection: Debug + Send + Sync {
     /// Returns the cluster id and the members that the server of `voter` reports. The local server need not run.
     fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
 
+    /// Returns the name and endpoints of each member that the stopped server's data lists; none if it is unreadable.
+    fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)>;
+
     /// Hashes the data of the `local` member, whose size is `data_bytes`, and then that of the requested ones.
     fn hashes(
         &self,

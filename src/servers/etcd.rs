@@ -30,6 +30,7 @@ mod shared_port;
 mod snapshots;
 mod space;
 mod status_from_metrics;
+mod stored_members;
 mod takeover;
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(super) mod unused_data;

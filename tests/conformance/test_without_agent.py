@@ -128,9 +128,10 @@ def test_old_majority_waits_after_a_recovery(new_cluster):
 
 
 @NIGHTLY
+@pytest.mark.parametrize("version", ["system", "current"])
 @pytest.mark.parametrize("mistake", ["key", "cluster"])
-def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_cluster, mistake):
-    cluster = new_cluster("etcd")
+def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_cluster, mistake, version):
+    cluster = new_cluster("etcd", version)
     survivor, *old = start(cluster)
     key = survivor.check("chronik-agent keygen")
     for host in old:
@@ -138,6 +139,8 @@ def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_clust
     survivor.request_recovery()
     cluster.wait_for_voters([survivor])
     for host in old:
+        # A brief objection by the agent deletes the record, so the check must not depend on it.
+        record(host).unlink()
         if mistake == "key":
             host.write(KEY, key, 0o600)
         else:

@@ -6,11 +6,11 @@ use chronik_core::{
 };
 use futures_util::future::BoxFuture;
 
-use super::{PEER, hashes::EtcdHashes, peer_scheme, shared_port};
+use super::{PEER, hashes::EtcdHashes, peer_scheme, shared_port, stored_members};
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
     client::{tls::TlsFiles, url::Url},
-    driver::{Identity, ServerMember, ServerRequestError},
+    driver::{Identity, ServerDataDirs, ServerMember, ServerRequestError},
 };
 
 /// The address and credentials of the local etcd.
@@ -23,6 +23,10 @@ pub(super) struct EtcdAccess {
 impl PeerInspection for EtcdAccess {
     fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>> {
         Box::pin(peer_scheme::members_at(voter, &self.tls))
+    }
+
+    fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)> {
+        stored_members::read(dirs)
     }
 
     fn hashes(

@@ -1,4 +1,4 @@
-//! Accesses the applied index, the alarms and the users in etcd's database, for which etcd's tools have no command.
+//! Accesses the applied index, the alarms, members and users in etcd's database, for which etcd's tools have no command.
 //!
 //! The file is a bbolt database of version 2, in native byte order. Its first two pages are alternate headers that name
 //! the root of a B+ tree. That tree maps each bucket's name to a tree of its own.
@@ -38,6 +38,11 @@ pub(super) fn applied_index(path: &Path) -> io::Result<u64> {
 /// Returns the active alarms, each an encoded `AlarmMember`.
 pub(super) fn alarms(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     Ok(read(path, |reader| reader.bucket(b"alarm"))?.into_iter().map(|(key, _)| key).collect())
+}
+
+/// Returns the members, each as JSON.
+pub(super) fn members(path: &Path) -> io::Result<Vec<Vec<u8>>> {
+    Ok(read(path, |reader| reader.bucket(b"members"))?.into_iter().map(|(_, value)| value.bytes).collect())
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]

@@ -74,6 +74,12 @@ impl ServerDataDirs {
     pub(super) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
         let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
         let Some(id) = identity(&dir)?.map(|ids| ids.member) else { return Ok(None) };
+        Ok(self.etcd_peer_urls_of(id)?.map(|urls| (id, urls)))
+    }
+
+    /// Like [`Self::etcd_peer_urls`], for any member that this cluster has had since the newest snapshot.
+    pub(super) fn etcd_peer_urls_of(&self, id: u64) -> Result<Option<Vec<String>>, DataError> {
+        let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
         let (snapshot_index, mut member) = member_from_snapshot(&self.dir.join("member/snap"), id).unzip();
         let (mut paths, mut buffer) = (files(&dir)?, Vec::new());
         paths.sort();
@@ -86,7 +92,7 @@ impl ServerDataDirs {
                 }
             }
         }
-        Ok(member.map(|member| (id, member.urls)))
+        Ok(member.map(|member| member.urls))
     }
 }
 

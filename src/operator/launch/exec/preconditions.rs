@@ -14,10 +14,9 @@ use futures_util::future::join_all;
 use super::{
     decision::{Decision, Node},
     local_server::LocalServer,
-    resume_record::{DataIdentity, ResumeRecord},
 };
 use crate::{
-    api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse, Voter},
+    api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::{
         ServerDataDirs,
@@ -151,17 +150,18 @@ pub(super) async fn peers(
 /// The name must match too, because an unrelated deployment may have taken over the address.
 async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<String> {
     let (me, peers) = (server.data.identity()?, server.peer_inspection()?);
-    // Under a wrong --cluster, the agent knows only the voters that share the mistake.
-    let recorded = ResumeRecord::read(&server.dirs.dir)
-        .filter(|it| Some(&it.data) == DataIdentity::of(server).as_ref())
-        .and_then(|it| Decision::try_from(it.decision).ok())
-        .filter(|it| it.response.cluster_id != decision.response.cluster_id && !decision.response.recover);
-    let voters = recorded.iter().chain([decision]).flat_map(|it| it.response.voters.iter().flatten());
-    let check = async |voter: &Voter| {
-        let name = voter.name.as_ref().filter(|it| **it != server.info.config.node_name)?.to_string();
+    let voters = decision.response.voters.iter().flatten();
+    let mut others =
+        Vec::from_iter(voters.filter_map(|it| Some((it.name.as_ref()?.to_string(), it.endpoints.clone()))));
+    // Without a reported voter list, as under a wrong --cluster, the agent knows only the voters that it can reach.
+    if decision.response.config_index == 0 && !decision.response.recover {
+        others.extend(peers.stored_members(&server.dirs));
+    }
+    others.retain(|(name, _)| name != server.info.config.node_name.as_str());
+    let check = async |(name, endpoints): (String, Endpoints)| {
         let (cluster, members) =
-            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&voter.endpoints)).await.ok()??;
+            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&endpoints)).await.ok()??;
         (cluster != me.group && members.iter().any(|it| it.name == name)).then_some(name)
     };
-    join_all(voters.map(check)).await.into_iter().flatten().next()
+    join_all(others.into_iter().map(check)).await.into_iter().flatten().next()
 }

@@ -1,0 +1,27 @@
+//! Reads the member list from a stopped etcd's data.
+
+use chronik_core::node::Endpoints;
+use serde::Deserialize;
+
+use super::{PEER, database, restore_tools::DATABASE};
+use crate::servers::driver::ServerDataDirs;
+
+#[derive(Deserialize)]
+struct StoredMember {
+    id: u64,
+    name: String,
+}
+
+/// Returns the name and peer endpoint of each member that has run.
+///
+/// The names come from the database and the addresses from the Raft log. A database that etcd 3.4 has restored still
+/// lists the members of the original cluster, which the log does not know.
+pub(super) fn read(dirs: &ServerDataDirs) -> Vec<(String, Endpoints)> {
+    let parse = |json: &Vec<u8>| {
+        let StoredMember { id, name } = serde_json::from_slice(json).ok()?;
+        let urls = dirs.etcd_peer_urls_of(id).ok()??;
+        let (_, address) = urls.first()?.split_once("://")?;
+        Some((name, Endpoints::from([(PEER.names.first()?.parse().ok()?, address.to_owned())])))
+    };
+    database::members(&dirs.dir.join(DATABASE)).unwrap_or_default().iter().filter_map(parse).collect()
+}
