@@ -35,6 +35,15 @@ fn setting(agent: &AgentProcess, flag: &str) -> Value {
     settings.into_iter().find(|setting| setting["flag"] == flag).unwrap()
 }
 
+/// A separate task updates the status, so the reload can respond first.
+#[track_caller]
+fn await_rejection_note(agent: &AgentProcess, is_shown: bool) {
+    poll_until(TIMEOUT, || {
+        let body = agent.get("/v1/status").body;
+        (body.contains("config_rejected") == is_shown).then_some(()).ok_or(body)
+    });
+}
+
 fn own_tags(agent: &AgentProcess) -> Value {
     agent.get("/v1/members").json()["members"][0]["tags"].clone()
 }
@@ -84,14 +93,14 @@ fn invalid_config_file_changes_nothing() {
         assert_eq!((code, out.as_str()), (1, ""), "{error}");
         assert!(error.contains(why), "{error}");
         line(&agent, "cannot apply the new configuration; keeping the current one: ");
-        assert!(agent.get("/v1/status").body.contains("config_rejected"));
+        await_rejection_note(&agent, true);
         assert_eq!(own_tags(&agent), json!({"zone": "a"}));
     }
     dir.file("agent.toml", "[tag]\nzone = 'b'\n");
     let output = run(["config", "reload", &agent.http_flag()]);
     assert_eq!(output, CliOutput::succeeded("--tag is zone=b, and was zone=a\n"));
     assert_eq!(own_tags(&agent), json!({"zone": "b"}));
-    assert!(!agent.get("/v1/status").body.contains("config_rejected"));
+    await_rejection_note(&agent, false);
     assert_eq!(run(["config", "reload", &agent.http_flag()]), CliOutput::succeeded("nothing has changed\n"));
 }
 
