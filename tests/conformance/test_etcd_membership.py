@@ -281,6 +281,7 @@ def test_keyless_cluster_admits_on_request(cluster):
 
     message = new.start().wait_for_reason("not_admitted", "admit this server with `chronik-agent voters add NODE`")
     assert message.startswith("the server is not among the members yet")
+    eventually(lambda: "the server is not among the members yet" in new.log("server"))
     assert len(cluster.kind.members(first)) == 3
     assert_fails(follower, "voters add nobody --yes", 'no agent or member is called "nobody"')
     assert_fails(follower, f"voters add {'x' * 200} --yes", "the name is too long for a node name")

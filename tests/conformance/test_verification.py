@@ -33,8 +33,7 @@ def test_readme_example(new_cluster):
         eventually(lambda: fourth in cluster.kind.voters(first))
     cluster.wait_for_voters()
     eventually(lambda: fourth.wait_for_decision("resume", reasons=[])["me"]["voter"] is True)
-    log = fourth.log("server")
-    assert "the server is not among the members yet" in log and "must first be added" not in log
+    assert "must first be added" not in fourth.log("server")
     writer.verify()
     assert fourth.check("etcdctl get greeting --print-value-only") == "hello\n"
     fourth.check("etcdctl endpoint health --cluster")
