@@ -43,7 +43,12 @@ pub(crate) type OfflineDefrag = BoxFuture<'static, Result<(), String>>;
 /// Inspects the other members of the local server's cluster, without their agents.
 pub(crate) trait PeerInspection: Debug + Send + Sync {
     /// Returns the cluster id and the members that the server of `voter` reports. The local server need not run.
-    fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
+    /// `server` is its command, whose peer certificate is used if the agent's is not accepted.
+    fn members_at<'a>(
+        &'a self,
+        voter: &'a Endpoints,
+        server: &'a [OsString],
+    ) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
 
     /// Returns the name and endpoints of each member that the stopped server's data lists; none if it is unreadable.
     fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)>;

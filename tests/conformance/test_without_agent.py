@@ -128,10 +128,10 @@ def test_old_majority_waits_after_a_recovery(new_cluster):
 
 
 @NIGHTLY
-@pytest.mark.parametrize("version", ["system", "current"])
+@pytest.mark.parametrize(("version", "secure"), [("system", False), ("current", False), ("current", True)])
 @pytest.mark.parametrize("mistake", ["key", "cluster"])
-def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_cluster, mistake, version):
-    cluster = new_cluster("etcd", version)
+def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_cluster, mistake, version, secure):
+    cluster = new_cluster("etcd", version, secure=secure)
     survivor, *old = start(cluster)
     key = survivor.check("chronik-agent keygen")
     for host in old:
@@ -144,7 +144,7 @@ def test_old_majority_with_misconfigured_agents_waits_after_a_recovery(new_clust
         if mistake == "key":
             host.write(KEY, key, 0o600)
         else:
-            host.edit("agent", "--server etcd", "--server etcd --cluster typo")
+            host.edit("agent", "--server etcd", "--cluster typo --server etcd")
         host.start()
     eventually(lambda: all("could cause a split brain" in host.log("server") for host in old))
     consistently(lambda: not any(host.api("/v1/self")["driver"]["answers"] for host in old), 6)

@@ -1,12 +1,14 @@
 //! Offers etcd's TLS handling and its checks of other members as capabilities.
 
+use std::ffi::OsString;
+
 use chronik_core::{
     node::Endpoints,
     planner::{HashRequest, Hashes},
 };
 use futures_util::future::BoxFuture;
 
-use super::{PEER, hashes::EtcdHashes, peer_scheme, shared_port, stored_members};
+use super::{PEER, hashes::EtcdHashes, merge_user_config, peer_scheme, restore, shared_port, stored_members};
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
     client::{tls::TlsFiles, url::Url},
@@ -21,8 +23,18 @@ pub(super) struct EtcdAccess {
 }
 
 impl PeerInspection for EtcdAccess {
-    fn members_at<'a>(&'a self, voter: &'a Endpoints) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>> {
-        Box::pin(peer_scheme::members_at(voter, &self.tls))
+    fn members_at<'a>(
+        &'a self,
+        voter: &'a Endpoints,
+        server: &'a [OsString],
+    ) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>> {
+        Box::pin(async {
+            if let Some(found) = peer_scheme::members_at(voter, &self.tls).await {
+                return Some(found);
+            }
+            let files = merge_user_config::peer_tls_files(&restore::command_line(server))?;
+            peer_scheme::members_at(voter, &files).await
+        })
     }
 
     fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)> {

@@ -8,6 +8,7 @@ use std::{
 
 use super::{auto_tls, yaml::EtcdYamlDocument};
 use crate::servers::{
+    client::tls::TlsFiles,
     driver::ServerDataDirs,
     launch::{
         built_in_template::Directories,
@@ -92,6 +93,22 @@ pub(super) fn read_directories(
 /// Returns the URL scheme of etcd's peer listener, preferring the one on `port`.
 pub(super) fn listener_scheme(launch: &ServerCommandLine, port: &str) -> Option<String> {
     EtcdSettings::load(launch, &[]).ok()?.listener_scheme(port)
+}
+
+/// Returns the files with which etcd connects to its peers.
+pub(super) fn peer_tls_files(launch: &ServerCommandLine) -> Option<TlsFiles> {
+    let settings = EtcdSettings::load(launch, &[]).ok()?;
+    let path = |key: &str| match &settings.file {
+        Some((_, document)) => document.get_nested("peer-transport-security", key).map(PathBuf::from),
+        None => settings.path(&format!("peer-{key}")),
+    };
+    let own = |key: &str| path(&format!("client-{key}")).or_else(|| path(key));
+    Some(TlsFiles {
+        ca: path("trusted-ca-file"),
+        cert: Some(own("cert-file")?),
+        key: own("key-file"),
+        secret: None,
+    })
 }
 
 /// Returns true if etcd's visible settings have client TLS, but take no user from client certificates.

@@ -38,6 +38,11 @@ impl EtcdYamlDocument {
         Some(items.join(",")).filter(|text| !text.is_empty())
     }
 
+    /// Returns a scalar in the mapping `section`, unless it is null or empty.
+    pub(super) fn get_nested(&self, section: &str, key: &str) -> Option<String> {
+        scalar(self.0.get(section)?.get(key)?).filter(|text| !text.is_empty())
+    }
+
     /// Sets a key to a string, or to `true` if there is no value.
     pub(super) fn set(&mut self, key: &str, value: Option<&str>) {
         self.0.insert(key.to_owned(), value.map_or_else(|| "true".to_owned(), quote).into());

@@ -160,7 +160,9 @@ async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<St
     others.retain(|(name, _)| name != server.info.config.node_name.as_str());
     let check = async |(name, endpoints): (String, Endpoints)| {
         let (cluster, members) =
-            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&endpoints)).await.ok()??;
+            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&endpoints, &server.command))
+                .await
+                .ok()??;
         (cluster != me.group && members.iter().any(|it| it.name == name)).then_some(name)
     };
     join_all(others.into_iter().map(check)).await.into_iter().flatten().next()

@@ -143,7 +143,10 @@ impl RecordedServer {
         let running = voters.iter().zip(&ports).filter(|(_, port)| **port == Port::Open);
         tls::ensure_certificate(&self.server);
         let peers = self.server.peer_inspection();
-        let lists = join_all(running.filter_map(|(voter, _)| Some(peers.as_ref()?.members_at(voter)))).await;
+        let lists = join_all(
+            running.filter_map(|(voter, _)| Some(peers.as_ref()?.members_at(voter, &self.server.command))),
+        )
+        .await;
         let (lists, me) = (Vec::from_iter(lists.iter().flatten()), self.server.data.identity());
         Findings {
             is_running: own_port == Port::Open,
