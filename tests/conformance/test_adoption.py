@@ -289,3 +289,22 @@ def test_chronik_double_keeps_its_node_ids_and_gets_the_current_peers(new_cluste
     for host, number in zip(cluster.hosts, (7, 3, 12), strict=True):
         config = tomllib.loads(host.path("/var/lib/chronik/cluster.toml").read_text())
         assert (config["node_id"], [peer["id"] for peer in config["peers"]]) == (number, [3, 7, 12])
+
+
+@NIGHTLY
+def test_old_majority_with_a_wrong_key_finds_the_survivor_under_its_own_name(new_cluster):
+    cluster = new_cluster("etcd")
+    survivor, *old = (host.start() for host in configure_by_hand(cluster))
+    adopt(cluster)
+    for host in cluster.hosts:
+        restart(host, "server", host.plain_server)
+        cluster.wait_for_voters()
+    key = survivor.check("chronik-agent keygen")
+    for host in old:
+        host.kill()
+    survivor.request_recovery()
+    cluster.wait_for_voters([survivor])
+    for host in old:
+        host.write("/etc/chronik-agent/key", key, 0o600)
+        host.start()
+    eventually(lambda: all("could cause a split brain" in host.log("server") for host in old))

@@ -163,7 +163,13 @@ async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<St
             tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&endpoints, &server.command))
                 .await
                 .ok()??;
-        (cluster != me.group && members.iter().any(|it| it.name == name)).then_some(name)
+        let lists = |name: &String| members.iter().any(|it| it.name == *name);
+        // An adopted server keeps its own name, which need not be its agent's.
+        let lists_stored_name = || {
+            let is_here = |at: &Endpoints| at.values().any(|it| endpoints.values().any(|own| own == it));
+            peers.stored_members(&server.dirs).iter().any(|(name, at)| is_here(at) && lists(name))
+        };
+        (cluster != me.group && (lists(&name) || lists_stored_name())).then_some(name)
     };
     join_all(others.into_iter().map(check)).await.into_iter().flatten().next()
 }
