@@ -423,7 +423,8 @@ fn agent_joins_once_given_gossip_key() {
     heard(&open, "it is encrypted, and this agent has no key: give it the cluster's --encrypt-key-file");
     drop(open);
     let open = start("open", &addrs[1], &["--encrypt-key-file", &key]);
-    assert_eq!(run(["join", &open.http_flag(), &addrs[0]]).code, 0);
+    let joined = run(["join", &open.http_flag(), &addrs[0]]);
+    assert_eq!(joined.code, 0, "{joined:?}");
     poll_until(TIMEOUT, || all_list_members([&keyed, &open], &[("keyed", "alive"), ("open", "alive")]));
 }
 

@@ -610,6 +610,49 @@ mod tests {
         );
     }
 
+    /// Starts a request to `to`, and returns its first attempt.
+    fn start_request(link: &mut Link, to: SocketAddr) -> Dial {
+        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(7)));
+        link.queue_request(to, DialPurpose::SyncDigest, content);
+        poll_dial(link).unwrap()
+    }
+
+    /// Delivers a request that `receiver` must challenge. Returns the sender's next attempt, if there is one.
+    fn challenge(sender: &mut Link, dial: &Dial, receiver: &mut Link) -> Option<Dial> {
+        let opened = receiver.open_request(peer(9).addr(), &mut dial.frame.to_vec(), start());
+        let InboundRequest::Answered(Some(response)) = opened else { panic!("{opened:?}") };
+        sender.end(dial.exchange, Ok(&mut response.to_vec()), start());
+        poll_dial(sender)
+    }
+
+    #[test]
+    fn request_succeeds_if_both_agents_dial_at_once() {
+        let mut joiner = link_with(Some(&[1, 2]));
+        let mut seed = link_with(Some(&[2, 1]));
+        let first = start_request(&mut joiner, peer(2).addr());
+        let delayed = challenge(&mut joiner, &first, &mut seed).unwrap();
+
+        // The joiner's response to this request overtakes its own second attempt.
+        let crossing = start_request(&mut seed, peer(1).addr());
+        challenge(&mut seed, &crossing, &mut joiner).unwrap();
+
+        let third = challenge(&mut joiner, &delayed, &mut seed).expect("the request is repeated");
+        let opened = seed.open_request(peer(1).addr(), &mut third.frame.to_vec(), start());
+        assert!(matches!(opened, InboundRequest::Request(Some(Request::SyncDigest(7)), _)), "{opened:?}");
+    }
+
+    #[test]
+    fn request_ends_at_the_third_challenge() {
+        let mut joiner = link_with(Some(&[1, 2, 3, 4]));
+        let first = start_request(&mut joiner, peer(2).addr());
+
+        // Another process answers each attempt, so no proof is valid.
+        let second = challenge(&mut joiner, &first, &mut link_with(Some(&[2, 1, 3, 4]))).unwrap();
+        let third = challenge(&mut joiner, &second, &mut link_with(Some(&[3, 1, 2, 4]))).unwrap();
+        assert!(challenge(&mut joiner, &third, &mut link_with(Some(&[4, 1, 2, 3]))).is_none());
+        assert!(!joiner.is_syncing());
+    }
+
     #[test]
     fn wrong_cluster_and_key_are_counted_separately_and_logged_once_a_minute() {
         let (mut link, now) = (link_with(None), start());

@@ -10,6 +10,11 @@ use crate::{
     wire::{KeyId, PacketId, Wire},
 };
 
+/// Number of challenges after which a request is still repeated. The first is normal between agents that have not met.
+/// A second occurs if both dial at once: the peer starts its replay window at this node's response, and the repeated
+/// request, which was sent earlier, falls before that window. The next attempt is newer, and so is accepted.
+const MAX_CHALLENGES: u8 = 2;
+
 /// A request and its remaining attempts.
 #[derive(Debug)]
 pub(crate) struct RequestRetries {
@@ -17,9 +22,8 @@ pub(crate) struct RequestRetries {
     attempt: RequestAttempt,
     /// Remaining attempts, the next one last.
     untried: Vec<RequestAttempt>,
-    /// True once the peer has rejected the request as a possible replay and asked for it to be repeated with proof that
-    /// it is new.
-    challenged: bool,
+    /// Number of times that the request is still repeated if the peer rejects it as a possible replay.
+    challenges_left: u8,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +57,12 @@ impl RequestRetries {
         let probes = keys.map(Some).map(RequestAttempt::Probe);
         let requests = others.iter().copied().map(Some).map(RequestAttempt::Request);
         let untried = queries.chain(probes).chain(requests).collect();
-        Self { payload, attempt: RequestAttempt::Request(Some(key)), untried, challenged: false }
+        Self {
+            payload,
+            attempt: RequestAttempt::Request(Some(key)),
+            untried,
+            challenges_left: MAX_CHALLENGES,
+        }
     }
 
     /// Plans what to do if an unencrypted request gets no answer. The request is not repeated, but a peer that may be a
@@ -63,7 +72,7 @@ impl RequestRetries {
             payload: Vec::new(),
             attempt: RequestAttempt::Request(None),
             untried: vec![RequestAttempt::Probe(None)],
-            challenged: true,
+            challenges_left: 0,
         })
     }
 
@@ -76,7 +85,9 @@ impl RequestRetries {
     /// to try.
     pub(crate) fn next(mut self, answer: AttemptOutcome) -> Option<Self> {
         match answer {
-            AttemptOutcome::Challenged if !self.challenged => Some(Self { challenged: true, ..self }),
+            AttemptOutcome::Challenged if self.challenges_left > 0 => {
+                Some(Self { challenges_left: self.challenges_left - 1, ..self })
+            }
             AttemptOutcome::Closed => Some(Self { attempt: self.untried.pop()?, ..self }),
             AttemptOutcome::Challenged | AttemptOutcome::Final => None,
         }
