@@ -109,8 +109,8 @@ compile() {
     # With --target, RUSTFLAGS does not apply to build scripts and macros, which cannot be linked statically. Packed relocations
     # save half a megabyte of reads at startup, and need glibc 2.36.
     RUSTFLAGS='-C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs' \
-        cargo build --release --locked --target "$triple" --bin chronik-agent "${cargo_flags[@]}"
-    prebuilt=$target_dir/$triple/release/chronik-agent
+        cargo build --profile dist --locked --target "$triple" --bin chronik-agent "${cargo_flags[@]}"
+    prebuilt=$target_dir/$triple/dist/chronik-agent
     is_static "$prebuilt" || die "$prebuilt is not statically linked; unset CARGO_ENCODED_RUSTFLAGS"
 }
 

@@ -114,7 +114,7 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
 def check_cargo_install(new_cluster, root, *source):
     """Installs into `root` from `source`, and follows the README with that binary."""
     flags = ["--locked", "--debug", "--no-default-features", "--features=dns,exec,file,tls", "--target-dir", BUILD_DIR]
-    flags += ["--config=profile.dev.debug=0", "--config=profile.dev.package.chronik-core.opt-level=0"]
+    flags += ["--config=profile.dev.debug=0"]
     run("cargo", "install", *source, *flags, "--root", root, cwd=root)
     cluster = new_cluster("etcd")
     for _ in range(3):
