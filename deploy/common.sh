@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by deploy/release, deploy/deb and deploy/image: their options, and the binary that they package.
+# Sourced by deploy/release, deploy/deb, deploy/image and deploy/publish: their options, and the binary that they package.
 
 readonly OPTIONS="  --binary FILE     package this binary instead of compiling one; it may be a dynamically linked debug build
   --target TRIPLE   x86_64-unknown-linux-gnu or aarch64-unknown-linux-gnu (default: that of this machine, or of FILE)
@@ -106,12 +106,11 @@ compile() {
         linker=${linker^^}
         export "$linker=${!linker:-${cross_tools}gcc}"
     fi
-    # With --target, RUSTFLAGS does not apply to build scripts and macros, which cannot be linked statically. Packed relocations
-    # save half a megabyte of reads at startup, and need glibc 2.36.
-    RUSTFLAGS='-C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs' \
-        cargo build --profile dist --locked --target "$triple" --bin chronik-agent "${cargo_flags[@]}"
+    # These variables would replace the flags in static.toml.
+    env -u RUSTFLAGS -u CARGO_ENCODED_RUSTFLAGS \
+        cargo build --profile dist --locked --config deploy/build/static.toml --target "$triple" --bin chronik-agent "${cargo_flags[@]}"
     prebuilt=$target_dir/$triple/dist/chronik-agent
-    is_static "$prebuilt" || die "$prebuilt is not statically linked; unset CARGO_ENCODED_RUSTFLAGS"
+    is_static "$prebuilt" || die "$prebuilt is not statically linked; remove the rustflags from Cargo's configuration"
 }
 
 # Sets `binary` to a stripped copy of the program, compiling it unless --binary was given. Also sets `version`.

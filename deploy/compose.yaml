@@ -3,13 +3,13 @@
 #   docker compose exec etcd-1 etcdctl member list
 #   docker compose exec agent-1 /chronik-agent voters
 #
-# `deploy/image` builds the agent's image; import it with `docker load -i` or `podman load -i`. Agent and server share only the agent's API,
+# CHRONIK_AGENT_IMAGE names the agent's image; see docs/how-to/get.md. Agent and server share only the agent's API,
 # a socket in a volume, so either can be restarted independently. They advertise host names, because `down` and `up` give each container
 # a new IP address. For another kind of server, change the image, the command and `--server`; see docs/servers.
 name: chronik
 
 x-agent: &agent
-  image: localhost/chronik-agent:${CHRONIK_AGENT_VERSION:-0.6.0}
+  image: ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.6.0}
   environment: &environment
     CHRONIK_AGENT_HTTP: unix:/run/chronik-agent/agent.sock
     CHRONIK_AGENT_RETRY_JOIN: agent-1,agent-2,agent-3
@@ -27,7 +27,7 @@ x-etcd: &etcd
   build:
     context: .
     dockerfile_inline: |
-      FROM localhost/chronik-agent:${CHRONIK_AGENT_VERSION:-0.6.0} AS agent
+      FROM ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.6.0} AS agent
       FROM quay.io/coreos/etcd:${ETCD_VERSION:-v3.5.33}
       COPY --from=agent /chronik-agent /usr/local/bin/chronik-agent
       ENTRYPOINT ["/usr/local/bin/chronik-agent", "exec"]

@@ -82,9 +82,9 @@ def build_probe(directory, build_script):
     (directory / "src/main.rs").write_text(PROBE)
     (directory / "deploy").symlink_to(REPO / "deploy")
     (directory / "Cargo.toml").write_text(f'[package]\nname = "probe"\nedition = "2024"\n{build_script}\n[workspace]')
-    flags = re.search("RUSTFLAGS='.*?'", (REPO / "deploy/common.sh").read_text())[0]
+    build = f"cargo build --config {REPO}/deploy/build/static.toml"
     triple = f"{platform.machine()}-unknown-linux-gnu"
-    shell(f"{flags} cargo build --manifest-path {directory}/Cargo.toml --target {triple} --target-dir {directory}")
+    shell(f"{build} --manifest-path {directory}/Cargo.toml --target {triple} --target-dir {directory}")
     return directory / triple / "debug/probe"
 
 

@@ -72,8 +72,36 @@ fn chronik_recipes_name_current_images() {
             let tags = lines.filter_map(|line| line.split_once(image)?.1.rsplit(":-").next());
             tags.map(|tag| tag.trim_end_matches(['}', '"', ','])).collect()
         };
-        assert_eq!(tags("/chronik-agent:"), [agent].into(), "{file}");
+        let agent_image = if file.ends_with(".json") { "/chronik-agent:" } else { "/chronik-agent}:" };
+        assert_eq!(tags(agent_image), [agent].into(), "{file}");
         assert_eq!(tags("/chronik-stream:"), [server].into(), "{file}");
+    }
+}
+
+fn repository_file(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+#[test]
+fn compose_files_take_the_image_from_one_setting() {
+    let version = env!("CARGO_PKG_VERSION");
+    let image =
+        format!("${{CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}}:${{CHRONIK_AGENT_VERSION:-{version}}}");
+    for file in
+        ["compose.yaml", "deploy/compose.yaml", "deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"]
+    {
+        let text = repository_file(file);
+        assert!(text.contains(&image), "{file} does not use {image}");
+        assert!(!text.replace(&image, "").contains("localhost/chronik-agent"), "{file} has a fixed image");
+    }
+}
+
+#[test]
+fn containers_build_with_the_pinned_toolchain() {
+    let toolchain: toml::Table = repository_file("rust-toolchain.toml").parse().unwrap();
+    let image = format!("rust:{}-bookworm", toolchain["toolchain"]["channel"].as_str().unwrap());
+    for file in ["Dockerfile", ".github/workflows/debian.yml"] {
+        assert!(repository_file(file).contains(&image), "{file} does not use {image}");
     }
 }
 

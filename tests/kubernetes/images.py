@@ -79,7 +79,7 @@ def load_pause() -> None:
 
 
 def load_agent(name: str, binary: Path) -> None:
-    """As deploy/Containerfile."""
+    """As the Dockerfile's last stage."""
     state = "CHRONIK_AGENT_STATE_DIR=/var/lib/chronik-agent"
     load(name, {"/chronik-agent": binary}, Entrypoint=["/chronik-agent"], User="65532:65532", Env=[state])
 
