@@ -15,6 +15,27 @@ from commands import eventually, run
 ADDRESS = "10.77.0.1"
 # The first Service address is the API server's. There is no kube-proxy, so the node itself has this address.
 API = "10.78.0.1"
+CGROUPS = Path("/sys/fs/cgroup")
+# Empty on cgroup v2.
+V1_CONTROLLERS = os.environ.get("NODE_V1_CONTROLLERS", "").split()
+
+
+def mount_v1_cgroups() -> None:
+    run("mount", "-t", "tmpfs", "tmpfs", CGROUPS)
+    for controller in V1_CONTROLLERS:
+        path = CGROUPS / controller.removeprefix("name=")
+        path.mkdir()
+        run("mount", "-t", "cgroup", "-o", controller, "cgroup", path)
+
+
+def mount_v2_cgroup() -> None:
+    """Moves the node's processes out of its root, which can then pass its controllers to the pods."""
+    run("mount", "-t", "cgroup2", "cgroup2", CGROUPS)
+    (CGROUPS / "init").mkdir()
+    for pid in (CGROUPS / "cgroup.procs").read_text().split():
+        (CGROUPS / "init/cgroup.procs").write_text(pid)
+    for controller in (CGROUPS / "cgroup.controllers").read_text().split():
+        (CGROUPS / "cgroup.subtree_control").write_text(f"+{controller}")
 
 
 class Machine:
@@ -40,12 +61,11 @@ class Machine:
 
     def mount_private_directories(self) -> None:
         run("mount", "-t", "sysfs", "sysfs", "/sys")
-        for path in ("/run", "/sys/fs/cgroup"):
-            run("mount", "-t", "tmpfs", "tmpfs", path)
-        for controller in os.environ["NODE_CONTROLLERS"].split():
-            path = Path("/sys/fs/cgroup", controller.removeprefix("name="))
-            path.mkdir()
-            run("mount", "-t", "cgroup", "-o", controller, "cgroup", path)
+        run("mount", "-t", "tmpfs", "tmpfs", "/run")
+        if V1_CONTROLLERS:
+            mount_v1_cgroups()
+        else:
+            mount_v2_cgroup()
         for name in ("lib", "log"):
             (self.dir / name).mkdir(exist_ok=True)
             run("mount", "--bind", self.dir / name, f"/var/{name}")

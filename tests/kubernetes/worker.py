@@ -10,7 +10,7 @@ import images
 import machine
 from commands import eventually, run
 
-ISOLATE = "unshare --cgroup --ipc --mount --net --pid --uts --kill-child --mount-proc catatonit --"
+ISOLATE = Path(__file__).with_name("isolate")
 
 
 class Worker:
@@ -19,25 +19,16 @@ class Worker:
         self.boot()
 
     def boot(self) -> None:
-        # The shell waits until it is in the cgroups that become the node's roots.
-        command = [
-            "sh",
-            "-c",
-            f'read -r _; exec {ISOLATE} "$@"',
-            "-",
-            sys.executable,
-            machine.__file__,
-            str(self.number),
-        ]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE)
-        pid, group = str(self.process.pid), f"{self.name}-{secrets.token_hex(4)}"
-        for root in Path("/sys/fs/cgroup").iterdir():
-            (root / group).mkdir()
+        roots = list(machine.CGROUPS.iterdir()) if machine.V1_CONTROLLERS else [machine.CGROUPS]
+        name = f"{self.name}-{secrets.token_hex(4)}"
+        for root in roots:
+            (root / name).mkdir()
             for setting in ("cpuset.cpus", "cpuset.mems", "cpu.shares"):
-                if (root / setting).exists():
-                    (root / group / setting).write_text((root / setting).read_text())
-            (root / group / "cgroup.procs").write_text(pid)
-        self.process.stdin.close()
+                if machine.V1_CONTROLLERS and (root / setting).exists():
+                    (root / name / setting).write_text((root / setting).read_text())
+        environment = os.environ | {"NODE_CGROUPS": " ".join(str(root / name) for root in roots)}
+        self.process = subprocess.Popen([ISOLATE, sys.executable, machine.__file__, str(self.number)], env=environment)
+        pid = str(self.process.pid)
         eventually("a namespace", lambda: not os.path.samefile(f"/proc/{pid}/ns/net", "/proc/self/ns/net"))
         run("ip", "link", "add", self.name, "up", "master", "pods", "type", "veth", "peer", "uplink", "netns", pid)
         images.NODES[self.name] = ["nsenter", f"--target={pid}", "--mount", f"--pid=/proc/{pid}/ns/pid_for_children"]
