@@ -64,7 +64,7 @@ impl Case {
                 GroupState::MayBeShifted => Some("the group has zonal shift enabled, and one may be active"),
                 GroupState::Suspended => Some("the group has suspended the replacement of instances"),
                 GroupState::Changing => {
-                    Some("the group is changing its instances, or does not contain this one")
+                    Some("the group is changing its instances, retains one, or does not contain this one")
                 }
                 GroupState::Settled => {
                     (!consent?.guard_allows).then_some("the planner does not allow its removal")
