@@ -87,6 +87,10 @@ def pytest_collection_modifyitems(items):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     report = yield
+    if report.skipped and item.config.option.markexpr == "smoke":
+        # Each of these tests is the only one of its kind that runs for every change.
+        report.outcome = "failed"
+        report.longrepr = f"a smoke test must not be skipped: {report.longrepr[2]}"
     if report.when == "call" and report.failed:
         kept = item.config.rootpath.parents[1] / "target/conformance" / item.name
         shutil.rmtree(kept, ignore_errors=True)

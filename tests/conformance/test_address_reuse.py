@@ -4,8 +4,6 @@ import pytest
 from hosts import AGENT, consistently, eventually
 from test_upgrade import RELEASES, released_agent
 
-pytestmark = pytest.mark.nightly
-
 
 def alive(host):
     return {member["name"] for member in host.api("/v1/members?status=alive")["members"]}
@@ -40,6 +38,7 @@ def take_over(cluster, old, name, binary):
     return new
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("older", ["production", "staging"])
 @pytest.mark.parametrize("release", RELEASES)
 def test_deployment_with_older_agents_stays_apart(new_cluster, release, older):
@@ -76,6 +75,7 @@ def test_deployment_with_older_agents_stays_apart(new_cluster, release, older):
     settle()
 
 
+@pytest.mark.smoke
 def test_runbook_separates_merged_etcd_clusters(new_cluster):
     cluster = new_cluster("etcd")
     sides = {name: [cluster.add_host() for _ in range(3)] for name in ("production", "staging")}

@@ -6,7 +6,7 @@ import pytest
 from aws_double import REGION, SPEC, URL, Group, Member, serve_aws
 from hosts import REPO, consistently, eventually
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.smoke
 
 ECS = "provider=aws service=ecs ecs_family=etcd"
 

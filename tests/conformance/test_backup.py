@@ -99,6 +99,7 @@ def assert_check_fails(host, url, text, env=""):
     assert "s3cret" not in eventually(check)
 
 
+@pytest.mark.smoke
 def test_schedule_follows_changes_and_outlives_the_leader(new_store):
     cluster, store = new_store("directory")
     hosts = start(cluster, store, 3, "--backup-interval 1s")

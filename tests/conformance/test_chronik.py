@@ -193,6 +193,7 @@ def test_double_changes_need_consent(new_cluster, tmp_path, monkeypatch):
     assert double.changes() == [4]
 
 
+@pytest.mark.smoke
 def test_double_replacement_keeps_the_node_id(new_cluster, tmp_path, monkeypatch):
     install_double(tmp_path, monkeypatch)
     double = Double(new_cluster("chronik"), tmp_path, flags="")

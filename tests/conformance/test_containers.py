@@ -19,6 +19,7 @@ from hosts import REPO, eventually, network_namespace
 from installation import on_each
 from kinds.chronik import PARTITIONS, TOPIC
 from test_chronik import install_double
+from test_readme import replay
 
 pytestmark = [pytest.mark.needs("podman", "buildah", "runc", str(PODMAN_COMPOSE)), pytest.mark.xdist_group("heavy")]
 
@@ -185,7 +186,15 @@ def test_one_machine(deployment):
     assert wait_for_voters(agents, names) == node_ids
 
 
-@pytest.mark.nightly
+@pytest.mark.smoke
+def test_readme_runs_the_image(deployment, aws):
+    hosts = [deployment.launch(aws, AWS_REGION=REGION) for _ in range(3)]
+    on_each(hosts, lambda host: host.check(documented("README.md", "Or run it from the image:")))
+    for host in hosts:
+        replay(host, documented("README.md", "## List the members", "console"))
+
+
+@pytest.mark.smoke
 def test_tagged_instances(deployment, aws):
     hosts = [deployment.launch(aws, "deploy/aws/chronik-host.yaml", AWS_REGION=REGION) for _ in range(3)]
     on_each(hosts, lambda host: host.check(guide("## EC2 instances")))

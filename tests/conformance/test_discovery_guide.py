@@ -7,7 +7,7 @@ import pytest
 from aws_double import Group, serve_aws
 from hosts import REPO, eventually
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.smoke
 
 # Instance ids and durations differ between runs.
 VARYING = re.compile(r"i-[0-9a-f]{17}|in \d+\.\d+ s|valid for [\d.]+ s")

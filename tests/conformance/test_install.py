@@ -64,8 +64,8 @@ def test_only_one_package_has_binaries():
 
 
 def test_manifests_use_the_current_image():
-    for manifest in ("compose.yaml", "kubernetes/etcd.yaml"):
-        tags = re.findall(r"localhost/chronik-agent:(?:\S+:-)?([^\s}]+)", (REPO / "deploy" / manifest).read_text())
+    for manifest in ("compose.yaml", "deploy/compose.yaml", "deploy/kubernetes/etcd.yaml"):
+        tags = re.findall(r"localhost/chronik-agent}?:(?:\S+:-)?([^\s}]+)", (REPO / manifest).read_text())
         assert set(tags) == {VERSION}, manifest
 
 
@@ -112,13 +112,13 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
 
 
 def check_cargo_install(new_cluster, root, *source):
-    """Installs into `root` from `source`, and follows the README with that binary."""
+    """Installs into `root` from `source`, and follows the trial of etcd with that binary."""
     flags = ["--locked", "--debug", "--no-default-features", "--features=dns,exec,file,tls", "--target-dir", BUILD_DIR]
     flags += ["--config=profile.dev.debug=0"]
     run("cargo", "install", *source, *flags, "--root", root, cwd=root)
     cluster = new_cluster("etcd")
     for _ in range(3):
-        host = cluster.add_host(documented("README.md", "## Three hosts"))
+        host = cluster.add_host(documented("docs/how-to/try-etcd.md", "## Three hosts"))
         host.install_agent(root / "bin/chronik-agent")
     cluster.bootstrap()
     cluster.start_writer().verify()
@@ -153,7 +153,7 @@ esac
 
 def add_debian_host(cluster):
     """Adds a host on which dpkg writes only to private overlays."""
-    host = cluster.add_host(documented("README.md", "## Three hosts"))
+    host = cluster.add_host(documented("docs/how-to/try-etcd.md", "## Three hosts"))
     for name, lower, mount_point in (("usr", "/usr", "/usr"), ("dpkg", cluster.dir / "dpkg", "/var/lib/dpkg")):
         upper, work = host.dir / f"{name}-upper", host.dir / f"{name}-work"
         host.check(f"mkdir -p {upper} {work} {mount_point}")

@@ -13,13 +13,21 @@ from packages import VERSIONS
 KINDS = [kind for kind in VERSIONS if kind != "chronik"]
 # These take minutes to replace every host, so CI runs only the first steps of that scenario.
 SLOW_KINDS = ["rabbitmq", "redis", "zookeeper"]
+
+
+def matrix_marks(kind, version, secure):
+    if not secure or version is not VERSIONS[kind][0] or kind in SLOW_KINDS:
+        return [pytest.mark.nightly]
+    return [pytest.mark.smoke] if kind == "etcd" else []
+
+
 MATRIX = [
     pytest.param(
         kind,
         version.name,
         secure,
         id=f"{kind}-{version.name}-{'secure' if secure else 'plain'}",
-        marks=[] if secure and version is VERSIONS[kind][0] and kind not in SLOW_KINDS else [pytest.mark.nightly],
+        marks=matrix_marks(kind, version, secure),
     )
     for kind in KINDS
     for version in VERSIONS[kind]

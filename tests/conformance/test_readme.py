@@ -1,8 +1,9 @@
-"""The README, from top to bottom on the same three hosts."""
+"""The README and then the trial of etcd, from top to bottom on the same three hosts."""
 
 import re
 import signal
 
+import pytest
 from aws_double import etcd_group
 from hosts import REPO, eventually
 
@@ -35,17 +36,39 @@ def interrupt(hosts):
         host.stop(number=signal.SIGINT)
 
 
+def check_demo(host, transcript):
+    """Runs the demo on a terminal until it has drawn each line of the transcript."""
+    command, *lines = transcript.splitlines()
+    assert command == "$ cargo run --no-default-features -- demo"
+
+    def check():
+        screen = host.run("sleep 10 | script -qec 'stty cols 120; timeout --foreground -s INT 8 chronik-agent demo' /dev/null").text
+        for line in lines:
+            assert re.search(re.escape(line).replace("…", ".*"), screen), f"{line}\nis not in\n{screen}"
+
+    eventually(check)
+
+
+def code_blocks(page, count):
+    blocks = re.findall(r"(?s)```[^\n]*\n(.*?)```", (REPO / page).read_text())
+    assert len(blocks) == count, f"the code blocks of {page} have changed: run each of them below, in order"
+    return blocks
+
+
+@pytest.mark.smoke
 def test_readme_in_order(new_cluster):
-    blocks = re.findall(r"(?s)```[^\n]*\n(.*?)```", (REPO / "README.md").read_text())
-    assert len(blocks) == 8, "the README's code blocks have changed: run each of them below, in order"
-    build, discover, members, sidecar, create_key, run_etcd, use_etcd, clean_up = blocks
-    assert all(line.startswith(("cargo ", "tests/run")) for line in build.splitlines()), "only builds are left unrun"
+    # test_containers.py runs the image.
+    _diagram, demo, build, discover, _image, members, sidecar = code_blocks("README.md", 7)
+    create_key, run_etcd, use_etcd, clean_up = code_blocks("docs/how-to/try-etcd.md", 4)
+    builds = ("cargo install", "docker compose up --build", "tests/run")
+    assert all(line.startswith(builds) for line in build.splitlines()), "only builds are left unrun"
     # test_containers.py runs this file.
     compose = iter((REPO / "deploy/aws/chronik-host.yaml").read_text().splitlines())
     assert all(line in compose for line in sidecar.splitlines()), "the excerpt must follow the Compose file"
 
     with etcd_group(new_cluster) as group:
         first, *others = hosts = [group.launch() for _ in range(3)]
+        check_demo(first, demo)
         for host in hosts:
             host.check("rm -r /etc/chronik-agent")
         start(hosts, discover, "agent")

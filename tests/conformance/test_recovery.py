@@ -81,6 +81,7 @@ def assert_recovered(cluster, text, recoveries=1):
         assert text in json.dumps(host.api("/v1/notices"))
 
 
+@pytest.mark.smoke
 def test_all_instances_are_terminated_and_then_two(group):
     cluster, hosts = group.cluster, group.bootstrap()
     writer = cluster.start_writer()
@@ -201,6 +202,7 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     assert [it["id"] for it in hosts[0].api("/v1/backups")["backups"] if it["corrupt"]] == [bad]
 
 
+@pytest.mark.smoke
 def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(cluster):
     voters = cluster.bootstrap()
     spare = cluster.add_host().start()

@@ -162,6 +162,7 @@ def test_mixed_cluster_repairs(new_cluster, record_property, release, leading):
     record_property("writes lost", f"0 of {writer.verify()}")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("store", sorted(STORES.glob("*")), ids=lambda store: store.name)
 def test_released_store_is_restored(new_cluster, store):
     cluster = backed_up(new_cluster, size=1)

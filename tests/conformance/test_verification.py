@@ -15,10 +15,10 @@ def state(host):
 def test_readme_example(new_cluster):
     cluster = new_cluster("etcd")
     cluster.agent_flags = ""
-    commands = documented("README.md", "## Three hosts")
+    commands = documented("docs/how-to/try-etcd.md", "## Three hosts")
     first, *others = (cluster.add_host(commands) for _ in range(3))
     first.check("rm -r /etc/chronik-agent")
-    first.check(documented("README.md", "## Create a key"))
+    first.check(documented("docs/how-to/try-etcd.md", "## Create a key"))
     cluster.key = first.path("/etc/chronik-agent/key").read_text()
     for host in others:
         host.write("/etc/chronik-agent/key", cluster.key, 0o600)
