@@ -1,4 +1,5 @@
-# Untested: this workflow passes actionlint, but has never run on GitHub. The build is in deploy/release.
+# Untested: this workflow passes actionlint, but has never run on GitHub.
+# Publishes the files and the image of a tag, once its full run has passed.
 name: Release
 
 on:
@@ -6,26 +7,48 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
-  release:
+  version:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container:
-      image: rust:bookworm
-      options: --privileged
-      volumes: [/var/lib/containers]
+    timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7.0.0
         with:
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag matches the version in Cargo.toml
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: apt-get update && apt-get install -y binutils buildah gh iproute2 jq lintian podman python3-venv runc
-      - run: deploy/release --test
-      - name: Draft a release with the tarball, package, image and SBOM
-        run: gh release create "$GITHUB_REF_NAME" --draft --notes "See CHANGELOG.md." target/dist/*/*
-        env:
-          GH_TOKEN: ${{ github.token }}
+
+  full:
+    needs: version
+    uses: ./.github/workflows/full.yml
+
+  publish:
+    needs: full
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v7.0.0
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8.0.1
+        with:
+          pattern: "{amd64,arm64}"
+          path: target/dist
+      - name: Push the image for both architectures
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y buildah
+          sudo buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          sudo deploy/publish "ghcr.io/$GITHUB_REPOSITORY"
+      - name: Publish the tarballs, packages, images, SBOMs and checksums
+        run: |
+          options=(--verify-tag --notes "The image is \`ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}\`. CHANGELOG.md lists the changes.")
+          if [[ $GITHUB_REF_NAME == *-* ]]; then options+=(--prerelease); fi
+          gh release create "$GITHUB_REF_NAME" "${options[@]}" target/dist/all/*
