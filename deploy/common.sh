@@ -177,8 +177,9 @@ package_version() {
     echo "${version//-/\~}"
 }
 
+# Not the package's version: GitHub renames a file with a ~, which would then be missing from SHA256SUMS.
 package_file() {
-    echo "$target_dir/debian/chronik-agent_$(package_version)_$arch.deb"
+    echo "$target_dir/debian/chronik-agent_${version}_$arch.deb"
 }
 
 image_file() {

@@ -14,7 +14,7 @@ on:
         required: true
       timeout-minutes:
         type: number
-        default: 120
+        default: 240
 
 permissions:
   contents: read
@@ -44,7 +44,7 @@ jobs:
           init-shell: none
       # The tests start containers and kubelets with resource limits. On cgroup v2, that needs the host's cgroup namespace.
       # They also stack overlay mounts, which Docker's own overlay would not allow, so those directories are volumes.
-      - name: ${{ inputs.command }}
+      - name: Run the command
         env:
           COMMAND: ${{ inputs.command }}
         run: |

@@ -37,7 +37,13 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     uses: ./.github/workflows/debian.yml
     with:
-      # The stage `package` installs the tools that the part `release` needs.
-      command: ${{ matrix.part == 'release' && '.ci/run package; ' || '' }}tests/nightly ${{ matrix.part }}
+      # Unlike the stages, the parts do not install these packages. The stage `package` installs those of the part `release`.
+      # A container sees only the loop devices that existed at its start, and the parts with power cuts need more.
+      command: |
+        apt-get update
+        apt-get install -y --no-install-recommends etcd-client etcd-server iproute2 jq python3-venv
+        for n in {0..127}; do [[ -e /dev/loop$n ]] || mknod "/dev/loop$n" b 7 "$n"; done
+        if [[ ${{ matrix.part }} == release ]]; then .ci/run package; fi
+        tests/nightly ${{ matrix.part }}
       cache: nightly
       timeout-minutes: 360
