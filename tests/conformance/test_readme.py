@@ -42,7 +42,9 @@ def check_demo(host, transcript):
     assert command == "$ cargo run --no-default-features -- demo"
 
     def check():
-        screen = host.run("sleep 10 | script -qec 'stty cols 120; timeout --foreground -s INT 8 chronik-agent demo' /dev/null").text
+        screen = host.run(
+            "sleep 10 | script -qec 'stty cols 120; timeout --foreground -s INT 8 chronik-agent demo' /dev/null"
+        ).text
         for line in lines:
             assert re.search(re.escape(line).replace("…", ".*"), screen), f"{line}\nis not in\n{screen}"
 
