@@ -162,21 +162,50 @@ mod tests {
         }
     }
 
+    /// Returns the events in a log, after checking each record's checksum.
+    fn events(log: &[u8]) -> Vec<Value> {
+        let mut events = Vec::new();
+        let mut rest = log;
+        while !rest.is_empty() {
+            let number = |at: usize| u32::from_le_bytes(rest[at..at + 4].try_into().unwrap());
+            let end = 12 + number(4) as usize;
+            assert_eq!(number(8), crc32fast::hash(&[&rest[..8], &rest[12..end]].concat()));
+            events.push(serde_json::from_slice(&rest[22 + LOG_NAME.len()..end - 20]).unwrap());
+            rest = &rest[end..];
+        }
+        events
+    }
+
+    #[test]
+    fn segment_has_the_released_format() {
+        let fixture = "/tests/golden/state/auxiliary-files/chronik-segment-1/wal_0_0.log";
+        let released = fs::read(format!("{}{fixture}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let released_events = events(&released);
+        let listed = |partition, replicas: [u64; 3]| Partition {
+            topic: "events".to_owned(),
+            partition,
+            leader: Some(replicas[0]),
+            replicas: replicas.to_vec(),
+        };
+        let partitions = [listed(0, [1, 2, 3]), listed(1, [2, 1, 3]), listed(2, [3, 1, 2])];
+        let log = encode(&partitions, released_events[0]["timestamp"].as_str().unwrap()).unwrap();
+
+        // Only the events' ids are random.
+        let mut with_released_ids = Vec::new();
+        for (offset, mut event) in events(&log).into_iter().enumerate() {
+            event["event_id"] = released_events[offset]["event_id"].clone();
+            with_released_ids.extend(record(event.to_string().as_bytes(), offset.try_into().unwrap()));
+        }
+        assert_eq!(with_released_ids, released);
+    }
+
     #[test]
     fn log_creates_each_topic_once_with_every_known_leader() {
         let listed =
             |partition, leader| Partition { topic: "a\"b".to_owned(), partition, leader, replicas: vec![] };
         let partitions = [listed(0, None), listed(3, None), listed(0, Some(2)), listed(0, Some(1))];
-        let (log, mut payloads) = (encode(&partitions, "2026-01-01T00:00:00Z").unwrap(), Vec::new());
-        let mut rest = &log[..];
-        while !rest.is_empty() {
-            let number = |at: usize| u32::from_le_bytes(rest[at..at + 4].try_into().unwrap());
-            let end = 12 + number(4) as usize;
-            assert_eq!(number(8), crc32fast::hash(&[&rest[..8], &rest[12..end]].concat()));
-            let event: Value = serde_json::from_slice(&rest[22 + LOG_NAME.len()..end - 20]).unwrap();
-            payloads.push(event["payload"].clone());
-            rest = &rest[end..];
-        }
+        let log = encode(&partitions, "2026-01-01T00:00:00Z").unwrap();
+        let payloads: Vec<_> = events(&log).iter().map(|event| event["payload"].clone()).collect();
         let [created, assigned] = &payloads[..] else { panic!("{payloads:?}") };
         assert_eq!((&created["name"], &created["config"]["partition_count"]), (&json!("a\"b"), &json!(4)));
         assert_eq!(assigned["assignment"]["leader_id"], 2);
