@@ -77,7 +77,10 @@ fn duplicate_stop_signal_counts_as_one() {
     let peer_agent = start("peer", &peer, &[]);
     let mut agent = start("n", &mine, &["--join", &peer]);
     for (first, second) in [("TERM", "TERM"), ("INT", "TERM"), ("TERM", "INT")] {
-        poll_until(10 * SECOND, || all_list_members([&peer_agent], &[("peer", "alive"), ("n", "alive")]));
+        // The peer lists the agent first. Until the agent lists the peer too, it has nobody to notify.
+        poll_until(10 * SECOND, || {
+            all_list_members([&peer_agent, &agent], &[("peer", "alive"), ("n", "alive")])
+        });
         agent.signal(first);
         agent.signal(second);
         assert_eq!(agent.wait_for_exit(), 0, "{}", agent.log());
