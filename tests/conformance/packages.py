@@ -102,7 +102,7 @@ SYSTEM = Version("system", "system")
 FORKY_ETCD = Version("current", "forky", ("etcd-server", "etcd-client"))
 TRIXIE_ETCD = Version("trixie", "trixie", ("etcd-server", "etcd-client"))
 
-# The first version of each kind is the one that CI runs.
+# The first version of each kind is the one that `.ci/run all` runs.
 VERSIONS = {
     "etcd": [
         Version("current", "$ETCD_SERVER") if os.environ.get("ETCD_SERVER") else FORKY_ETCD,

@@ -11,7 +11,7 @@ from packages import VERSIONS
 
 # Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenario in test_chronik.py.
 KINDS = [kind for kind in VERSIONS if kind != "chronik"]
-# These take minutes to replace every host, so CI runs only the first steps of that scenario.
+# These take minutes to replace every host, so the full run has only the first steps of that scenario.
 SLOW_KINDS = ["rabbitmq", "redis", "zookeeper"]
 
 
