@@ -5,7 +5,8 @@ import shlex
 
 import pytest
 from aws_double import Group, serve_aws
-from hosts import REPO, eventually
+from hosts import eventually
+from test_readme import code_blocks
 
 pytestmark = pytest.mark.smoke
 
@@ -38,8 +39,7 @@ def name_server(records, hosts):
 
 
 def test_guide_in_order(new_cluster):
-    blocks = re.findall(r"(?s)```[^\n]*\n(.*?)```", (REPO / "docs/how-to/discovery.md").read_text())
-    assert len(blocks) == 17, "the guide's code blocks have changed: run each of them below, in order"
+    blocks = code_blocks("docs/how-to/discovery.md", 17)
     prepare, by_tag, records, by_dns, by_list, agent, members, filters, tags, *blocks = blocks
     loop, loop_output, events, quorum, after_crash, leave, left, refused = blocks
     assert all(line.startswith("aws ") for line in prepare.splitlines()), "only the AWS CLI is left unrun"
