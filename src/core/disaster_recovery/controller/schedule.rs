@@ -21,6 +21,9 @@ const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const TAKEOVER_DELAY: Duration = Duration::from_secs(300);
 /// After a long backup, the hosts that have waited for it begin this far apart, so that each hears of the one before it.
 const STAGGER: Duration = Duration::from_secs(10);
+/// The least such distance between hosts whose own backups fail. They may not see the short backup that has just succeeded
+/// in the store, and would all begin as it ends.
+const MIN_RETRY_STAGGER: Duration = Duration::from_secs(2);
 /// The interval between the backups of a last voter, and how long they go on after it last asked to leave.
 const LEAVING_INTERVAL: Duration = Duration::from_secs(5);
 const LEAVING_PERIOD: Duration = Duration::from_secs(60);
@@ -54,6 +57,8 @@ pub(super) struct Schedule {
     /// The first and the last time at which the latest backup of any host was seen running.
     busy: (Instant, Instant),
     is_busy: bool,
+    /// True if that backup was this host's.
+    was_own: bool,
 }
 
 impl Schedule {
@@ -74,6 +79,7 @@ impl Schedule {
             known_at: now,
             busy: (now, now),
             is_busy: false,
+            was_own: false,
         }
     }
 
@@ -158,6 +164,7 @@ impl Schedule {
         let is_busy = self.running.is_some() || others.any(|(_, peer)| peer.report.is_backing_up);
         if is_busy {
             self.busy = (if self.is_busy { self.busy.0 } else { view.now }, view.now);
+            self.was_own = self.running.is_some();
             self.is_due = false;
         }
         self.is_busy = is_busy;
@@ -175,7 +182,12 @@ impl Schedule {
         };
         let (voters, (begin, end)) = (u32::try_from(view.voters().len()).ok()?, self.busy);
         let place = round * voters + view.rank().unwrap_or(0);
-        (!self.is_busy).then(|| end + STAGGER.min(end - begin) * place)
+
+        let mut stagger = STAGGER.min(end - begin);
+        if kind == BackupKind::Scheduled && self.error.is_some() && !self.was_own {
+            stagger = stagger.max(MIN_RETRY_STAGGER);
+        }
+        (!self.is_busy).then(|| end + stagger * place)
     }
 
     fn begin_backup(&mut self, records: &Records, view: &View<'_>, out: &mut Outbox) {
