@@ -5,6 +5,7 @@ mod cloud_region;
 mod core_settings;
 mod crash_watch;
 mod datacenter_notices;
+mod endpoint_checks;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
@@ -21,6 +22,7 @@ mod reload;
 mod seed_listings;
 mod seed_polling;
 mod snapshot_diff;
+mod succession_store;
 mod timerfd;
 mod wait_reason_log;
 
@@ -39,7 +41,10 @@ use chronik_core::{
     string_enum::StringEnum as _,
     wire::KeyChange,
 };
-use futures_util::{FutureExt as _, future::join};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, join},
+};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
@@ -53,13 +58,14 @@ use self::{
     publish_snapshots::Publisher,
     quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
+    succession_store::SuccessionStore,
 };
 use crate::{
     config::{Config, sources::Sources},
-    handle::{Handle, live_config::LiveConfig, planner_link::PlannerLink},
+    handle::{Command, Handle, live_config::LiveConfig, planner_link::PlannerLink},
     http,
     net::{
-        advertise::{self, Advertised},
+        advertise::{self, AdvertiseError, Advertised, InterfaceAddr},
         sockets::{self, Sockets},
         transport,
     },
@@ -76,11 +82,13 @@ use crate::{
     },
     retry_join::ProviderPoller,
     servers::{Driver, Recovery},
-    snapshot::{AgentStartupInfo, Clock},
+    snapshot::{AgentStartupInfo, Clock, Snapshot},
     storage::{
         api_token::Token,
+        location::LocationRecord,
         peer_ids,
         state_dir::{StateDir, StateError, recovery},
+        succession_record,
     },
 };
 
@@ -95,11 +103,35 @@ const CHANNEL_CAPACITY: usize = 256;
 /// # Errors
 /// Fails if the agent cannot start, or if a second signal interrupts the graceful leave.
 pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
+    run_boxed(config, sources, log, levels).await
+}
+
+/// An async function is compiled in the crate that polls it. Boxing it here keeps the binary's crate from compiling the
+/// whole agent a second time.
+#[inline(never)]
+fn run_boxed(
+    config: Config,
+    sources: Sources,
+    log: &Log,
+    levels: Levels,
+) -> BoxFuture<'_, Result<(), AgentError>> {
+    Box::pin(run_until_left(config, sources, log, levels))
+}
+
+async fn run_until_left(
+    config: Config,
+    sources: Sources,
+    log: &Log,
+    levels: Levels,
+) -> Result<(), AgentError> {
     let mut signals = Signals::catch()?;
     fd_limit::raise();
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
+    let mut preferred = None;
     loop {
-        match Box::pin(run_until_restart(configuration.clone(), &mut reloader, log, &mut signals)).await? {
+        let running =
+            run_until_restart(configuration.clone(), &mut reloader, &mut preferred, log, &mut signals);
+        match Box::pin(running).await? {
             AgentExit::Left => return Ok(()),
             AgentExit::StartOver => tracing::info!("starting over as a new node"),
             AgentExit::Moved => tracing::info!("restarting with a new address or identity"),
@@ -107,14 +139,20 @@ pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)
     }
 }
 
+/// `preferred` is the address to which the seeds have pointed, or the previous run's if that appeared late. It is set at
+/// most once per process, so that providers which disagree cannot keep the agent moving.
 async fn run_until_restart(
     configuration: LiveConfig,
     reloader: &mut ConfigReloader,
+    preferred: &mut Option<Advertised>,
     log: &Log,
     signals: &mut Signals,
 ) -> Result<AgentExit, AgentError> {
     let config = configuration.now().config.clone();
-    let mut agent = Agent::bind_with(configuration).await?;
+    let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
+    let mut agent = Agent::bind_with(configuration, preferred.clone()).await?;
+    let may_return = advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
+    let follows_seeds = agent.may_change_address && preferred.is_none();
     let handle = agent.handle();
     let at = handle.snapshot().about.advertised;
     agent.event_loop.set_service_manager(ServiceManager::of_this_process());
@@ -129,11 +167,26 @@ async fn run_until_restart(
     });
     tokio::pin!(running);
     let address_change = async {
-        let next = address_watch::wait_for_address_change(&config, at).await;
-        tracing::info!(
-            was = %at, now = %next.addr, because = next.because,
-            "this host's address has changed; the agent is moving to the new one"
-        );
+        tokio::select! {
+            next = address_watch::wait_for_address_change(&config, at) => tracing::info!(
+                was = %at, now = %next.addr, because = next.because,
+                "this host's address has changed; the agent is moving to the new one"
+            ),
+            next = address_watch::wait_for_seed_address(&handle), if follows_seeds => {
+                tracing::info!(
+                    was = %at, now = %next.addr, because = next.because,
+                    "the seeds point to another address of this host; the agent is moving to it"
+                );
+                *preferred = Some(next);
+            }
+            next = address_watch::wait_for_previous_address(&handle, previous_ip), if may_return => {
+                tracing::info!(
+                    was = %at, now = %next.addr,
+                    "the address of the previous run has appeared; the agent is moving back to it"
+                );
+                *preferred = Some(next);
+            }
+        }
         handle.leave_to_move().await;
         std::future::pending::<()>().await;
     };
@@ -174,6 +227,8 @@ pub struct Agent {
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
     clearance: Clearance,
+    /// True if the agent has chosen its address itself, and no cluster's configuration can have it yet.
+    may_change_address: bool,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -193,13 +248,14 @@ impl Agent {
     pub async fn bind(config: impl Into<Arc<Config>>) -> Result<Self, AgentError> {
         let config = config.into();
         let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
-        Self::bind_with(LiveConfig::fixed(config, token)).await
+        Self::bind_with(LiveConfig::fixed(config, token), None).await
     }
 
-    async fn bind_with(configuration: LiveConfig) -> Result<Self, AgentError> {
+    async fn bind_with(configuration: LiveConfig, preferred: Option<Advertised>) -> Result<Self, AgentError> {
         let config = configuration.now().config.clone();
         let (state, listeners) = (StateDir::open(&config.state_dir)?, bind_listeners(&config).await?);
-        let (Sockets { datagrams, tcp, addr }, advertised, clearance) = bind_gossip(&config, &state).await?;
+        let (Sockets { datagrams, tcp, addr }, advertised, clearance) =
+            bind_gossip(&config, &state, preferred).await?;
         let (quarantine, started) = (clearance.quarantine(), clock());
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = core_settings::metadata(&config, advertised.addr);
@@ -219,20 +275,20 @@ impl Agent {
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
+        let may_change_address = may_change_address(&config, &node);
         let server = LocalServer::new(&config, &settings).filter(|_| quarantine.is_none());
         let driver = server.as_ref().map(|server| &*server.driver);
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = start_gossip(settings, &config, started.instant)?;
         let mut machine = Machine::new(gossip, bootstrap, node, StdRng::from_rng(&mut rng), started.instant);
-        prepare_machine(&mut machine, &config, addr, stored, started);
-        restore_recovery(&mut machine, &state, driver, started);
-        let sources = seed_polling::create_pollers(&config, &mut rng)?;
+        let sources = seed_polling::create_pollers(&config, addr, &mut rng)?;
         let about = Arc::new(log_startup(&config, machine.me(), addr, &advertised, started));
+        prepare_machine(&mut machine, &config, &about, stored);
+        restore_recovery(&mut machine, &state, driver, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
         let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
         let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
-        let reports = sources.iter().map(ProviderPoller::report).collect();
         let (link, planner) = mpsc::channel(1);
         let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let inputs = EventLoopInputs {
@@ -242,16 +298,16 @@ impl Agent {
             requests: requested,
             provider_updates: updated,
             crash_watch: driver.is_none().then(Default::default),
+            succession_store: SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant),
         };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
         let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
         let channels = (change_requests, PlannerLink(link));
         let (operator, hooks) = Operator::new(&config, &mut machine, server, channels, quarantine.is_some());
+        let reports = sources.iter().map(ProviderPoller::report).collect();
         let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports, hooks);
-        let mut handle = Handle::new(snapshots, commands);
-        handle.channels = publisher.channels.clone();
         Ok(Self {
-            handle: operator.attach(handle),
+            handle: operator.attach(create_handle(snapshots, commands, &publisher, &config)),
             configuration,
             event_loop: Box::new(EventLoop::new(machine, state, inputs, about, publisher, outputs, new_key)),
             pollers: (sources, rng),
@@ -262,6 +318,7 @@ impl Agent {
             updates,
             changed_keys,
             clearance,
+            may_change_address,
         })
     }
 
@@ -304,6 +361,8 @@ impl Agent {
         if let Some(dns) = self.listeners.dns {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
+        let checks = endpoint_checks::run_checks(config.draft.endpoint_checks.clone(), self.handle.clone());
+        tasks.spawn(checks.map(|never| match never {}));
         // The hooks of a copy would act on the original's behalf.
         if self.clearance.quarantine().is_none() {
             let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
@@ -348,21 +407,72 @@ impl Agent {
     }
 }
 
+/// Creates the handle, which shares the publisher's channels.
+fn create_handle(
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    commands: mpsc::Sender<Command>,
+    publisher: &Publisher,
+    config: &Config,
+) -> Handle {
+    let mut handle = Handle::new(snapshots, commands);
+    handle.channels = publisher.channels.clone();
+
+    let results = endpoint_checks::initial_results(&config.draft.endpoint_checks);
+    handle.channels.endpoint_checks.send_replace(results);
+    handle
+}
+
 /// Binds the gossip sockets, and decides whether the stored identity may be used at their address.
 async fn bind_gossip(
     config: &Config,
     state: &StateDir,
+    preferred: Option<Advertised>,
 ) -> Result<(Sockets, Advertised, Clearance), AgentError> {
     let interfaces = advertise::interfaces()?;
     let bound = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
     let (addr, rng) = (bound.addr, StdRng::from_rng(&mut system_rng()));
-    let advertised = advertise::choose(config.advertise.as_ref(), addr, &interfaces)?;
+    let advertised = choose_address(config, state, addr, &interfaces, preferred)?;
     let arrival = Arrival::read(state, config, (advertised.addr, &interfaces), clock().unix_ms())?;
     // During the search, a node that had this address before would take an open port for its own original.
     let kept = (!arrival.is_displaced()).then_some(bound);
     let clearance = Box::pin(arrival.clear(state, config, rng)).await?;
     let bound = if let Some(kept) = kept { kept } else { sockets::bind(addr).await? };
     Ok((bound, advertised, clearance))
+}
+
+/// Chooses the address to advertise. Unless a flag names it, that to which the seeds have pointed comes first, and then
+/// that of the previous run.
+fn choose_address(
+    config: &Config,
+    state: &StateDir,
+    bound: SocketAddr,
+    interfaces: &[InterfaceAddr],
+    preferred: Option<Advertised>,
+) -> Result<Advertised, AdvertiseError> {
+    let default = advertise::choose(config.advertise.as_ref(), bound, interfaces)?;
+    if !advertise::is_automatic(config.advertise.as_ref(), bound) {
+        return Ok(default);
+    }
+
+    if let Some(Advertised { addr, because }) = preferred
+        && interfaces.iter().any(|interface| interface.ip == addr.ip())
+    {
+        return Ok(Advertised { addr: SocketAddr::new(addr.ip(), bound.port()), because });
+    }
+
+    let previous = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
+    let Some(previous) = previous.filter(|ip| *ip != default.addr.ip()) else { return Ok(default) };
+    let is_configured = state.node().ok().flatten().is_some_and(|node| is_configured(&node));
+    Ok(advertise::keep_previous(previous, is_configured, bound, interfaces).unwrap_or(default))
+}
+
+fn may_change_address(config: &Config, node: &NodeRecord) -> bool {
+    advertise::is_automatic(config.advertise.as_ref(), config.bind) && !is_configured(node)
+}
+
+/// Returns true if a cluster's configuration may name this node, and so its address.
+fn is_configured(node: &NodeRecord) -> bool {
+    node.founding.afresh(new_key()).is_none()
 }
 
 async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
@@ -391,10 +501,12 @@ fn start_gossip(
     Ok(gossip)
 }
 
-/// Tells a new state machine what it must know before its first input. `addr` is the bound gossip address.
-fn prepare_machine(machine: &mut Machine, config: &Config, addr: SocketAddr, stored: Stored, started: Clock) {
+/// Tells a new state machine what it must know before its first input.
+fn prepare_machine(machine: &mut Machine, config: &Config, about: &AgentStartupInfo, stored: Stored) {
+    let started = about.started;
+    machine.offset_indexes(about.index_base());
     machine.note_unheard_providers(!config.retry_join.is_empty());
-    if config.seed_gate == SeedGate::Strict && addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+    if config.seed_gate == SeedGate::Strict && about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         machine.await_both_families();
     }
     match stored {
@@ -453,7 +565,7 @@ fn load_startup_state(
             NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
         Ok(StartupState { node, previous_epoch: None, cached, stored: Stored::Unused(fault) })
     };
-    let (known, location, is_copy) = match (clearance, state.node()) {
+    let (known, location, is_copy) = match (clearance, load_node(state, config)) {
         (Clearance::Free { record, is_copy }, Ok(known)) => (known, record, *is_copy),
         (Clearance::Free { .. }, Err(error)) => {
             log_unusable_state(&error);
@@ -487,6 +599,16 @@ fn load_startup_state(
     state.record_location(state.locations());
     quarantine::settle(location, &config.state_dir);
     Ok(StartupState { node, previous_epoch, cached: state.peers(), stored })
+}
+
+/// Reads the stored node. Without a server, its record of the voters must be readable too: the node would otherwise count
+/// voters that have been replaced, and report a second quorum with them.
+fn load_node(state: &StateDir, config: &Config) -> Result<Option<NodeRecord>, StateError> {
+    let node = state.node()?;
+    if config.server.is_none() {
+        succession_record::load(&config.state_dir)?;
+    }
+    Ok(node)
 }
 
 /// Logs the startup message and returns the facts that stay fixed for this run.

@@ -33,6 +33,8 @@ use chronik_core::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::endpoint_check::CheckResults;
+
 pub use self::{
     discovery::{Discovery, Instance, Provider},
     time::Time,
@@ -86,7 +88,7 @@ pub struct VersionedMembers {
 #[schemars(rename = "Member")]
 #[non_exhaustive]
 pub struct VersionedMember {
-    /// All fields of the member other than `version` and `datacenter`.
+    /// All fields of the member other than the following.
     #[serde(flatten)]
     pub member: Member,
     /// The member's agent version; null if it reports none, as with version 0.1.0.
@@ -95,6 +97,9 @@ pub struct VersionedMember {
     /// The member's datacenter; null if it announces none.
     #[serde(default)]
     pub datacenter: Option<String>,
+    /// The result of each `--endpoint-check` of the member, by endpoint; absent if it has none.
+    #[serde(default, skip_serializing_if = "CheckResults::is_empty")]
+    pub(crate) checks: CheckResults,
 }
 
 /// A member that was removed from the member list: the payload of a `gone` event from `GET /v1/events`.

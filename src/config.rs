@@ -119,6 +119,7 @@ impl Config {
         }
         validate::check(&draft)?;
         let draft = auto_tls::with_tls_endpoint(with_default_endpoints(draft));
+        validate::check_endpoint_checks(&draft)?;
         let node_name = node_name(&draft, host)?;
         check_pod_name(&draft, &node_name)?;
         check_features(&draft)?;
@@ -176,8 +177,8 @@ fn check_enable_auth(draft: &ParsedFlags) -> Result<(), ConfigError> {
 /// Rejects flags that this build could not act on.
 fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
     for (flag, value, feature, is_built) in [
-        ("aws-lifecycle-hook", draft.aws_lifecycle_hook.clone(), "aws", cfg!(feature = "aws")),
-        ("aws-launch-hook", draft.aws_launch_hook.clone(), "aws", cfg!(feature = "aws")),
+        ("aws-lifecycle-hook", draft.aws_hooks.termination.clone(), "aws", cfg!(feature = "aws")),
+        ("aws-launch-hook", draft.aws_hooks.launch.clone(), "aws", cfg!(feature = "aws")),
         (
             "aws-report-unhealthy",
             draft.aws_report_unhealthy.then(|| "true".to_owned()),

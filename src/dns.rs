@@ -1,5 +1,6 @@
-//! Serves the list of usable servers over DNS, for `--dns`. It never sends a query of its own.
+//! Serves the live members and the usable servers over DNS, for `--dns`. It never sends a query of its own.
 
+mod member_names;
 mod zone;
 
 use std::{convert::Infallible, io, net::SocketAddr, time::Duration};

@@ -43,7 +43,7 @@ pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, HandleError<R>>>;
 /// A request to the agent's event loop.
 #[derive(Debug)]
 pub enum Command {
-    /// Contact these addresses now, and keep them as seeds.
+    /// Contact these addresses now, and retry each for an hour until an agent answers.
     Join {
         /// The gossip addresses to contact.
         addrs: Vec<SocketAddr>,
@@ -206,6 +206,10 @@ pub(crate) struct LoopChannels {
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     /// When gossip last asked for current seeds, because an unknown node answered at one.
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
+    /// The results of `--endpoint-check`, which the event loop announces.
+    pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
+    /// An operator's latest request to change the voters of a cluster without a server.
+    pub(crate) succession_request: watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
     /// The progress of `clone detach`, which the event loop announces.
     pub(crate) detach: watch::Sender<Option<&'static str>>,
 }
@@ -240,6 +244,11 @@ impl Handle {
         self.snapshots.borrow().clone()
     }
 
+    /// Returns a receiver that is notified of each change to the published state.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshots.clone()
+    }
+
     /// Returns the response to `GET /v1/status`.
     pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
         report::current(&self.operator, snapshot)
@@ -251,8 +260,8 @@ impl Handle {
     }
 
     #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(&self) -> crate::server_list::ShownServers {
-        self.operator.usable_servers()
+    pub(crate) fn usable_servers(&self, snapshot: &Snapshot) -> crate::server_list::ShownServers {
+        self.operator.usable_servers(snapshot)
     }
 
     pub(crate) fn server_metrics(&self) -> server_metrics::ServerMetrics {

@@ -15,6 +15,7 @@ pub mod config;
 mod disk_space;
 #[cfg(feature = "dns")]
 mod dns;
+mod endpoint_check;
 mod fingerprints;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -128,7 +128,8 @@ fn run_config_check(config: &Config) -> ExitCode {
             return fail(&format_args!("cannot list the addresses of this host: {error}"), 1);
         }
     };
-    let advertised = advertise::choose(config.advertise.as_ref(), config.bind, &interfaces);
+    let bound = advertise::bound_for(config.bind, &interfaces);
+    let advertised = advertise::choose(config.advertise.as_ref(), bound, &interfaces);
     match advertised.as_ref().map(|advertised| agent::check_metadata(config, advertised.addr)) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return fail(&error, EXIT_USAGE),
@@ -156,9 +157,6 @@ fn run_config_check(config: &Config) -> ExitCode {
     if obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs a subcommand. Never inlined: the futures of all subcommands take 40 kB of stack, which a running agent's main
-/// thread would otherwise hold permanently.
-#[inline(never)]
 fn run_command(command: AnyCommand) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -167,7 +165,7 @@ fn run_command(command: AnyCommand) -> ExitCode {
     let terminal = io::stdout().is_terminal();
     let (mut out, mut err) = (io::stdout(), io::stderr());
     let mut output = Output { out: &mut out, err: &mut err, terminal };
-    let done = runtime.block_on(command.run(&mut output, interrupted()));
+    let done = runtime.block_on(command.run_boxed(&mut output, Box::pin(interrupted())));
     // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
     if let Some(code) = done.as_ref().ok().and_then(|done| done.exit_code) {

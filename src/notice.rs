@@ -100,6 +100,10 @@ pub enum EventKind {
     ServersChanged,
     /// The cluster was rebuilt from one copy of its data.
     Recovered,
+    /// A member's tags, endpoints or check results changed.
+    MemberUpdated,
+    /// A member was removed from the member list.
+    MemberRemoved,
 }
 
 impl StringEnum for EventKind {
@@ -117,6 +121,8 @@ impl StringEnum for EventKind {
         Self::VotersChanged,
         Self::ServersChanged,
         Self::Recovered,
+        Self::MemberUpdated,
+        Self::MemberRemoved,
     ];
 
     fn word(self) -> &'static str {
@@ -125,6 +131,8 @@ impl StringEnum for EventKind {
             Self::VotersChanged => "voters-changed",
             Self::ServersChanged => "servers-changed",
             Self::Recovered => "recovered",
+            Self::MemberUpdated => "member-updated",
+            Self::MemberRemoved => "member-removed",
         }
     }
 
@@ -134,6 +142,8 @@ impl StringEnum for EventKind {
             Self::VotersChanged => "The members of the server's cluster changed",
             Self::ServersChanged => "The usable servers, their endpoints or the leader changed",
             Self::Recovered => "The cluster was rebuilt from one copy of its data",
+            Self::MemberUpdated => "A member's tags, endpoints or check results changed",
+            Self::MemberRemoved => "A member was reaped or forgotten",
         }
     }
 }
@@ -183,6 +193,22 @@ pub(crate) const JOINED: EventTemplate = row(EventName::MemberJoined, Level::INF
 pub(crate) const LEFT: EventTemplate = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
 /// Notice that members were declared failed.
 pub(crate) const FAILED: EventTemplate = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
+/// Event for members whose tags, endpoints or check results changed.
+pub(crate) const UPDATED: EventTemplate = EventTemplate {
+    kind: EventKind::MemberUpdated,
+    cause: None,
+    level: Level::DEBUG,
+    sentence: "the tags, endpoints or checks of {names} changed",
+    remedy: "",
+};
+/// Event for members that were reaped or forgotten.
+pub(crate) const REMOVED: EventTemplate = EventTemplate {
+    kind: EventKind::MemberRemoved,
+    cause: None,
+    level: Level::INFO,
+    sentence: "removed {names} from the member list",
+    remedy: "",
+};
 /// Notice that all members of a datacenter were declared failed.
 pub(crate) const DATACENTER_UNREACHABLE: EventTemplate = row(
     EventName::MemberFailed,
@@ -348,6 +374,8 @@ pub const TEMPLATES: &[EventTemplate] = &[
     FAILED,
     LEFT,
     JOINED,
+    UPDATED,
+    REMOVED,
     DECISION,
     VOTERS_CHANGED,
     SERVERS_CHANGED,
@@ -401,7 +429,7 @@ pub struct Tally {
 /// One event, as reported to operators and scripts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Sequence number, counted from 1 since the agent started.
+    /// Sequence number. It grows by one with each event, and jumps when the agent restarts.
     pub number: u64,
     /// The event type.
     pub event: EventName,
@@ -583,7 +611,12 @@ pub struct History {
 }
 
 impl History {
-    /// Returns the sequence number of the latest notice, or 0 if there has been none.
+    /// Creates an empty history whose first notice gets the number after `base`.
+    pub(crate) fn starting_after(base: u64) -> Self {
+        Self { last: base, ..Self::default() }
+    }
+
+    /// Returns the sequence number of the latest notice. If there has been none, the next one has a higher number.
     pub fn last(&self) -> u64 {
         self.last
     }

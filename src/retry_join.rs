@@ -1,5 +1,4 @@
-//! Polls the seed providers for as long as the agent runs: often while the node is alone, rarely once the cluster
-//! is healthy, and at once if an unknown node answers at a seed.
+//! Polls the seed providers for as long as the agent runs. The core's `PollSchedule` decides when.
 
 use std::{
     collections::BTreeMap,
@@ -7,10 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::backoff::Backoff;
+use chronik_core::poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView};
 use chronik_providers::{Cadence, Discover, DiscoverError, FailureKind, Seeds};
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, sleep_until},
+};
 
 use crate::{
     handle::Handle,
@@ -20,12 +21,8 @@ use crate::{
 
 pub use crate::compat::retry_join::*;
 
-/// Lower bound applied to a result's TTL, so that a TTL of 0 does not cause a busy loop.
-const MIN_TTL: Duration = Duration::from_secs(5);
-/// Maximum polling interval while the node is alone or sees fewer servers than `--bootstrap-expect`.
-const MAX_FORMING_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum backoff after failed polls.
-const MAX_FAILURE_BACKOFF: Duration = Duration::from_secs(600);
+/// Interval at which the schedule is checked while the view is stale. Losing the last contact changes no snapshot index.
+const STALE_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one provider poll, sent to the event loop.
 #[derive(Debug)]
@@ -41,35 +38,12 @@ pub struct ProviderPoller {
     provider: Box<dyn Discover>,
     position: usize,
     report: ProviderReport,
-    rng: StdRng,
-    /// Number of consecutive polls while this node was alone or saw fewer servers than expected.
-    forming_polls: u32,
+    schedule: PollSchedule,
 }
 
 impl std::fmt::Debug for ProviderPoller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.report.fmt(f)
-    }
-}
-
-/// The cluster conditions that determine how often providers are polled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PollConditions {
-    /// True if this node is alone, sees fewer servers than it expects, or cannot count them for a bootstrap.
-    forming: bool,
-    /// Number of active members, which all share a provider's rate limit.
-    active_members: u32,
-}
-
-impl PollConditions {
-    fn of(snapshot: &Snapshot) -> Self {
-        let active = snapshot.membership.active().count();
-        let awaits_full_list = snapshot.founding.cluster.is_none() && snapshot.discovery.is_partial();
-        let short = snapshot.quorum.expect.is_some() && (!snapshot.quorum.expect_met || awaits_full_list);
-        Self {
-            forming: active <= 1 || short,
-            active_members: u32::try_from(active.max(1)).unwrap_or(u32::MAX),
-        }
     }
 }
 
@@ -82,6 +56,7 @@ impl ProviderPoller {
         provider: Box<dyn Discover>,
         seed: u64,
     ) -> Self {
+        let schedule = PollSchedule::new(&spec, seed);
         let report = ProviderReport {
             provider: name,
             spec,
@@ -95,7 +70,7 @@ impl ProviderPoller {
             polls: 0,
             next: None,
         };
-        Self { provider, position, report, rng: StdRng::seed_from_u64(seed), forming_polls: 0 }
+        Self { provider, position, report, schedule }
     }
 
     /// Carries this provider's status over a configuration reload, by copying the entry with the same spec from the
@@ -116,122 +91,96 @@ impl ProviderPoller {
         loop {
             let began = now();
             let answer = self.provider.discover().await;
-            let conditions = PollConditions::of(&handle.snapshot());
-            let wait = self.record_poll(answer, began, now(), conditions);
-            let update = Update { position: self.position, report: self.report.clone() };
-            if updates.send(update).await.is_err() {
+            self.record_poll(answer, began, now());
+
+            if self.wait_for_next_poll(&handle, &updates).await.is_none() {
                 return;
             }
+        }
+    }
+
+    /// Sends the report to the event loop, and again whenever the time of the next poll changes. Returns at that time,
+    /// or with `None` if the agent has stopped.
+    async fn wait_for_next_poll(&mut self, handle: &Handle, updates: &mpsc::Sender<Update>) -> Option<()> {
+        let mut snapshots = handle.subscribe();
+        let mut requests = handle.channels.seed_poll_requested.subscribe();
+
+        loop {
+            let snapshot = snapshots.borrow_and_update().clone();
+            let is_stale = snapshot.quorum.stale;
+            self.update_schedule(&snapshot, *requests.borrow_and_update());
+            drop(snapshot);
+
+            let next = self.schedule.next_poll()?;
+            if self.report.next != Some(next) {
+                self.report.next = Some(next);
+                updates.send(Update { position: self.position, report: self.report() }).await.ok()?;
+            }
+
             tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                () = self.wait_for_poll_request(&handle, began), if self.report.error.is_none() => {}
-                // Poll early if a healthy node becomes isolated or sees too few servers.
-                lost = handle.wait_for(|snapshot| PollConditions::of(snapshot).forming), if !conditions.forming => {
-                    if lost.is_err() {
-                        return;
-                    }
-                    self.forming_polls = 0;
-                    tokio::time::sleep(self.provider.cadence().floor.min(wait)).await;
-                }
+                biased;
+                () = sleep_until(next.into()) => return Some(()),
+                changed = snapshots.changed() => changed.ok()?,
+                changed = requests.changed() => changed.ok()?,
+                () = sleep(STALE_RECHECK_INTERVAL), if is_stale => {}
             }
         }
     }
 
-    /// Waits until gossip needs a later poll than the one that `began`, and the provider's minimum interval has passed.
-    fn wait_for_poll_request(&self, handle: &Handle, began: Instant) -> impl Future<Output = ()> + use<> {
-        let mut requested = handle.channels.seed_poll_requested.subscribe();
-        let allowed_at = now() + self.provider.cadence().floor;
-        async move {
-            if requested.wait_for(|at| *at >= Some(began)).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-            tokio::time::sleep_until(allowed_at.into()).await;
+    /// Passes the cluster's state to the schedule, and the time at which gossip last asked for a poll.
+    fn update_schedule(&mut self, snapshot: &Snapshot, requested_at: Option<Instant>) {
+        let view = PollView {
+            me: snapshot.about.id,
+            membership: &snapshot.membership,
+            quorum: &snapshot.quorum,
+            has_cluster: snapshot.founding.cluster.is_some(),
+            seeds: &self.report.addrs,
+        };
+        self.schedule.handle_view(&view, now());
+
+        if let Some(at) = requested_at {
+            self.schedule.handle_request(at);
         }
     }
 
-    /// Records the result of a poll and returns the delay until the next one. A failed or partial poll keeps the
-    /// earlier seeds.
-    fn record_poll(
-        &mut self,
-        answer: Result<Seeds, DiscoverError>,
-        began: Instant,
-        now: Instant,
-        conditions: PollConditions,
-    ) -> Duration {
+    /// Records the result of a poll. A failed or partial poll keeps the earlier seeds.
+    fn record_poll(&mut self, answer: Result<Seeds, DiscoverError>, began: Instant, ended: Instant) {
         self.report.polls += 1;
-        self.report.took = Some(now.duration_since(began));
-        let cadence = self.provider.cadence();
-        let wait = match answer {
-            Ok(mut seeds) => {
-                if ProviderReport::is_partial(&seeds.warnings) {
-                    seeds.extend(self.report.addrs.iter().copied());
-                }
-                let Seeds { addrs, valid_for, warnings, instances } = seeds;
-                self.log_seeds(&addrs, &warnings);
-                self.report = ProviderReport {
-                    addrs,
-                    instances,
-                    warnings,
-                    answered: Some(now),
-                    error: None,
-                    failures: 0,
-                    ..self.report.clone()
-                };
-                self.delay_after_success(cadence, conditions, valid_for)
-            }
-            Err(error) => {
-                self.log_failure(&error);
-                self.report.failures = self.report.failures.saturating_add(1);
-                self.report.error = Some(error.message);
-                // A throttled API is shared with other clients, so back off twice as fast.
-                let steps = if error.kind == FailureKind::Throttled {
-                    self.report.failures.saturating_mul(2)
-                } else {
-                    self.report.failures
-                };
-                cadence.floor.max(Backoff::new(cadence.floor, MAX_FAILURE_BACKOFF).wait(steps, &mut self.rng))
-            }
+        self.report.took = Some(ended.duration_since(began));
+        self.report.next = None;
+
+        let outcome = match answer {
+            Ok(seeds) => self.record_seeds(seeds, ended),
+            Err(error) => self.record_failure(error),
         };
-        self.report.next = Some(now + wait);
-        wait
+
+        let Cadence { floor, settled, rationed } = self.provider.cadence();
+        let intervals = PollIntervals { floor, settled, is_rationed: rationed };
+        self.schedule.handle_poll(Poll { intervals, outcome, began, ended });
     }
 
-    /// Returns how long to wait after a successful poll of a seed provider. Normally this is the provider's
-    /// steady-state interval. While the node is alone or sees too few servers, it polls sooner, with a backoff that
-    /// starts at the provider's minimum interval.
-    fn delay_after_success(
-        &mut self,
-        cadence: Cadence,
-        conditions: PollConditions,
-        valid_for: Option<Duration>,
-    ) -> Duration {
-        let settled = self.steady_state_delay(cadence, conditions, valid_for);
-        if !conditions.forming {
-            self.forming_polls = 0;
-            return settled;
+    fn record_seeds(&mut self, mut seeds: Seeds, now: Instant) -> PollOutcome {
+        if ProviderReport::is_partial(&seeds.warnings) {
+            seeds.extend(self.report.addrs.iter().copied());
         }
-        self.forming_polls = self.forming_polls.saturating_add(1);
-        let backoff = Backoff::new(cadence.floor, MAX_FORMING_INTERVAL);
-        backoff.wait(self.forming_polls, &mut self.rng).min(settled).max(cadence.floor)
+        let Seeds { addrs, valid_for, warnings, instances } = seeds;
+        self.log_seeds(&addrs, &warnings);
+
+        self.report.addrs = addrs;
+        self.report.instances = instances;
+        self.report.warnings = warnings;
+        self.report.answered = Some(now);
+        self.report.error = None;
+        self.report.failures = 0;
+        PollOutcome::Listed { valid_for }
     }
 
-    fn steady_state_delay(
-        &mut self,
-        cadence: Cadence,
-        conditions: PollConditions,
-        valid_for: Option<Duration>,
-    ) -> Duration {
-        // Each of N members polls once per N intervals on average, so the cluster polls about once per interval.
-        let interval = if cadence.rationed {
-            cadence.settled.saturating_mul(conditions.active_members)
-        } else {
-            cadence.settled
-        };
-        let jittered = interval.mul_f64(self.rng.random_range(0.5..1.5));
-        match valid_for {
-            Some(valid) if !cadence.rationed => jittered.min(valid.max(MIN_TTL)).max(cadence.floor),
-            _ => jittered,
-        }
+    fn record_failure(&mut self, error: DiscoverError) -> PollOutcome {
+        self.log_failure(&error);
+        self.report.failures = self.report.failures.saturating_add(1);
+        self.report.error = Some(error.message);
+
+        if error.kind == FailureKind::Throttled { PollOutcome::Throttled } else { PollOutcome::Failed }
     }
 
     fn log_seeds(&self, addrs: &[SocketAddr], warnings: &[String]) {
@@ -264,28 +213,5 @@ impl ProviderPoller {
                 "the provider failed; the agent continues with the addresses it already knows"
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn waits(spec: &str, valid_for: Option<Duration>, conditions: PollConditions) -> Vec<Duration> {
-        let spec: chronik_providers::Spec = chronik_providers::Spec::parse(spec).unwrap();
-        let provider = spec.connect(7946).unwrap();
-        let cadence = provider.cadence();
-        let mut poller = ProviderPoller::new(0, spec.provider(), spec.to_string(), provider, 1);
-        (0..1_000).map(|_| poller.delay_after_success(cadence, conditions, valid_for)).collect()
-    }
-
-    #[test]
-    fn polls_at_least_as_often_while_forming_as_in_steady_state() {
-        let conditions = PollConditions { forming: true, active_members: 3 };
-        // A static list's steady-state interval is 15 to 45 s, capped by the result's TTL.
-        let waits = |valid_for| waits("10.0.0.1", valid_for, conditions);
-        assert!(waits(None).iter().all(|wait| *wait <= Duration::from_secs(45)));
-        let valid = Duration::from_secs(7);
-        assert!(waits(Some(valid)).iter().all(|wait| (Duration::from_secs(1)..=valid).contains(wait)));
     }
 }

@@ -44,7 +44,8 @@ pub(crate) fn claimed_leader(agents: &Membership) -> Option<NodeId> {
 /// The servers that clients should use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ServerList {
-    /// The voters that are not known to be down, lagging or without data, sorted by name.
+    /// The voters that are not known to be down, lagging or without data, sorted by name. If no agent has a server, these
+    /// are the live agents with the role `server`.
     pub(crate) servers: Vec<UsableServer>,
     /// The name of the leader; null if there is none or it is not known.
     pub(crate) leader: Option<NodeName>,
@@ -63,8 +64,10 @@ pub(crate) struct UsableServer {
     pub(crate) ip: IpAddr,
     /// True for the leader.
     pub(crate) leader: bool,
-    /// The server's addresses, as `HOST:PORT` by name.
+    /// The server's addresses, as `HOST:PORT` by name, except for those whose `--endpoint-check` fails.
     pub(crate) endpoints: Endpoints,
+    #[serde(skip)]
+    pub(crate) has_failing_check: bool,
     /// The server's datacenter, if its agent announces one.
     pub(crate) datacenter: Option<String>,
     /// The agent's tags, except for the reserved ones.

@@ -118,6 +118,14 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns true if this agent has met no other yet, although its providers list some or have not answered.
+    pub(crate) fn is_searching(&self) -> bool {
+        let may_list_others = |report: &ProviderReport| {
+            report.answered.is_none() || report.addrs.iter().any(|addr| *addr != self.about.advertised)
+        };
+        !self.joined && self.discovery.providers.iter().any(may_list_others)
+    }
+
     /// Returns this node's own entry in the member list.
     pub fn myself(&self) -> Option<&Member> {
         self.membership.members.get(&self.about.id)
@@ -161,6 +169,17 @@ pub struct AgentStartupInfo {
     pub profile: &'static str,
     /// The start time on the monotonic and wall clocks. Timestamps in API responses are derived from it.
     pub started: Clock,
+}
+
+impl AgentStartupInfo {
+    /// Returns the number from which the change indexes of this run count. They thus differ from those of earlier runs,
+    /// and a long poll from before a restart returns at once. The result stays exact as a JSON number.
+    pub(crate) fn index_base(&self) -> u64 {
+        const CHANGES_PER_MILLISECOND: u64 = 1_000;
+        const EPOCH_RANGE: u64 = 1 << 42;
+
+        self.epoch.0 % EPOCH_RANGE * CHANGES_PER_MILLISECOND
+    }
 }
 
 /// Simultaneous readings of the monotonic and wall clocks, used to convert an `Instant` to a time of day.

@@ -12,4 +12,5 @@ pub(crate) mod peer_ids;
 pub(crate) mod removal_record;
 pub(crate) mod server_settings;
 pub mod state_dir;
+pub(crate) mod succession_record;
 pub(crate) mod volume_record;

@@ -4,7 +4,7 @@
 
 mod blocked_member;
 pub(crate) mod deployment;
-mod discovery;
+pub(crate) mod discovery;
 mod event_queue;
 pub(crate) mod history;
 mod hosts;
@@ -28,13 +28,14 @@ use chronik_core::{
     bootstrap::NodeRecord,
     gossip::{DialError, Event, Gossip, Timing, Transmit},
     node::ClusterName,
+    succession::{Participation, SuccessionRecord},
     wire::Keyring,
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
     blocked_member::BlockedIo,
-    discovery::SimDiscovery,
+    discovery::{PollMutant, SimBalancer, SimDiscovery},
     event_queue::SimEventQueue,
     history::MembershipHistory,
     invariants::InvariantChecker,
@@ -60,6 +61,8 @@ struct SimHost {
     seeds: Vec<SocketAddr>,
     discovery: SimDiscovery,
     disk: Option<NodeRecord>,
+    /// The host's part in the succession of voters, if it has one, and its stored record.
+    succession: Option<(Participation, Option<SuccessionRecord>)>,
     /// Bootstrap settings; `None` if the host runs only gossip.
     bootstrap_settings: Option<SimBootstrapSettings>,
     /// The local server, if it sends heartbeats.
@@ -105,6 +108,11 @@ pub(crate) struct Simulation {
     pub(crate) disk: SimDiskFaults,
     hosts: Vec<SimHost>,
     by_addr: BTreeMap<SocketAddr, HostIndex>,
+    balancers: BTreeMap<SocketAddr, SimBalancer>,
+    /// An injected bug in the polling of providers.
+    pub(crate) poll_mutant: Option<PollMutant>,
+    /// Number of polls that all hosts have made.
+    pub(crate) provider_calls: u64,
     queue: SimEventQueue,
     rng: StdRng,
     /// History of the membership changes that the hosts have published.
@@ -132,6 +140,9 @@ impl Simulation {
             disk: SimDiskFaults::default(),
             hosts: Vec::new(),
             by_addr: BTreeMap::new(),
+            balancers: BTreeMap::new(),
+            poll_mutant: None,
+            provider_calls: 0,
             queue: SimEventQueue::default(),
             rng: StdRng::seed_from_u64(seed),
             history: MembershipHistory::default(),
@@ -160,6 +171,7 @@ impl Simulation {
             seeds,
             discovery: SimDiscovery::default(),
             disk: None,
+            succession: None,
             bootstrap_settings: None,
             server: None,
             skew_ms: 0,
@@ -332,7 +344,7 @@ impl Simulation {
         if !self.save(node) {
             return self.crash(node);
         }
-        self.poll_provider(node, false);
+        self.poll_provider(node);
         let now = self.now;
         let host = &mut self.hosts[node];
         self.traffic.wakes += u64::from(host.awake_at.replace(now) != Some(now));

@@ -1,7 +1,14 @@
-//! Watches for changes to this host's IP address while the agent runs.
+//! Watches for a reason to advertise another address: this host's has changed, or the seeds point to a better one.
 
-use std::{io, net::SocketAddr, os::fd::OwnedFd, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, SocketAddr},
+    os::fd::OwnedFd,
+    time::Duration,
+};
 
+use chronik_core::bootstrap::Attestation;
 use rustix::net::{
     AddressFamily, RecvFlags, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, recv, socket_with,
 };
@@ -12,14 +19,21 @@ use tokio::{
 
 use crate::{
     config::Config,
-    net::advertise::{self, Advertised},
+    handle::Handle,
+    net::{
+        advertise::{self, Advertised},
+        seed_address::{self, Seed},
+    },
     os::fd_limit,
+    snapshot::Snapshot,
 };
 
 /// Interval between the two checks that must agree before a new address is used.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// Fallback polling interval, for environments that deliver no netlink notifications, such as some sandboxes.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// How long after its start the agent still moves back to the address of its previous run.
+const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
 /// The netlink(7) groups for link and address changes: `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV6_IFADDR`.
 const NETLINK_GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
@@ -42,6 +56,89 @@ pub(super) async fn wait_for_address_change(config: &Config, now: SocketAddr) ->
             }
         }
     }
+}
+
+/// Waits until the previous run's address appears on an interface that comes up later than the agent, and returns it.
+/// Never returns if the agent has that address already, or the host does not get it in time.
+pub(super) async fn wait_for_previous_address(handle: &Handle, previous: Option<IpAddr>) -> Advertised {
+    let about = handle.snapshot().about.clone();
+    let find = || {
+        let interfaces = advertise::interfaces().unwrap_or_default();
+        advertise::keep_previous(previous?, false, about.bound, &interfaces)
+    };
+    let appears = async {
+        loop {
+            sleep(CONFIRM_INTERVAL).await;
+            if let Some(found) = find() {
+                return found;
+            }
+        }
+    };
+
+    let has_changed = previous.is_some_and(|ip| ip != about.advertised.ip());
+    if has_changed && let Ok(found) = timeout(LATE_ADDRESS_TIMEOUT, appears).await {
+        return found;
+    }
+    std::future::pending().await
+}
+
+/// Waits until the seeds point to another of this host's addresses, and returns it. Never returns once the current
+/// address is confirmed, or may have entered a cluster's configuration.
+pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
+    let mut snapshots = handle.subscribe();
+    let mut checked = Vec::new();
+
+    loop {
+        let snapshot = snapshots.borrow_and_update().clone();
+        let seeds = describe_seeds(&snapshot);
+        let current = snapshot.about.advertised;
+        if may_be_configured(&snapshot) || seeds.iter().any(|seed| seed.addr.ip() == current.ip()) {
+            break;
+        }
+        drop(snapshot);
+
+        if seeds != checked {
+            let interfaces = advertise::interfaces().unwrap_or_default();
+            if let Some(next) = seed_address::choose(current, &seeds, &interfaces, seed_address::route_source)
+            {
+                return next;
+            }
+            // The route to a member starts at this address, or at none that is better.
+            if seeds.iter().any(|seed| seed.is_member) {
+                break;
+            }
+            checked = seeds;
+        }
+
+        if snapshots.changed().await.is_err() {
+            break;
+        }
+    }
+    std::future::pending().await
+}
+
+fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
+    let members: BTreeSet<_> = snapshot.membership.active().map(|member| member.addr).collect();
+
+    let mut seeds = Vec::new();
+    for report in &snapshot.discovery.providers {
+        seeds.extend(report.addrs.iter().map(|addr| Seed {
+            addr: *addr,
+            is_instance: report.instances.contains_key(addr),
+            is_member: members.contains(addr),
+        }));
+    }
+    seeds
+}
+
+/// Returns true if this node has voted, is a voter, has a server with data, or is being admitted.
+fn may_be_configured(snapshot: &Snapshot) -> bool {
+    let Some(me) = snapshot.myself() else { return true };
+    let bootstrap = &snapshot.founding;
+
+    let is_voter = bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.has_say(me.id));
+    let has_server = me.founding.attestation == Attestation::HoldsData || bootstrap.admits.is_some();
+    me.founding.has_voted || is_voter || has_server || bootstrap.fault.is_some()
 }
 
 /// Opens a netlink socket that receives notifications of interface and address changes.

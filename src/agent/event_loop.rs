@@ -4,6 +4,7 @@
 mod commands;
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -13,15 +14,16 @@ use std::{
 use chronik_core::{
     bootstrap::{EstablishedReport, NodeRecord, Reason, ServerReport},
     disaster_recovery::RECOVERY_AUTHOR,
-    gossip::Event,
+    gossip::{Event, ExchangeId},
     machine::Machine,
     membership::{ReservedTag, datacenter},
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
 
 use super::{
+    cloud_region,
     crash_watch::CrashWatch,
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
@@ -29,6 +31,7 @@ use super::{
     per_source_cpu_limit::{CpuLimiter, CpuStopwatch},
     persist::{CompletedWrite, StatePersister},
     publish_snapshots::Publisher,
+    succession_store::{SuccessionStore, WrittenRecord},
     timerfd::DeadlineTimer,
 };
 use crate::{
@@ -89,6 +92,7 @@ pub(super) struct EventLoopInputs {
     pub(super) provider_updates: mpsc::Receiver<Update>,
     /// `None` if a driver watches the server.
     pub(super) crash_watch: Option<CrashWatch>,
+    pub(super) succession_store: SuccessionStore,
 }
 
 /// The channels from the event loop to other tasks.
@@ -135,6 +139,8 @@ pub(super) struct EventLoop {
 #[derive(Default)]
 struct OutgoingDials {
     in_flight: JoinSet<CompletedDial>,
+    /// The connections of exchanges that may continue with another request.
+    open: BTreeMap<ExchangeId, TcpStream>,
     /// True if outgoing TCP requests may still be waiting because the last event loop iteration ran out of time to
     /// start them. Starting one can be slow, because it may have to encode thousands of members.
     has_backlog: bool,
@@ -166,6 +172,7 @@ enum WakeReason {
     Update(Update),
     DialCompleted(CompletedDial),
     WriteCompleted(Box<CompletedWrite>),
+    SuccessionWritten(WrittenRecord),
     Datagrams,
     Refresh,
     Timer,
@@ -232,12 +239,14 @@ impl EventLoop {
         let (mut since_timers, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
         // Every member verifies each version of this agent's tags, so set them before it joins.
         self.publisher.apply_results(&mut self.machine, now());
+        self.publisher.announce_providers(&mut self.machine, now());
         while !self.leaving.is_done {
             let due = self.next_deadline();
             let wake = tokio::select! {
                 biased;
                 () = &mut stop, if !stopped => WakeReason::Stop,
                 Some(written) = self.persister.wait_for_write() => WakeReason::WriteCompleted(Box::new(written)),
+                Some(written) = self.inputs.succession_store.wait_for_write() => WakeReason::SuccessionWritten(written),
                 () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
                 Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
                 Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
@@ -283,6 +292,8 @@ impl EventLoop {
         }
         self.finish_saving(now()).await;
         self.peer_cache.finish().await;
+        // The agent may restart in this process, and must then read the latest record.
+        self.inputs.succession_store.wait_for_write().await;
         self.replies.leave_announced();
         match (self.persister.is_reset(), self.leaving.is_moving) {
             (true, _) => AgentExit::StartOver,
@@ -330,26 +341,35 @@ impl EventLoop {
                 self.cpu_limiter.charge(from.ip(), began, now);
                 drop(reservation);
                 // Like a datagram, the response may depend on state that must be persisted first.
-                if let Some(response) =
-                    answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame))
-                {
+                let response = answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame));
+                if let Some(mut response) = response {
+                    response.expects_follow_up = self.machine.gossip().expects_follow_up();
                     self.replies.reply_after_iteration(reply, response);
                 }
             }
-            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation }) => {
+            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation, stream }) => {
                 let answer = answer.as_mut().map(Frame::bytes).map_err(|error| error.clone());
                 self.machine.handle_reply(exchange, answer, now);
                 drop(reservation);
+                if let Some(stream) = stream {
+                    self.dials.open.insert(exchange, stream);
+                }
             }
             WakeReason::Update(update) => {
                 // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
-                self.publisher.update_provider(update);
+                let mut has_polled = self.publisher.update_provider(update);
                 while let Ok(update) = self.inputs.provider_updates.try_recv() {
-                    self.publisher.update_provider(update);
+                    has_polled |= self.publisher.update_provider(update);
                 }
-                self.apply_provider_results(now);
+                if has_polled {
+                    self.apply_provider_results(now);
+                }
+                self.publisher.refresh(now);
             }
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
+            WakeReason::SuccessionWritten(written) => {
+                self.inputs.succession_store.handle_result(written, &mut self.machine, now);
+            }
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
     }
@@ -384,14 +404,16 @@ impl EventLoop {
 
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
-        if let Some(zone) = self.publisher.zone_of(self.machine.me().addr()) {
+        if let Some((provider, zone)) = self.publisher.own_zone() {
             self.machine.note_zone(&zone, now);
+
+            let has_datacenter = datacenter::of(&self.machine.gossip().own_metadata().tags).is_some();
+            if !has_datacenter && let Some(region) = cloud_region::of(provider, &zone) {
+                self.machine.set_tag(ReservedTag::Datacenter, Some(&region), now);
+            }
         }
-        if datacenter::of(&self.machine.gossip().own_metadata().tags).is_none()
-            && let Some(region) = self.publisher.region_of(self.machine.me().addr())
-        {
-            self.machine.set_tag(ReservedTag::Datacenter, Some(&region), now);
-        }
+        self.publisher.announce_providers(&mut self.machine, now);
+
         self.machine.note_unheard_providers(self.publisher.has_pending_provider());
         self.machine.note_partial_seeds(self.publisher.has_partial_provider());
         self.machine.set_seed_listings(self.publisher.seed_listings(), now);
@@ -474,6 +496,7 @@ impl EventLoop {
     /// anything is sent. Otherwise a slow disk does not block gossip: the bootstrap protocol itself holds back the
     /// messages that depend on unsaved state.
     async fn persist(&mut self, now: Instant) {
+        self.inputs.succession_store.start_write(&self.machine, now);
         while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
             if let Some(written) = self.persister.wait_for_write().await {
                 self.handle_write_result(written, now);
@@ -540,11 +563,14 @@ impl EventLoop {
         let began = self::now();
         self.dials.has_backlog = loop {
             let Some(dial) = self.machine.poll_dial() else { break false };
-            self.dials.in_flight.spawn(transport::dial(dial, self.about.bound.ip(), self.quotas.clone()));
+            let open = self.dials.open.remove(&dial.exchange);
+            let request = transport::send_request(dial, open, self.about.bound.ip(), self.quotas.clone());
+            self.dials.in_flight.spawn(request);
             if began.elapsed() > dialling {
                 break true;
             }
         };
+        self.dials.open.retain(|exchange, _| self.machine.gossip().is_exchange_pending(*exchange));
         self.publish(now);
         self.flush_replies();
         self.leaving.is_done |= self.leaving.deadline.is_some_and(|by| by <= now);

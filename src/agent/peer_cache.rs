@@ -13,6 +13,10 @@ use crate::storage::{peer_ids, state_dir::StateDir};
 
 /// Shortest interval between two writes of the members' addresses.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while fewer than [`ENOUGH_PEERS`] are cached. If all hosts restart with only their first peer, they may form
+/// islands.
+const EARLY_WRITE_INTERVAL: Duration = Duration::from_millis(500);
+const ENOUGH_PEERS: usize = 8;
 
 /// The most recently cached addresses, and any write in progress.
 pub(super) struct PeerAddressCache {
@@ -40,7 +44,8 @@ impl PeerAddressCache {
             return;
         }
         self.peers.clone_from(&peers);
-        self.next_write_at = now + MIN_WRITE_INTERVAL;
+        let interval = if peers.len() < ENOUGH_PEERS { EARLY_WRITE_INTERVAL } else { MIN_WRITE_INTERVAL };
+        self.next_write_at = now + interval;
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
             let addrs: Vec<_> = peers.iter().map(|(addr, _)| *addr).collect();

@@ -17,7 +17,10 @@ use crate::{
     handle::{HandleError, Reply, Unwritten},
     os::clock::now,
     snapshot::StateWriteStats,
-    storage::state_dir::{StateDir, recovery},
+    storage::{
+        state_dir::{StateDir, StateError, recovery},
+        succession_record,
+    },
 };
 
 /// Delay before a failed write of the state file is retried. It is short enough that the agent recovers soon after an
@@ -162,11 +165,18 @@ impl StatePersister {
                 StateWrite::Save(save) => save.record(),
                 StateWrite::PendingReset(next) => next.record.clone(),
             };
+            let is_reset = matches!(write, StateWrite::PendingReset(_));
             let began = now();
             let written = tokio::task::spawn_blocking(move || {
                 // The request goes first, because it has no effect without the record that it belongs to.
                 recovery::store(&state, request, wall_clock())?;
-                state.keep_node(&record)
+                state.keep_node(&record)?;
+
+                // The old node's votes may go only once that node has. A file that stays is reported at the next start.
+                if is_reset && let Err(error) = succession_record::remove(state.path()) {
+                    tracing::warn!("{error}");
+                }
+                Ok::<_, StateError>(())
             })
             .await;
             let result = match written {

@@ -1,7 +1,6 @@
 //! Publishes the event loop's state as snapshots, and logs the changes between them.
 
 use std::{
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,15 +10,16 @@ use chronik_core::{
     machine::{Machine, Seed},
     membership::{Membership, ReservedTag},
     planner::SharedState,
+    poll_schedule,
 };
 use tokio::sync::watch;
 
-use super::{
-    cloud_region, seed_listings::SeedListingTracker, snapshot_diff::SnapshotDiffer,
-    wait_reason_log::ReasonLog,
-};
+use super::{seed_listings::SeedListingTracker, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
 use crate::{
+    endpoint_check,
     handle::LoopChannels,
+    net::own_instance,
+    notice::History,
     operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
     retry_join::Update,
@@ -32,6 +32,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time by which the periodic publication of the agent's state may be delayed, so that it can share a wake-up with
 /// other work such as a probe.
 const REFRESH_SLACK: Duration = Duration::from_millis(400);
+/// The providers that have no API quota, so that every agent polls them itself.
+const UNRATIONED_PROVIDERS: [&str; 5] = ["static", "file", "dns", "srv", "k8s"];
 /// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
@@ -60,8 +62,11 @@ impl Publisher {
         operator: LoopHooks,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let refresh_at = about.started.instant;
-        let discovery = Arc::new(Discovery { index: 1, providers: reports });
-        let first = Arc::new(snapshot(machine, &about, &discovery, None, None, refresh_at));
+        let discovery = Arc::new(Discovery { index: about.index_base() + 1, providers: reports });
+        let first = Arc::new(Snapshot {
+            notices: Arc::new(History::starting_after(about.index_base())),
+            ..snapshot(machine, &about, &discovery, None, None, refresh_at)
+        });
         let differ = SnapshotDiffer::new(&first);
         let (snapshots, latest) = watch::channel(first);
         let channels = Arc::new(LoopChannels::default());
@@ -96,19 +101,34 @@ impl Publisher {
     /// Publishes the other tasks' results in gossip, and reaps terminated members.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         let (last, detach) = (self.snapshots.borrow().clone(), *self.channels.detach.borrow());
-        machine.set_tag(ReservedTag::Detach, detach, now);
+        let checks = endpoint_check::encode(&self.channels.endpoint_checks.borrow());
+        machine.set_tags([(ReservedTag::Detach, detach), (ReservedTag::Checks, checks.as_deref())], now);
+        machine.request_succession(*self.channels.succession_request.borrow());
         self.operator.announce(machine, self.server.as_deref(), &last.encryption, now);
     }
 
-    /// Stores the result of a discovery provider's latest poll.
-    pub(super) fn update_provider(&mut self, Update { position, report }: Update) {
+    /// Stores a provider's status. Returns true if it has been polled since its previous status.
+    pub(super) fn update_provider(&mut self, Update { position, report }: Update) -> bool {
         let discovery = Arc::make_mut(&mut self.discovery);
+        let Some(known) = discovery.providers.get_mut(position) else { return false };
         // Ignore a late report from a provider that a reload has just replaced.
-        let known = discovery.providers.get_mut(position).filter(|known| known.spec == report.spec);
-        if let Some(known) = known {
-            *known = report;
-            discovery.index += 1;
+        if known.spec != report.spec {
+            return false;
         }
+
+        let has_polled = known.polls != report.polls;
+        *known = report;
+        discovery.index += 1;
+        has_polled
+    }
+
+    /// Announces the providers whose polling this agent shares with others, and which of them are failing.
+    pub(super) fn announce_providers(&self, machine: &mut Machine, now: Instant) {
+        let reports = self.discovery.providers.iter();
+        let shared = reports.filter(|report| !UNRATIONED_PROVIDERS.contains(&report.provider));
+        let providers = shared.map(|report| (report.spec.as_str(), report.error.is_some()));
+
+        machine.set_tag(ReservedTag::Seeds, poll_schedule::announcement(providers).as_deref(), now);
     }
 
     /// Replaces the latest poll results of all discovery providers.
@@ -135,16 +155,12 @@ impl Publisher {
         self.discovery.is_partial()
     }
 
-    /// Returns the zone that a provider reports for the instance at `addr`.
-    pub(super) fn zone_of(&self, addr: SocketAddr) -> Option<String> {
-        self.discovery.providers.iter().find_map(|report| report.instances.get(&addr)?.zone.clone())
-    }
-
-    /// Returns the cloud region of the instance at `addr`, if a provider reveals it.
-    pub(super) fn region_of(&self, addr: SocketAddr) -> Option<String> {
-        let mut reports = self.discovery.providers.iter();
-        reports
-            .find_map(|report| cloud_region::of(report.provider, report.instances.get(&addr)?.zone.as_ref()?))
+    /// Returns the zone that a provider reports for this host, and that provider's name.
+    pub(super) fn own_zone(&self) -> Option<(&'static str, String)> {
+        self.discovery.providers.iter().find_map(|report| {
+            let instance = own_instance::find(&report.instances, self.about.advertised)?;
+            Some((report.provider, instance.zone.clone()?))
+        })
     }
 
     /// Stores the latest observation of the local server.

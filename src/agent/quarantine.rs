@@ -19,7 +19,6 @@ use chronik_core::{
     signing::NodeKey,
     wire::Encryption,
 };
-use chronik_providers::Reach;
 use futures_util::future::join_all;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
@@ -27,7 +26,7 @@ use zeroize::Zeroizing;
 
 pub(super) use self::held::Quarantine;
 use self::search::Search;
-use super::{core_settings, error::AgentError};
+use super::{core_settings, error::AgentError, seed_polling};
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
@@ -211,8 +210,9 @@ async fn join(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBu
 /// Polls every provider once. Returns `None` if there are providers, but none lists a seed.
 async fn poll_seeds(config: &Config) -> Option<Vec<SocketAddr>> {
     let mut polls = Vec::new();
+    let reach = seed_polling::reach(config);
     for spec in &config.retry_join {
-        let provider = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT).ok()?;
+        let provider = spec.connect_within(reach, DEFAULT_GOSSIP_PORT).ok()?;
         polls.push(async move { timeout(PROVIDER_TIMEOUT, provider.discover()).await.ok()?.ok() });
     }
     let seeds: Vec<_> = join_all(polls).await.into_iter().flatten().flat_map(|seeds| seeds.addrs).collect();

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use chronik_providers::Reach;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{core_settings, error::AgentError, next_start};
@@ -119,8 +118,9 @@ fn validate_change(
     let (config, changes) = used.follow(&next).map_err(|error| error.to_string())?;
     let token = config.http_token_file.as_deref().map(Token::read).transpose();
     let token = token.map_err(|error| error.to_string())?;
+    let reach = super::seed_polling::reach(&config);
     for spec in &config.retry_join {
-        let ready = spec.connect_within(Reach::of(config.bind), DEFAULT_GOSSIP_PORT);
+        let ready = spec.connect_within(reach, DEFAULT_GOSSIP_PORT);
         ready.map_err(|error| format!("--retry-join {spec}: {error}"))?;
     }
     if let Some(path) = &config.encrypt_key_file {

@@ -9,8 +9,8 @@ use std::{
 
 use chronik_core::{
     bootstrap::{ClusterId, Decision, Reason},
-    membership::{Member, MemberStatus, Membership},
-    node::NodeId,
+    membership::{Member, MemberStatus, Membership, ReservedTag},
+    node::{NodeId, TagKey},
     quorum::{Missing, Quorum, QuorumStatus},
     status::{Code, Progress, ServerStatus, Status},
 };
@@ -64,6 +64,8 @@ struct MemberStatusChanges {
     joined: Vec<Subject>,
     left: Vec<Subject>,
     failed: Vec<Subject>,
+    updated: Vec<Subject>,
+    removed: Vec<Subject>,
     /// Time of the earliest of these status changes.
     since: Option<Instant>,
 }
@@ -169,7 +171,7 @@ impl SnapshotDiffer {
         let now = next.taken;
         let since = self.changes.take().map_or(now, |(first, _)| first);
         let before = std::mem::replace(&mut self.members, next.membership.clone());
-        let MemberStatusChanges { mut joined, left, mut failed, since: moved } =
+        let MemberStatusChanges { mut joined, left, mut failed, updated, removed, since: moved } =
             MemberStatusChanges::between(&before, &next.membership, next.about.id);
         let moved = (now, moved.unwrap_or(since));
         let datacenters = self.outages.update(&next.membership, (&mut joined, &mut failed), moved);
@@ -186,7 +188,13 @@ impl SnapshotDiffer {
             level: if is_covered { tracing::Level::DEBUG } else { notice.level },
             ..notice
         });
-        let members = [about(&notice::JOINED, joined), about(&notice::LEFT, left), failed];
+        let members = [
+            about(&notice::JOINED, joined),
+            about(&notice::LEFT, left),
+            failed,
+            about(&notice::UPDATED, updated),
+            about(&notice::REMOVED, removed),
+        ];
         datacenters.into_iter().chain(members.into_iter().flatten()).chain(quorum_notice).collect()
     }
 
@@ -294,6 +302,7 @@ fn is_established(snapshot: &Snapshot) -> bool {
 
 impl MemberStatusChanges {
     /// Returns the members, other than `me`, that joined, restarted, left or failed. Becoming suspect does not count.
+    /// Also returns the members that were updated or removed.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut changed = Self::default();
         for member in after.members.values().filter(|member| member.id != me) {
@@ -315,12 +324,34 @@ impl MemberStatusChanges {
             list.push(subject(member));
             changed.since = changed.since.into_iter().chain([member.since]).min();
         }
+
+        for known in before.members.values() {
+            match after.members.get(&known.id) {
+                Some(member) if is_updated(known, member) => changed.updated.push(subject(member)),
+                Some(_) => {}
+                None => changed.removed.push(subject(known)),
+            }
+        }
         changed
     }
 
     fn is_empty(&self) -> bool {
-        self.since.is_none()
+        self.since.is_none() && self.updated.is_empty() && self.removed.is_empty()
     }
+}
+
+/// Returns true if a member has changed what it offers to clients. A restart is reported as a join instead.
+fn is_updated(before: &Member, after: &Member) -> bool {
+    fn visible_tags(member: &Member) -> impl Iterator<Item = (&TagKey, &String)> {
+        let is_visible =
+            |key: &TagKey| !ReservedTag::is_internal(key) || key.as_str() == ReservedTag::Checks.name();
+        member.tags.iter().filter(move |(key, _)| is_visible(key))
+    }
+
+    if before.epoch != after.epoch || Arc::ptr_eq(&before.metadata, &after.metadata) {
+        return false;
+    }
+    before.endpoints != after.endpoints || !visible_tags(before).eq(visible_tags(after))
 }
 
 fn subject(member: &Member) -> Subject {

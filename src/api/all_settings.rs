@@ -24,6 +24,8 @@ pub(crate) struct AllSettings {
     pub(crate) aws_report_unhealthy: bool,
     pub(crate) drain_time: String,
     pub(crate) auto_defrag: bool,
+    pub(crate) replace_voters: bool,
+    pub(crate) endpoint_check: Vec<String>,
     #[serde(flatten)]
     pub(crate) backup: BackupFlags,
     pub(crate) datacenter: Option<String>,

@@ -23,7 +23,7 @@ pub struct Notices {
 /// An event reported to operators, such as a member failure or the loss of quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Notice {
-    /// The event's sequence number. Numbering restarts at 1 when the agent restarts.
+    /// The event's sequence number. It grows by one with each event, and jumps when the agent restarts.
     pub number: u64,
     /// The event type, such as `quorum-lost`.
     pub event: String,

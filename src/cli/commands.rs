@@ -23,6 +23,7 @@ pub mod wait;
 use std::{ffi::OsString, io, path::Path};
 
 use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
 
 use self::{clone::CloneArgs, copy_binary::CopyBinaryArgs};
 use super::{
@@ -273,6 +274,17 @@ impl Invocation {
 }
 
 impl AnyCommand {
+    /// As [`Self::run`], but compiled in this crate, so that the binary's crate need not compile every command again.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn run_boxed<'a>(
+        self,
+        output: &'a mut Output<'_>,
+        interrupt: LocalBoxFuture<'a, ()>,
+    ) -> LocalBoxFuture<'a, Result<Completion, CliError>> {
+        Box::pin(self.run(output, interrupt))
+    }
+
     /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
     ///
     /// # Errors

@@ -31,6 +31,7 @@ impl Config {
             draft.endpoints.clone_from(&next.draft.endpoints);
         }
         validate::check(&draft)?;
+        validate::check_endpoint_checks(&draft)?;
         let mut origins = self.origins.clone();
         let mut changes = Vec::new();
         for flag in FLAGS {

@@ -93,6 +93,14 @@ pub const FLAGS: &[Flag] = &[
         },
     },
     Flag {
+        name: "replace-voters",
+        arity: FlagArity::Switch,
+        help: "In a cluster without a server, let this host take the place of a voter that is gone",
+        default: None,
+        set: |draft, given| given.store_one(&mut draft.replace_voters, parse_value::parse_bool),
+        show: |draft| to_strings(draft.replace_voters.then_some(true)),
+    },
+    Flag {
         name: "role",
         arity: FlagArity::One("ROLE"),
         help: "`server` (a server's sidecar), or `observer`, which only gossips and answers queries",
@@ -124,6 +132,14 @@ pub const FLAGS: &[Flag] = &[
         default: None,
         set: |draft, given| given.store_many(&mut draft.endpoints, parse_value::endpoint),
         show: |draft| to_strings(&draft.endpoints),
+    },
+    Flag {
+        name: "endpoint-check",
+        arity: FlagArity::Pairs("NAME=tcp|http:/PATH", Comma),
+        help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. Repeatable",
+        default: None,
+        set: |draft, given| given.store_many(&mut draft.endpoint_checks, str::parse),
+        show: |draft| to_strings(&draft.endpoint_checks),
     },
     Flag {
         name: "server",
@@ -241,16 +257,18 @@ pub const FLAGS: &[Flag] = &[
         help: "On EC2, remove the server from its cluster before a spot interruption or an Auto Scaling termination, \
                then complete this lifecycle hook and stop",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.aws_lifecycle_hook, parse_value::lifecycle_hook),
-        show: |draft| to_strings(&draft.aws_lifecycle_hook),
+        set: |draft, given| {
+            given.store_optional(&mut draft.aws_hooks.termination, parse_value::lifecycle_hook)
+        },
+        show: |draft| to_strings(&draft.aws_hooks.termination),
     },
     Flag {
         name: "aws-launch-hook",
         arity: FlagArity::One("NAME"),
         help: "On EC2, complete this Auto Scaling launch hook once `health --for caught-up` passes",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.aws_launch_hook, parse_value::lifecycle_hook),
-        show: |draft| to_strings(&draft.aws_launch_hook),
+        set: |draft, given| given.store_optional(&mut draft.aws_hooks.launch, parse_value::lifecycle_hook),
+        show: |draft| to_strings(&draft.aws_hooks.launch),
     },
     Flag {
         name: "aws-report-unhealthy",
@@ -429,7 +447,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "dns",
         arity: FlagArity::One("ADDR:PORT"),
-        help: "Answer DNS queries for the usable servers at this address, in the zone CLUSTER.internal",
+        help: "Answer DNS queries for the live members and the usable servers at this address, in the zone CLUSTER.internal",
         default: None,
         set: |draft, given| given.store_optional(&mut draft.dns, parse_value::dns),
         show: |draft| to_strings(draft.dns),
@@ -634,10 +652,12 @@ mod tests {
         ("cluster-id", &[ID]),
         ("join-only", &["true"]),
         ("seed-gate", &["strict"]),
+        ("replace-voters", &["true"]),
         ("role", &["observer"]),
         ("cluster", &["blue"]),
         ("node-name", &["box"]),
         ("endpoint", &["raft=:5001", "kafka=db1.example.com:9092"]),
+        ("endpoint-check", &["raft=tcp", "kafka=http:/ready"]),
         ("server", &["etcd=http://127.0.0.1:4001"]),
         ("tls-ca-file", &["/ca.pem"]),
         ("tls-name", &["*.example.com", "::1"]),

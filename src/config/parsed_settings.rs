@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     backup_store::{KeyFile, StoreUrl, source::RestoreSource},
+    endpoint_check::EndpointCheck,
     pki::settings::TlsSettings,
     servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles},
 };
@@ -149,13 +150,12 @@ pub(crate) struct ParsedFlags {
     pub(crate) tls: TlsSettings,
     pub(crate) etcd_enable_auth: bool,
     pub(crate) auto_defrag: bool,
+    pub(crate) replace_voters: bool,
+    pub(crate) endpoint_checks: Vec<EndpointCheck>,
     pub(crate) backup: BackupSettings,
     /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
     pub(crate) statefulset: Option<String>,
-    /// `--aws-lifecycle-hook`: the Auto Scaling hook to complete once the server has left its cluster.
-    pub(crate) aws_lifecycle_hook: Option<String>,
-    /// `--aws-launch-hook`: the Auto Scaling hook to complete once the server has caught up.
-    pub(crate) aws_launch_hook: Option<String>,
+    pub(crate) aws_hooks: AwsHooks,
     /// `--aws-report-unhealthy`.
     pub(crate) aws_report_unhealthy: bool,
     /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
@@ -166,6 +166,15 @@ pub(crate) struct ParsedFlags {
     pub(crate) dns: Option<SocketAddr>,
     /// The values of `--on` that [`ConfigBuilder::reactions`] cannot hold.
     other_hooks: Vec<AnyEventHook>,
+}
+
+/// The Auto Scaling lifecycle hooks that the agent completes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AwsHooks {
+    /// `--aws-lifecycle-hook`: the hook to complete once the server has left its cluster.
+    pub(crate) termination: Option<String>,
+    /// `--aws-launch-hook`: the hook to complete once the server has caught up.
+    pub(crate) launch: Option<String>,
 }
 
 /// `--backup` and the flags that go with it.

@@ -18,6 +18,7 @@ pub(super) fn check(draft: &ParsedFlags) -> Result<(), ConfigError> {
     check_single_server(draft)?;
     check_endpoints(draft)?;
     check_server(draft)?;
+    check_replace_voters(draft)?;
     check_encryption(draft)?;
     check_ports(draft)?;
     check_optional_ports(draft)?;
@@ -102,6 +103,48 @@ fn check_endpoints(draft: &ConfigBuilder) -> Result<(), ConfigError> {
                 endpoint.name
             ));
         }
+    }
+    Ok(())
+}
+
+/// Checks that each `--endpoint-check` names one of the endpoints. Call it once those of `--server` have been added.
+pub(super) fn check_endpoint_checks(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    for (at, check) in draft.endpoint_checks.iter().enumerate() {
+        let name = &check.endpoint;
+        if draft.endpoints.iter().all(|endpoint| endpoint.name != *name) {
+            return conflict_error(format!(
+                "--endpoint-check {check}: there is no endpoint `{name}`; add one with --endpoint {name}=:PORT"
+            ));
+        }
+        if draft.endpoint_checks[..at].iter().any(|earlier| earlier.endpoint == *name) {
+            return conflict_error(format!(
+                "--endpoint-check {check}: `{name}` is given twice; give each endpoint one check"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_replace_voters(draft: &ParsedFlags) -> Result<(), ConfigError> {
+    if !draft.replace_voters {
+        return Ok(());
+    }
+    if let Some(server) = &draft.server {
+        return conflict_error(format!(
+            "--replace-voters is for a cluster without a server, but --server {server} sets one: use --replace-failed instead"
+        ));
+    }
+    if draft.role == Role::Observer {
+        return conflict_error(
+            "--replace-voters lets this host become a voter, but it is an observer: leave it out, or leave out --role observer",
+        );
+    }
+    if let Some(expected) = draft.bootstrap_expect
+        && expected.get() < 3
+    {
+        return conflict_error(format!(
+            "--replace-voters needs a majority that outlives a voter, but --bootstrap-expect is {expected}: use 3 or more"
+        ));
     }
     Ok(())
 }

@@ -509,6 +509,21 @@ impl Bootstrap {
         self.outcome.cluster.as_ref()
     }
 
+    /// Returns the version and the voters of a list that a server has reported for this node's cluster. Failing that
+    /// of an initial member's server, it may be that of one of the `successors`, who are not trusted otherwise.
+    pub(crate) fn voters_listed_by(&self, successors: &BTreeSet<NodeId>) -> Option<(u64, Vec<Voter>)> {
+        let cluster = self.cluster()?;
+        let authority = self.paxos.record().authority();
+
+        let is_alive = |id| self.inputs.is_alive(id);
+        if authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive).list.is_some() {
+            return Some((cluster.config_index, cluster.voters.clone()));
+        }
+
+        let list = authority.latest_list_by(cluster.id, successors)?;
+        Some((list.index.value, list.voters.clone()))
+    }
+
     /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,
     /// for example because the cluster existed before its agents.
     pub fn certificate(&self) -> Option<&Certificate> {

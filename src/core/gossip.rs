@@ -109,7 +109,10 @@ impl Gossip {
     /// Replaces the seed addresses from the discovery providers. If this node is alone, a new seed triggers a join
     /// attempt at once.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>, now: Instant) {
-        if self.parts.joining.set_seeds(seeds) && self.parts.swim.is_alone() {
+        let has_new_seed = self.parts.joining.set_seeds(seeds);
+        self.parts.joining.track_sole_seed(now);
+
+        if has_new_seed && self.parts.swim.is_alone() {
             let mut out = Vec::new();
             self.parts.joining.begin_round(
                 &gossip_context!(self.parts, now),
@@ -124,7 +127,7 @@ impl Gossip {
     #[doc(hidden)]
     pub fn set_seed_listings(&mut self, listings: SeedListings, now: Instant) {
         let mut out = Vec::new();
-        self.parts.joining.introductions().set_listings(listings, &mut out);
+        self.parts.joining.set_listings(listings, &mut out);
         self.run_actions(out, now);
     }
 
@@ -155,7 +158,7 @@ impl Gossip {
     /// # Errors
     /// Fails if the encoded metadata exceeds the size limit. The old metadata then stays in effect.
     pub fn set_metadata(&mut self, metadata: Metadata, now: Instant) -> Result<(), MetadataTooLarge> {
-        self.parts.write_metadata(metadata)?;
+        self.parts.change_metadata(metadata, now)?;
         self.parts.dispatch(now);
         self.parts.finish_input(now);
         Ok(())
@@ -286,6 +289,19 @@ impl Gossip {
         self.parts.poll_dial()
     }
 
+    /// Returns true if the exchange continues with another dial. That dial should use the same connection, because the
+    /// address may lead to several nodes.
+    #[doc(hidden)]
+    pub fn is_exchange_pending(&self, exchange: ExchangeId) -> bool {
+        self.parts.link.has_exchange(exchange)
+    }
+
+    /// Returns true if the peer whose request was handled last is expected to send another on the same connection.
+    #[doc(hidden)]
+    pub fn expects_follow_up(&self) -> bool {
+        self.parts.link.expects_follow_up()
+    }
+
     /// Returns the next event for the caller to handle.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.parts.events.pop_front()
@@ -352,7 +368,7 @@ impl Gossip {
         self.parts.joining.take_protocols_changed()
     }
 
-    /// Returns true if `addr` is known to be one of this node's own addresses.
+    /// Returns true if `addr` is this node's advertised address, or has so far led only to this node.
     pub fn is_own(&self, addr: SocketAddr) -> bool {
         self.parts.joining.is_own(addr)
     }
@@ -404,6 +420,17 @@ impl Gossip {
     /// Returns the version of the member table, which increases whenever an entry changes.
     pub fn index(&self) -> u64 {
         self.parts.members.index()
+    }
+
+    pub(crate) fn offset_index(&mut self, base: u64) {
+        self.parts.members.offset_index(base);
+    }
+
+    /// Returns the live members whose messages arrive, but that nothing reaches at their advertised address.
+    #[doc(hidden)]
+    pub fn unreachable_members(&self) -> Vec<NodeId> {
+        let is_active = |id: &NodeId| self.status(*id).is_some_and(MemberStatus::is_active);
+        self.parts.detector.unreachable_members().filter(is_active).collect()
     }
 
     /// Returns a member's status, or `None` if the node is unknown.

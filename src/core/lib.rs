@@ -29,6 +29,8 @@ pub mod node;
 #[doc(hidden)]
 pub mod planner;
 #[doc(hidden)]
+pub mod poll_schedule;
+#[doc(hidden)]
 mod problem_code;
 pub mod quorum;
 #[doc(hidden)]
@@ -40,6 +42,8 @@ mod state_search;
 #[doc(hidden)]
 pub mod status;
 pub mod string_enum;
+#[doc(hidden)]
+pub mod succession;
 #[doc(hidden)]
 pub mod survivors;
 #[doc(hidden)]

@@ -11,6 +11,7 @@ mod refresh_schedule;
 mod rpc_dispatch;
 mod server_liveness;
 mod view_refresh;
+mod voter_succession;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -47,6 +48,7 @@ use crate::{
     membership_rpc::{MembershipRpc, RpcDispatch},
     node::NodeId,
     quorum::Quorum,
+    succession::{Participation, Succession, SuccessionMessage, SuccessionRecord, SuccessionRequest},
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
 
@@ -65,8 +67,7 @@ pub struct Machine {
     bootstrap: Bootstrap,
     epoch_state: EpochSaveState,
     server: LocalServerTracker,
-    seeds: Seeds,
-    seed_wait: SeedWaitPolicy,
+    seeds: SeedState,
     tags: OwnTags,
     /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
@@ -80,8 +81,16 @@ pub struct Machine {
     forgotten: BTreeMap<NodeId, LastNodeGeneration>,
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
     rpc: MembershipRpc,
+    succession: Succession,
     /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
+}
+
+/// The seeds that the providers list, and how long a bootstrap waits for them.
+#[derive(Debug)]
+struct SeedState {
+    listed: Seeds,
+    wait: SeedWaitPolicy,
 }
 
 impl Machine {
@@ -104,13 +113,13 @@ impl Machine {
         let quorum = Quorum { index: 1, ..Quorum::forming(&membership, expect) };
         let certificate = bootstrap.certificate().cloned().map(Arc::new);
         let founding = Status { index: 1, ..Self::status(&bootstrap, None, certificate) };
+        let succession = Succession::new(gossip.me().id, now);
         let mut machine = Self {
             gossip,
             bootstrap,
             epoch_state: EpochSaveState::saved(epoch),
             server: LocalServerTracker::default(),
-            seeds: Seeds::new(),
-            seed_wait,
+            seeds: SeedState { listed: Seeds::new(), wait: seed_wait },
             tags,
             duplicate: None,
             refresh_tracker: RefreshTracker::new(now),
@@ -120,6 +129,7 @@ impl Machine {
             founding,
             forgotten: BTreeMap::new(),
             rpc,
+            succession,
             events: VecDeque::new(),
         };
         machine.publish_tags(now);
@@ -175,12 +185,17 @@ impl Machine {
         if self.rpc.poll_timeout().is_some_and(|due| due <= now) {
             self.rpc.handle_timeout(now);
         }
+        if self.succession.poll_timeout().is_some_and(|due| due <= now) {
+            self.update_succession(now);
+            self.refresh_tracker.mark_outdated();
+        }
     }
 
     /// Replaces the seed list with the addresses that the discovery providers currently return.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
-        self.seeds = peer_view::build_seed_list(&self.seeds, seeds.into_iter().map(Into::into), now);
-        self.gossip.set_seeds(self.seeds.keys().copied(), now);
+        self.seeds.listed =
+            peer_view::build_seed_list(&self.seeds.listed, seeds.into_iter().map(Into::into), now);
+        self.gossip.set_seeds(self.seeds.listed.keys().copied(), now);
         self.refresh_tracker.force_refresh();
     }
 
@@ -199,28 +214,28 @@ impl Machine {
     /// Makes bootstrap wait for both IPv4 and IPv6 seeds, instead of only those in this node's address family. Used
     /// when the socket supports both, because `--seed-gate strict` requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
-        self.seed_wait.both_families = true;
+        self.seeds.wait.both_families = true;
     }
 
     /// Records whether an outage hides some of a provider's addresses. No ballot starts meanwhile, because the server
     /// limit could not count them.
     #[doc(hidden)]
     pub fn note_partial_seeds(&mut self, is_partial: bool) {
-        if self.seed_wait.is_partial != is_partial {
-            self.seed_wait.is_partial = is_partial;
+        if self.seeds.wait.is_partial != is_partial {
+            self.seeds.wait.is_partial = is_partial;
             self.refresh_tracker.force_refresh();
         }
     }
 
     /// Records whether any discovery provider has yet to return its first result.
     pub fn note_unheard_providers(&mut self, unheard: bool) {
-        if self.seed_wait.providers_pending != unheard {
-            self.seed_wait.providers_pending = unheard;
+        if self.seeds.wait.providers_pending != unheard {
+            self.seeds.wait.providers_pending = unheard;
             self.refresh_tracker.force_refresh();
         }
     }
 
-    /// Contacts `addrs` immediately and adds them to the seeds.
+    /// Contacts `addrs` immediately, and retries each until an agent responds there.
     pub fn join(&mut self, addrs: impl IntoIterator<Item = SocketAddr>, now: Instant) -> JoinId {
         self.gossip.join(addrs, now)
     }
@@ -336,7 +351,7 @@ impl Machine {
 
     /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let others = [self.bootstrap.poll_timeout(), self.rpc.poll_timeout()];
+        let others = [self.bootstrap.poll_timeout(), self.rpc.poll_timeout(), self.succession.poll_timeout()];
         others.into_iter().chain([self.gossip.poll_timeout()]).flatten().min()
     }
 
@@ -374,6 +389,7 @@ impl Machine {
         }
         self.apply_forget_directives(now);
         self.server.record_decision(&self.bootstrap);
+        self.update_succession(now);
         self.publish_bootstrap_summary(now);
         self.refresh(now);
     }
@@ -393,9 +409,15 @@ impl Machine {
     }
 
     fn peer_view_builder(&self) -> PeerViewBuilder<'_> {
-        let Self { gossip, membership, seeds, forgotten, seed_wait, duplicate, .. } = self;
-        let (seed_wait, duplicate) = (*seed_wait, *duplicate);
-        PeerViewBuilder { gossip, membership, seeds, forgotten, seed_wait, duplicate }
+        let Self { gossip, membership, seeds, forgotten, duplicate, .. } = self;
+        PeerViewBuilder {
+            gossip,
+            membership,
+            seeds: &seeds.listed,
+            forgotten,
+            seed_wait: seeds.wait,
+            duplicate: *duplicate,
+        }
     }
 
     /// Returns true if bootstrap must be updated although the membership is unchanged, for example because a peer or
@@ -435,6 +457,10 @@ impl Machine {
     }
 
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
+        if let Some(message) = SuccessionMessage::decode(bytes) {
+            return self.handle_succession_message(from, message, now);
+        }
+
         let known = (&self.gossip, &self.membership, &self.bootstrap, &self.server);
         match rpc_dispatch::handle_rpc_message(&mut self.rpc, known, (from, bytes), now) {
             RpcDispatch::Here => {}
@@ -450,6 +476,52 @@ impl Machine {
     /// agent.
     pub fn council(&mut self) -> &mut MembershipRpc {
         &mut self.rpc
+    }
+
+    /// Lets this node take part in the succession of voters, continuing from the `stored` record. The caller must then
+    /// store each record from [`Self::poll_succession_save`]. `seed` must be random.
+    #[doc(hidden)]
+    pub fn start_succession(
+        &mut self,
+        participation: Participation,
+        stored: Option<SuccessionRecord>,
+        seed: u64,
+        now: Instant,
+    ) {
+        self.succession.start(participation, stored, seed);
+        self.refresh_tracker.mark_outdated();
+        self.finish_input(now);
+    }
+
+    /// Sets or withdraws an operator's request to change the voters.
+    #[doc(hidden)]
+    pub fn request_succession(&mut self, request: Option<SuccessionRequest>) {
+        if self.succession.set_request(request) {
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Returns the record that must be stored before the succession can go on.
+    #[doc(hidden)]
+    pub fn poll_succession_save(&self) -> Option<SuccessionRecord> {
+        self.succession.poll_save()
+    }
+
+    /// Confirms that `record` is on disk, and releases the messages that were waiting for it.
+    #[doc(hidden)]
+    pub fn succession_saved(&mut self, record: SuccessionRecord, now: Instant) {
+        self.succession.saved(record);
+        self.refresh_tracker.mark_outdated();
+        self.finish_input(now);
+    }
+
+    /// Adds `base` to the indexes of the membership, the quorum and the bootstrap status.
+    #[doc(hidden)]
+    pub fn offset_indexes(&mut self, base: u64) {
+        self.gossip.offset_index(base);
+        self.membership.index += base;
+        self.quorum.index += base;
+        self.founding.index += base;
     }
 
     /// Returns the current membership view.

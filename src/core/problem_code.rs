@@ -110,6 +110,8 @@ codes! {
         "Wait";
     MemberFailed = "member_failed", "An agent of a discovery-only cluster has failed",
         "Start it, or run `forget NODE` if it is permanently gone";
+    MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address",
+        "Correct its `--advertise`, or open its gossip port";
     MixedVersions = "mixed_versions", "The members run different versions of the server",
         "Finish the upgrade";
     NextStartFails = "next_start_fails", "An agent could not start again from its configuration, token, gossip key or state as they are on disk",

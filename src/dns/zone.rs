@@ -1,8 +1,11 @@
-//! Answers a DNS query from the list of usable servers. `docs/how-to/clients.md` lists the names.
+//! Answers a DNS query from the live members or the usable servers. `docs/how-to/clients.md` lists the names.
 
-use std::net::IpAddr;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
-use chronik_core::node::ClusterName;
+use chronik_core::node::{ClusterName, Endpoints};
 use hickory_proto::{
     op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{
@@ -12,10 +15,8 @@ use hickory_proto::{
     serialize::binary::BinDecodable as _,
 };
 
-use crate::{
-    handle::Handle,
-    server_list::{ShownServers, UsableServer},
-};
+use super::member_names::MemberName;
+use crate::{endpoint_check, handle::Handle, server_list::ServerList, snapshot::Snapshot};
 
 /// The largest query, and the largest response over UDP. No path fragments a datagram of this size.
 pub(super) const MAX_PAYLOAD: u16 = 1232;
@@ -34,6 +35,8 @@ pub(super) enum Transport {
 pub(super) struct Zone {
     pub(super) origin: Name,
     leader: Name,
+    /// The parent of the names that stand for the IP addresses of SRV targets.
+    targets: Name,
     /// This agent, which is the only name server that it lists.
     name_server: Name,
     own_ip: IpAddr,
@@ -42,11 +45,11 @@ pub(super) struct Zone {
 
 impl Zone {
     pub(super) fn new(cluster: &ClusterName, own_ip: IpAddr, handle: Handle) -> Self {
-        let [origin, leader, name_server] = ["", "leader", "ns"].map(|prefix| {
+        let [origin, leader, targets, name_server] = ["", "leader", "ip", "ns"].map(|prefix| {
             below(&format!("{prefix}.{cluster}.internal"), &Name::root())
                 .expect("a cluster name fits into a label")
         });
-        Self { origin, leader, name_server, own_ip, handle }
+        Self { origin, leader, targets, name_server, own_ip, handle }
     }
 
     /// Returns the encoded response, or `None` if the message is not a query.
@@ -92,58 +95,102 @@ impl Zone {
         if !self.origin.zone_of(name) || query.query_class() != DNSClass::IN || is_transfer {
             return ResponseCode::Refused;
         }
-        let ShownServers { index, list } = self.handle.usable_servers();
-        let Some(list) = list.ok().filter(|list| list.leader.is_some() || !self.leader.zone_of(name)) else {
-            return ResponseCode::ServFail;
+
+        let snapshot = self.handle.snapshot();
+        let serial = snapshot.membership.index;
+        let member_name = MemberName::parse(name, &self.origin);
+        let records = match &member_name {
+            Some(member_name) => self.member_records(member_name, &snapshot),
+            None => self.other_records(name, serial, &snapshot),
         };
-        let mut records: Vec<_> = list.servers.iter().flat_map(|server| self.records(server)).collect();
-        records.extend([
-            self.soa(index),
-            Record::from_rdata(self.origin.clone(), TTL, RData::NS(NS(self.name_server.clone()))),
-            Record::from_rdata(self.name_server.clone(), TTL, RData::from(self.own_ip)),
-        ]);
+        let Some(records) = records else { return ResponseCode::ServFail };
+
         response.metadata.authoritative = true;
-        for record in &records {
-            let is_asked = record.name == *name && (kind == record.record_type() || kind == RecordType::ANY);
-            if is_asked && !response.answers.contains(record) {
-                response.answers.push(Record::from_rdata(name.clone(), TTL, record.data.clone()));
-                if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &record.data {
-                    let address = records.iter().find(|it| it.name == *target);
-                    let address = address.filter(|it| !response.additionals.contains(it));
-                    response.additionals.extend(address.cloned());
-                }
-            }
-        }
+        add_answers(query, &records, response);
         // Many clients take the first answer, so the query's random id chooses it.
         match usize::from(response.metadata.id).checked_rem(response.answers.len()) {
             Some(first) => response.answers.rotate_left(first),
-            None => response.authorities.push(self.soa(index)),
+            None => response.authorities.push(self.soa(serial)),
         }
+
         // A name exists if there is anything below it (RFC 8020).
-        if records.iter().any(|it| name.zone_of(&it.name)) {
-            ResponseCode::NoError
-        } else {
-            ResponseCode::NXDomain
+        let exists = records.iter().any(|record| name.zone_of(&record.name))
+            || member_name.is_some_and(|it| it.parent == *name && it.parent_exists(&snapshot.membership));
+        if exists { ResponseCode::NoError } else { ResponseCode::NXDomain }
+    }
+
+    /// Returns the records of the members that `name` selects, or `None` if the members are not known yet.
+    fn member_records(&self, name: &MemberName, snapshot: &Snapshot) -> Option<Vec<Record>> {
+        if snapshot.is_searching() {
+            return None;
         }
+
+        let mut records = Vec::new();
+        for member in name.members(&snapshot.membership) {
+            // A client that asks for a group's addresses does not say which service it wants.
+            if name.is_node() || !endpoint_check::has_failing_check(member) {
+                records.push(address_record(&name.parent, member.addr.ip()));
+            }
+            self.add_services(&name.parent, &endpoint_check::usable_endpoints(member), &mut records);
+        }
+        Some(records)
+    }
+
+    /// Returns the records of the servers, of SRV targets and of the zone itself, or `None` if `name` depends on servers
+    /// that are not known.
+    fn other_records(&self, name: &Name, serial: u64, snapshot: &Snapshot) -> Option<Vec<Record>> {
+        let list = self.handle.usable_servers(snapshot).list.ok();
+        let mut records = list.as_ref().map(|list| self.server_records(list)).unwrap_or_default();
+
+        if self.targets.zone_of(name) && !snapshot.is_searching() {
+            for endpoint in snapshot.membership.active().flat_map(|member| member.endpoints.values()) {
+                if let Some((target, Some(ip), _)) = self.target(endpoint) {
+                    records.push(address_record(&target, ip));
+                }
+            }
+            return Some(records);
+        }
+        if list?.leader.is_none() && self.leader.zone_of(name) {
+            return None;
+        }
+
+        records.extend([
+            self.soa(serial),
+            Record::from_rdata(self.origin.clone(), TTL, RData::NS(NS(self.name_server.clone()))),
+            address_record(&self.name_server, self.own_ip),
+        ]);
+        Some(records)
     }
 
     /// Returns the SOA record. Its serial number wraps, and its timers are unused, because the zone has no secondaries.
-    fn soa(&self, index: u64) -> Record {
-        let soa = SOA::new(self.name_server.clone(), Name::root(), index as u32, 3_600, 600, 86_400, TTL);
+    fn soa(&self, serial: u64) -> Record {
+        let soa = SOA::new(self.name_server.clone(), Name::root(), serial as u32, 3_600, 600, 86_400, TTL);
         Record::from_rdata(self.origin.clone(), TTL, RData::SOA(soa))
     }
 
-    fn records(&self, server: &UsableServer) -> Vec<Record> {
-        let parents = || std::iter::once(&self.origin).chain(server.leader.then_some(&self.leader));
-        let mut records: Vec<_> = parents().map(|parent| (parent.clone(), RData::from(server.ip))).collect();
-        for (service, endpoint) in services(server) {
-            let Some((target, ip, port)) = self.target(endpoint) else { continue };
-            records.extend(ip.map(|ip| (target.clone(), RData::from(ip))));
-            let names = parents().filter_map(|parent| below(&format!("_{service}._tcp"), parent));
-            // HAProxy sends no traffic to a target with the weight 0.
-            records.extend(names.map(|name| (name, RData::SRV(SRV::new(0, 1, port, target.clone())))));
+    fn server_records(&self, list: &ServerList) -> Vec<Record> {
+        let mut records = Vec::new();
+        for server in &list.servers {
+            for parent in std::iter::once(&self.origin).chain(server.leader.then_some(&self.leader)) {
+                if !server.has_failing_check {
+                    records.push(address_record(parent, server.ip));
+                }
+                self.add_services(parent, &server.endpoints, &mut records);
+            }
         }
-        records.into_iter().map(|(name, data)| Record::from_rdata(name, TTL, data)).collect()
+        records
+    }
+
+    /// Adds an SRV record below `parent` for each endpoint, and the address of its target.
+    fn add_services(&self, parent: &Name, endpoints: &Endpoints, records: &mut Vec<Record>) {
+        for (service, endpoint) in services(endpoints) {
+            let Some((target, ip, port)) = self.target(endpoint) else { continue };
+            let Some(name) = below(&format!("_{service}._tcp"), parent) else { continue };
+
+            records.extend(ip.map(|ip| address_record(&target, ip)));
+            // HAProxy sends no traffic to a target with the weight 0.
+            records.push(Record::from_rdata(name, TTL, RData::SRV(SRV::new(0, 1, port, target))));
+        }
     }
 
     /// Splits `HOST:PORT`. An SRV target must be a name, so an IP address gets one in this zone.
@@ -151,18 +198,41 @@ impl Zone {
         let (host, port) = endpoint.rsplit_once(':')?;
         let ip = host.trim_matches(['[', ']']).split('%').next()?.parse().ok();
         let name = match ip {
-            Some(IpAddr::V4(ip)) => below(&format!("{}.ip", ip.to_string().replace('.', "-")), &self.origin),
-            Some(IpAddr::V6(ip)) => below(&format!("{:032x}.ip", ip.to_bits()), &self.origin),
+            Some(IpAddr::V4(ip)) => below(&ip.to_string().replace('.', "-"), &self.targets),
+            Some(IpAddr::V6(ip)) => below(&format!("{:032x}", ip.to_bits()), &self.targets),
             None => below(host, &Name::root()),
         };
         Some((name?, ip, port.parse().ok()?))
     }
 }
 
-/// Returns the server's endpoints by service name. etcd's clients use both of their names if both exist, so `client`
+fn address_record(name: &Name, ip: IpAddr) -> Record {
+    Record::from_rdata(name.clone(), TTL, RData::from(ip))
+}
+
+/// Adds each of the `records` that `query` asks for once, and the addresses of their targets.
+fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
+    let addresses = records.iter().filter(|record| record.record_type().is_ip_addr());
+    let mut unused_addresses: BTreeMap<_, _> = addresses.map(|record| (&record.name, record)).collect();
+    let mut answered = BTreeSet::new();
+
+    for record in records {
+        let is_asked_type = [record.record_type(), RecordType::ANY].contains(&query.query_type());
+        if !is_asked_type || record.name != *query.name() || !answered.insert(&record.data) {
+            continue;
+        }
+
+        response.answers.push(Record::from_rdata(query.name().clone(), TTL, record.data.clone()));
+        if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &record.data {
+            response.additionals.extend(unused_addresses.remove(target).cloned());
+        }
+    }
+}
+
+/// Returns the endpoints by service name. etcd's clients use both of their names if both exist, so `client`
 /// stands in for one only if the server has neither.
-fn services(server: &UsableServer) -> impl Iterator<Item = (&str, &str)> {
-    let all = || server.endpoints.iter().map(|(name, endpoint)| (name.as_str(), endpoint.as_str()));
+fn services(endpoints: &Endpoints) -> impl Iterator<Item = (&str, &str)> {
+    let all = || endpoints.iter().map(|(name, endpoint)| (name.as_str(), endpoint.as_str()));
     let has_etcd_name = all().any(|(name, _)| matches!(name, "etcd-client" | "etcd-client-ssl"));
     let client = all().find(|(name, _)| *name == "client" && !has_etcd_name);
     all().chain(client.map(|(_, endpoint)| ("etcd-client", endpoint)))

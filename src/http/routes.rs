@@ -443,7 +443,7 @@ fn routes() -> Vec<Route> {
         post("/v1/config/set", "change tags and the log level until the agent restarts", config::set)
             .request_body::<api::configuration::SetRequest>()
             .response_body::<api::configuration::ConfigChangeResponse>(),
-        post("/v1/join", "contact these addresses now, and keep them as seeds", join_leave::join)
+        post("/v1/join", "contact these addresses now, and retry for up to an hour", join_leave::join)
             .request_body::<api::JoinRequest>()
             .response_body::<api::JoinResponse>(),
         post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", join_leave::leave)

@@ -22,6 +22,14 @@ pub struct InterfaceAddr {
     pub has_network: bool,
 }
 
+impl InterfaceAddr {
+    /// Returns true unless the address is internal to this host, or its link is down.
+    pub(crate) fn is_external(&self) -> bool {
+        // Addresses on the loopback interface are virtual IPs, as for a load balancer's direct return.
+        rank(self) < Rank::Bridge && self.name != "lo" && !is_link_local(self.ip)
+    }
+}
+
 /// Returns this host's addresses, in the order in which the operating system lists them.
 ///
 /// # Errors
@@ -135,12 +143,43 @@ pub fn choose(
     }
 }
 
-/// Returns the address to bind: `[::]` if `asked` is `0.0.0.0` on an IPv6-only host, otherwise `asked`.
+/// Returns the address to bind: `[::]` if `asked` is `0.0.0.0` on an IPv6-only host, otherwise `asked`. The IPv4 address
+/// of a container bridge does not count.
 pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr {
+    if !asked.is_ipv4() || !asked.ip().is_unspecified() {
+        return asked;
+    }
+
     let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
-    let reaches = |bound| !candidates(interfaces, bound, |addr| !addr.ip.is_loopback()).is_empty();
-    let is_any = asked.is_ipv4() && asked.ip().is_unspecified();
-    if is_any && !reaches(asked) && reaches(any) { any } else { asked }
+    let best_rank =
+        |bound| candidates(interfaces, bound, |_| true).first().map_or(Rank::Loopback, |it| rank(it));
+    let is_ipv6_only = best_rank(asked) >= Rank::Bridge && best_rank(any) < best_rank(asked);
+    if is_ipv6_only { any } else { asked }
+}
+
+/// Returns true if the agent chooses its address itself, because neither `--advertise` nor `--bind` names one.
+pub(crate) fn is_automatic(asked: Option<&Advertise>, bound: SocketAddr) -> bool {
+    asked.is_none() && bound.ip().is_unspecified()
+}
+
+/// Returns the address of the previous run, if this host still has it. One that other hosts are unlikely to reach is
+/// kept only if a cluster's configuration may name it (`is_configured`).
+pub(crate) fn keep_previous(
+    previous: IpAddr,
+    is_configured: bool,
+    bound: SocketAddr,
+    interfaces: &[InterfaceAddr],
+) -> Option<Advertised> {
+    let interface = *candidates(interfaces, bound, |addr| addr.ip == previous).first()?;
+    let is_kept = interface.is_external() || is_configured && !previous.is_loopback();
+
+    is_kept.then(|| Advertised {
+        addr: SocketAddr::new(previous, bound.port()),
+        because: format!(
+            "the address of {}, as before the restart; --advertise picks another",
+            interface.name
+        ),
+    })
 }
 
 /// Returns a new address to advertise if the current one, `now`, has disappeared from this host or is a loopback

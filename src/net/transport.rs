@@ -1,5 +1,6 @@
-//! Implements the gossip TCP transport. Each connection carries one frame in each direction, with a four-byte length
-//! prefix.
+//! Implements the gossip TCP transport. A connection carries a request and its response, each with a four-byte length
+//! prefix. If the response is a challenge or an identity, the next request follows on the same connection, because a load
+//! balancer would send a new one to another agent.
 
 use std::{
     io,
@@ -38,6 +39,11 @@ pub use crate::compat::net_transport::*;
 
 /// Timeout for a whole request and response. The state of 10,000 members is under 10 MB.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a connection stays open for a request that follows a challenge or an identity. A peer that takes longer
+/// opens a new connection.
+const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of requests on one connection: an identity query and the real request, each with two challenges.
+const MAX_REQUESTS: usize = 6;
 /// Maximum number of incoming connections. At the limit, a new one evicts the oldest that has not sent a request yet.
 /// Together with outgoing connections and API clients, this stays below 256 file descriptors.
 const MAX_ACCEPTED: usize = 64;
@@ -100,6 +106,8 @@ pub struct Request {
 #[derive(Debug)]
 pub struct TcpResponse {
     frame: Bytes,
+    /// True if the peer is expected to send another request on the connection.
+    pub(crate) expects_follow_up: bool,
     _reservation: QuotaReservation,
 }
 
@@ -112,6 +120,8 @@ pub struct CompletedDial {
     pub answer: Result<Frame, DialError>,
     /// The frame's memory reservation, held until the frame is handled.
     pub(crate) reservation: Option<QuotaReservation>,
+    /// The connection, if there was a response.
+    pub(crate) stream: Option<TcpStream>,
 }
 
 /// The limits on what peers may consume over TCP: quotas on connections and memory, and a check that lets only peers
@@ -151,7 +161,7 @@ impl TransportQuotas {
     /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
     pub(crate) fn reserve_response(&self, to: IpAddr, frame: Bytes) -> Option<TcpResponse> {
         let reservation = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
-        Some(TcpResponse { frame, _reservation: reservation })
+        Some(TcpResponse { frame, expects_follow_up: false, _reservation: reservation })
     }
 
     /// Returns the current usage of each quota.
@@ -191,6 +201,7 @@ pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quot
     }
 }
 
+/// Answers the requests on one connection.
 async fn answer(
     mut stream: TcpStream,
     from: SocketAddr,
@@ -198,61 +209,116 @@ async fn answer(
     quotas: &TransportQuotas,
     evicted: oneshot::Receiver<()>,
 ) {
-    let begin = async {
-        let length = stream.read_u32().await.ok()? as usize;
-        Some((length, read_first(&mut stream, length).await))
-    };
-    let begin = tokio::select! {
-        begin = begin => begin,
+    let first = tokio::select! {
+        start = read_start(&mut stream) => start,
         Ok(()) = evicted => None,
     };
-    let Some((length, first)) = begin else {
+    let Some(mut start) = first else {
         // The peer only checked that the port is open, or was idle for too long.
         return tracing::debug!(%from, "no frame");
     };
+
+    for _ in 0..MAX_REQUESTS {
+        let (frame, reservation) = read_request(&mut stream, start, from, quotas).await;
+        let (reply, answered) = oneshot::channel();
+        if requests.send(Request { from, frame, reply, reservation }).await.is_err() {
+            return;
+        }
+
+        let Ok(response) = answered.await else { return };
+        if let Err(error) = write_frame(&mut stream, &response.frame).await {
+            return tracing::debug!(%from, %error, "answer not sent");
+        }
+        if !response.expects_follow_up {
+            return;
+        }
+
+        let Ok(Some(next)) = timeout(FOLLOW_UP_TIMEOUT, read_start(&mut stream)).await else { return };
+        start = next;
+    }
+}
+
+/// The length of a request, and its first part.
+type RequestStart = (usize, io::Result<Vec<u8>>);
+
+/// Returns `None` if the connection ends before a request begins.
+async fn read_start(stream: &mut TcpStream) -> Option<RequestStart> {
+    let length = stream.read_u32().await.ok()? as usize;
+    Some((length, read_first(stream, length).await))
+}
+
+/// Reads the rest of a request. One that cannot be read becomes an empty frame, so that it is rejected and counted with
+/// other invalid packets.
+async fn read_request(
+    stream: &mut TcpStream,
+    (length, first): RequestStart,
+    from: SocketAddr,
+    quotas: &TransportQuotas,
+) -> (Frame, Option<QuotaReservation>) {
     let read = match first {
-        Ok(first) => read_rest(&mut stream, first, length, from.ip(), None, quotas).await,
+        Ok(first) => read_rest(stream, first, length, from.ip(), None, quotas).await,
         Err(error) => Err(error),
     };
-    let (frame, reservation) = match read {
-        Ok(read) => read,
-        Err(error) => {
-            tracing::debug!(%from, %error, "no frame");
-            // Forward an empty frame, so that it is rejected and counted with other invalid packets.
-            (Frame::Short(Vec::new()), None)
-        }
-    };
-    let (reply, answered) = oneshot::channel();
-    if requests.send(Request { from, frame, reply, reservation }).await.is_err() {
-        return;
-    }
-    let Ok(response) = answered.await else { return };
-    if let Err(error) = write_frame(&mut stream, &response.frame).await {
-        tracing::debug!(%from, %error, "answer not sent");
-    }
+
+    read.unwrap_or_else(|error| {
+        tracing::debug!(%from, %error, "no frame");
+        (Frame::Short(Vec::new()), None)
+    })
 }
 
 /// Connects to a peer, sends the request frame and reads the response. Binds to `source` unless that is unspecified.
 pub async fn dial(dial: Dial, source: IpAddr, quotas: TransportQuotas) -> CompletedDial {
-    let exchange = async {
+    let completed = send_request(dial, None, source, quotas).await;
+    CompletedDial { stream: None, ..completed }
+}
+
+/// As [`dial`], but tries the `open` connection of the exchange's previous request first, and keeps the connection open.
+pub(crate) async fn send_request(
+    dial: Dial,
+    open: Option<TcpStream>,
+    source: IpAddr,
+    quotas: TransportQuotas,
+) -> CompletedDial {
+    let attempts = async {
+        if let Some(stream) = open {
+            let result = exchange_frames(stream, &dial, &quotas).await;
+            // Releases up to 0.5.0 close the connection after one response.
+            if !matches!(result, Err(DialError::Closed)) {
+                return result;
+            }
+        }
+
         let connected = timeout(dial.connect_within, connect(dial.to, source)).await;
-        let mut stream = connected
+        let stream = connected
             .map_err(|_| DialError::Unreached(dial.connect_within))?
             .inspect_err(|error| quotas.log_send_error(dial.to, error))
             .map_err(classify_error)?;
         stream.set_nodelay(true).map_err(classify_error)?;
-        write_frame(&mut stream, &dial.frame).await.map_err(classify_error)?;
-        let length = stream.read_u32().await.map_err(classify_error)? as usize;
-        let first = read_first(&mut stream, length).await.map_err(classify_error)?;
-        read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, &quotas).await.map_err(classify_error)
+        exchange_frames(stream, &dial, &quotas).await
     };
-    let answer = timeout(EXCHANGE_TIMEOUT, exchange).await;
-    let answer = answer.unwrap_or_else(|_| Err(failed(format!("no answer within {EXCHANGE_TIMEOUT:?}"))));
-    let (answer, reservation) = match answer {
-        Ok((frame, reservation)) => (Ok(frame), reservation),
-        Err(error) => (Err(error), None),
+
+    let error = match timeout(EXCHANGE_TIMEOUT, attempts).await {
+        Ok(Ok(completed)) => return completed,
+        Ok(Err(error)) => error,
+        Err(_) => failed(format!("no answer within {EXCHANGE_TIMEOUT:?}")),
     };
-    CompletedDial { exchange: dial.exchange, answer, reservation }
+    CompletedDial { exchange: dial.exchange, answer: Err(error), reservation: None, stream: None }
+}
+
+/// Writes the request to `stream`, and reads the response.
+async fn exchange_frames(
+    mut stream: TcpStream,
+    dial: &Dial,
+    quotas: &TransportQuotas,
+) -> Result<CompletedDial, DialError> {
+    write_frame(&mut stream, &dial.frame).await.map_err(classify_error)?;
+
+    let length = stream.read_u32().await.map_err(classify_error)? as usize;
+    let first = read_first(&mut stream, length).await.map_err(classify_error)?;
+    let rest = read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, quotas).await;
+    let (frame, reservation) = rest.map_err(classify_error)?;
+
+    Ok(CompletedDial { exchange: dial.exchange, answer: Ok(frame), reservation, stream: Some(stream) })
 }
 
 /// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.

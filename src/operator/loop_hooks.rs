@@ -143,7 +143,7 @@ impl LoopHooks {
         let position = server.and_then(|seen| survivor::position(machine, seen, state, now));
         let mut secrets = state.tls.get().fingerprints.clone();
         secrets.set(Secret::Gossip, encryption.keys.iter().map(ToString::to_string));
-        for (tag, value) in [
+        let tags = [
             (ReservedTag::Secrets, &secrets.encode()),
             (ReservedTag::Position, &position.map(Position::encode)),
             (ReservedTag::Server, &claim.map(|claim| claim.word().to_owned())),
@@ -153,9 +153,10 @@ impl LoopHooks {
             (ReservedTag::Held, &held),
             (ReservedTag::Instance, &terminations.instance),
             (ReservedTag::Terminated, &terminations.confirmations),
-        ] {
-            machine.set_tag(tag, value.as_deref(), now);
-        }
+        ];
+        machine.set_tags(tags.map(|(tag, value)| (tag, value.as_deref())), now);
+
+        state.status.set_unreachable(machine.gossip().unreachable_members());
         let terminated: Vec<_> = terminations.current(machine.membership()).map(|member| member.id).collect();
         terminated.into_iter().for_each(|id| machine.reap(id, now));
     }
@@ -181,6 +182,6 @@ impl LoopHooks {
 
     /// Announces a new status, once its snapshot has been published.
     pub(crate) fn publish_status(&self, about: &AgentStartupInfo) {
-        self.status.publish(&self.state.status, about.epoch);
+        self.status.publish(&self.state.status, about.index_base());
     }
 }

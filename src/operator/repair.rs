@@ -6,5 +6,6 @@ pub mod command;
 pub(crate) mod endpoint;
 pub(crate) mod history_store;
 pub(crate) mod reconciler;
+mod serverless;
 pub(super) mod state;
 pub(super) mod survivor;

@@ -69,8 +69,11 @@ impl OperatorState {
     }
 
     #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(&self) -> crate::server_list::ShownServers {
-        (*self.clients.servers()).clone()
+    pub(crate) fn usable_servers(
+        &self,
+        snapshot: &crate::snapshot::Snapshot,
+    ) -> crate::server_list::ShownServers {
+        self.clients.servers_in(snapshot)
     }
 
     pub(crate) fn server_metrics(&self) -> ServerMetrics {

@@ -37,7 +37,8 @@ pub(crate) const VOLUMES: StateFile = file("volumes.json", Compact(2), Refuse, K
 pub(super) const STORE_RECORD: StateFile = file("cluster-record.json", Pretty(1), Ignore, Keep, UseReserve);
 pub(super) const OUTLIVED: StateFile = file("outlived.json", Pretty(1), Ignore, MoveAside, UseReserve);
 pub(super) const TURN: StateFile = file("turn.json", Compact(1), Ignore, MoveAside, Fail);
-const ALL: [StateFile; 13] = [
+pub(super) const SUCCESSION: StateFile = file("succession.json", Pretty(1), Refuse, MoveAside, Fail);
+const ALL: [StateFile; 14] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -51,6 +52,7 @@ const ALL: [StateFile; 13] = [
     STORE_RECORD,
     OUTLIVED,
     TURN,
+    SUCCESSION,
 ];
 
 #[derive(Clone, Copy)]

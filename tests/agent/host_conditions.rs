@@ -112,9 +112,22 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
         let last = log.lines().rfind(|line| line.contains("name=mute "));
         warnings(agent) == 1 && last.is_some_and(|line| line.contains("status=alive"))
     };
-    poll_until(20 * SECOND, || others.iter().all(is_settled).then_some(()).ok_or_else(|| others[0].log()));
+    let settle = || {
+        poll_until(20 * SECOND, || {
+            others.iter().all(is_settled).then_some(()).ok_or_else(|| others[0].log())
+        });
+    };
     let sent =
         |agent: &AgentProcess| agent.get("/v1/info").json()["counters"]["datagrams_out"].as_u64().unwrap();
+    settle();
+
+    // Until its own warning, each agent suspected the member, and the other may still have to hear of that.
+    for agent in &others {
+        let enough = sent(agent) + 30;
+        poll_until(30 * SECOND, || (sent(agent) >= enough).then_some(()).ok_or_else(|| agent.log()));
+    }
+    settle();
+
     let suspicions = |agent: &AgentProcess| agent.log().matches("name=mute ").count();
     let before = others.each_ref().map(|agent| (sent(agent), suspicions(agent)));
     // Dozens of probes later nothing has changed.
@@ -127,5 +140,10 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
         let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
         poll_until(limits::timeout(SECOND), || all_list_members([agent], &wanted));
     }
+    let status = others[0].get("/v1/status").json();
+    assert_eq!(
+        (&status["health"], &status["problems"][0]["code"]),
+        (&"degraded".into(), &"member_unreachable".into())
+    );
     drop(mute);
 }

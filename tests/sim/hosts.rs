@@ -32,6 +32,7 @@ impl Simulation {
         host.boot += 1;
         host.next_wake = None;
         host.seen_index = 0;
+        host.discovery.restart();
         if let Some(config) = &self.plain_foca_config {
             let me = Peer::new(key.id(), host.addr, epoch, 0);
             let bare = plain_foca::PlainFoca::new(me, config.clone(), self.rng.random());
@@ -72,7 +73,6 @@ impl Simulation {
         } else {
             gossip.set_seeds(host.seeds.iter().copied(), self.now);
             host.process = Some(SimProcess::Gossip(Box::new(gossip)));
-            self.poll_provider(node, true);
         }
         self.drain(node);
     }
@@ -109,6 +109,9 @@ impl Simulation {
         assert!(self.hosts[node].process.is_none());
         self.hosts[node].disk = None;
         self.hosts[node].discovery.cached.clear();
+        if let Some((_, record)) = &mut self.hosts[node].succession {
+            *record = None;
+        }
         if let Some(server) = &mut self.hosts[node].server {
             server.lose_data();
         }

@@ -270,7 +270,7 @@ impl Simulation {
         self.record_request(from, to, &frame);
         let answer = Err(DialError::Unreached(connect_within));
         let unreached = SimEvent::Reply { to: from, boot, exchange, answer };
-        let Some(to) = self.by_addr.get(&to).copied() else {
+        let Some(to) = self.route_stream(from, exchange, to) else {
             return self.push(self.now + connect_within, unreached);
         };
         // `Request::Bootstrap` is a CBOR pair that begins with the variant number 2.

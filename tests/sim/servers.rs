@@ -16,6 +16,7 @@ use chronik_core::{
     machine::Machine,
     node::Role,
     quorum::Quorum,
+    succession::Participation,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -215,7 +216,7 @@ impl Simulation {
         result
     }
 
-    pub(super) fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
+    pub(crate) fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
         self.hosts[node].process.as_mut().and_then(SimProcess::machine_mut)
     }
 
@@ -308,11 +309,30 @@ impl Simulation {
         };
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
         machine.set_seeds(host.seeds.iter().copied(), self.now);
+        if let Some((participation, stored)) = host.succession.clone() {
+            machine.start_succession(participation, stored, self.rng.random(), self.now);
+        }
         host.process = Some(SimProcess::Machine(Box::new(machine)));
         let boot = host.boot;
         if host.server.is_some() {
             let after = self.rng.random_range(10..500);
             self.push(self.now + Duration::from_millis(after), SimEvent::Heartbeat(node, boot));
+        }
+    }
+
+    /// Gives a host a part in the succession of voters from its next start.
+    pub(crate) fn set_participation(&mut self, node: HostIndex, participation: Participation) {
+        self.hosts[node].succession = Some((participation, None));
+    }
+
+    fn save_succession(&mut self, node: HostIndex) {
+        let host = &mut self.hosts[node];
+        let Some((_, stored)) = &mut host.succession else { return };
+        let Some(machine) = host.process.as_mut().and_then(SimProcess::machine_mut) else { return };
+
+        while let Some(record) = machine.poll_succession_save() {
+            *stored = Some(record.clone());
+            machine.succession_saved(record, self.now);
         }
     }
 
@@ -323,6 +343,7 @@ impl Simulation {
             return true;
         };
         machine.finish_input(now);
+        self.save_succession(node);
         while let Some(save) = self.machine_mut(node).and_then(Machine::poll_save) {
             let crashes = |world: &mut Self| world.rng.random_ratio(world.disk.crashes, 1_000);
             let lost = crashes(self);

@@ -72,7 +72,7 @@ fn each_seed(scenario: impl Fn(&mut Deployments)) {
     (0..seed_count::scaled(32)).for_each(|seed| scenario(&mut Deployments::start(seed)));
 }
 
-/// Production's last poll still has the address, as it does for many minutes on AWS.
+/// Production's last poll still has the address.
 #[test]
 fn address_of_failed_member_does_not_merge_deployments() {
     each_seed(|both| {
@@ -170,7 +170,8 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
         both.world.wipe(2);
         both.world.list_in_provider(&[2], vec![]);
         both.world.start(2);
-        both.assert_apart_after(10 * SECOND);
+        // The provider allows one poll in 15 seconds.
+        both.assert_apart_after(20 * SECOND);
         assert_eq!(both.world.gossip(0).status(old), Some(MemberStatus::Failed));
     });
 }

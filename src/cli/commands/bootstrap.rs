@@ -11,9 +11,13 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    api::bootstrap::{
-        Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest, VoterRequest,
-        VouchRequest,
+    api::{
+        bootstrap::{
+            Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest,
+            VoterRequest, VouchRequest,
+        },
+        former_id,
+        status::ClusterStatus,
     },
     cli::{
         api_flags::ApiFlags,
@@ -204,6 +208,15 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         adopt: args.adopt,
     };
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    if !are_voters_in_effect(&client, &request.voters).await {
+        writeln!(
+            output.err,
+            "the voters have not changed, because another list takes precedence or this host is not a voter: run this on \
+             a voter with a higher --config-index, or, if the cluster has no server, use `chronik-agent voters replace`"
+        )?;
+        return Ok(Outcome::Failed);
+    }
+
     writeln!(
         output.out,
         "cluster {cluster_id} is recorded as formed; the bootstrap decision for the local server is {}",
@@ -220,6 +233,22 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         )?;
     }
     Ok(Outcome::Done)
+}
+
+/// Returns false if the agent's status shows other voters than the `requested` ones. An earlier release has no status.
+async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bool {
+    if requested.is_empty() {
+        return true;
+    }
+    let Ok(status) = client.get_json::<ClusterStatus>("/v1/status").await else { return true };
+    let Ok(members) = client.get_json("/v1/members").await else { return true };
+
+    let is_voter = |id: NodeId| {
+        let current_id = former_id::resolve(&members, id);
+        status.voters.iter().any(|voter| voter.id == Some(id) || voter.id == Some(current_id))
+    };
+    let mut ids = requested.iter().filter_map(|voter| voter.id.as_ref()?.parse().ok());
+    status.voters.len() == requested.len() && ids.all(is_voter)
 }
 
 async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {

@@ -40,7 +40,7 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
     let mut since = args.since;
     loop {
         let Events { index, notices } = client.parse(PATH, &response)?;
-        // A restarted agent numbers its events from 1 again.
+        // Up to release 0.5.0, a restarted agent numbers its events from 1 again.
         last = if index < last { 0 } else { last };
         let is_old =
             |event: &Event| since.map_or(event.past, |since| relative_time::since(event.notice.at) > since);

@@ -557,12 +557,40 @@ impl GossipComponents {
 
     /// Signs and stores new metadata for this node, and gossips it.
     pub(super) fn write_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
+        self.store_metadata(metadata)?;
+        self.broadcast_metadata(self.swim.me());
+        Ok(())
+    }
+
+    /// As [`Self::write_metadata`], but minor changes in quick succession are gossiped together.
+    pub(super) fn change_metadata(
+        &mut self,
+        metadata: Metadata,
+        now: Instant,
+    ) -> Result<(), MetadataTooLarge> {
+        let before = self.own_metadata().clone();
+        self.store_metadata(metadata.clone())?;
+
+        match self.anti_entropy.pacer().delay(&before, &metadata, now) {
+            Some(due) => self.timers.schedule(due, TimerEvent::Announce),
+            None => self.broadcast_metadata(self.swim.me()),
+        }
+        Ok(())
+    }
+
+    /// Gossips this node's record if a change to it is waiting.
+    pub(super) fn announce_waiting_change(&mut self, now: Instant) {
+        if self.anti_entropy.pacer().take_waiting(now) {
+            self.broadcast_metadata(self.swim.me());
+        }
+    }
+
+    fn store_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
         let me = self.swim.me();
         let version = self.members.record(&me.id).map_or(1, |record| record.stamp().version + 1);
         let stamp = Stamp { epoch: me.epoch(), version };
         let record = self.local_key.record(me.addr(), stamp, metadata)?;
-        self.members.store_own_record(Arc::clone(&record));
-        self.swim.broadcast(&Rumour::Metadata(me, record).encode());
+        self.members.store_own_record(record);
         Ok(())
     }
 

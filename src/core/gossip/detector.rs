@@ -569,6 +569,11 @@ impl Detector {
         one_way
     }
 
+    /// Returns the members whose messages arrive, but that keep missing probes.
+    pub(super) fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
+        self.one_way.unreachable_members()
+    }
+
     /// Starts this period's probe of a member of another datacenter, if one is scheduled.
     pub(super) fn start_remote_probe(
         &mut self,

@@ -9,7 +9,10 @@ use super::{
         tcp_messages::{DECLINED_ERROR, EncodedState, Reply, Request},
     },
     inter_component_action::DialPurpose,
-    net::request_content::{DialContent, Recipient},
+    net::{
+        dial_queue::QueuedDial,
+        request_content::{DialContent, Recipient},
+    },
     read_only_context::gossip_context,
 };
 use crate::{
@@ -20,6 +23,18 @@ use crate::{
 /// Error message for a dial that reached another node than the one that it was meant for.
 pub(super) const UNKNOWN_NODE_ERROR: &str =
     "the agent there is not a member, and no provider has listed it yet";
+
+/// Error message for a dial that reached this node.
+pub(super) const OWN_ADDRESS_ERROR: &str = "this is the agent's own address";
+
+/// How an exchange goes on after its identity query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IdentityOutcome {
+    /// The held request has been queued.
+    Continues,
+    /// The held request would bring nothing new.
+    Finished,
+}
 
 impl GossipComponents {
     /// Queues a request that carries member entries. Unless the node at `to` has just named itself as `recipient`, or
@@ -34,7 +49,7 @@ impl GossipComponents {
         if let Some(id) = recipient {
             self.link.queue_request_for(to, purpose, content, Recipient::Identified(id));
         } else if matches!(purpose, DialPurpose::OperatorJoin(_))
-            || self.joining.introduces_anyone_at(to, &gossip_context!(self, now))
+            || self.joining.needs_no_identity(to, &gossip_context!(self, now))
         {
             self.link.queue_request(to, purpose, content);
         } else {
@@ -44,28 +59,42 @@ impl GossipComponents {
         }
     }
 
-    /// Handles the response to an identity query, and queues the `held` request.
+    /// Handles the response to an identity query, and queues the `held` request on the same connection if it is still
+    /// needed.
     ///
     /// # Errors
-    /// Fails if the response names no node, or one that is not accepted.
+    /// Fails if the response names no node, this node, or one that is not accepted.
     pub(super) fn handle_identity(
         &mut self,
-        (to, purpose): (SocketAddr, DialPurpose),
+        dial: QueuedDial,
         held: DialContent,
         response: &OpenedPacket<'_>,
         now: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<IdentityOutcome, String> {
         let reply = (response.kind == Kind::Reply).then(|| cbor::read(&response.payload).ok()).flatten();
-        let id = match reply {
-            Some(Reply::State(state)) => state.sender().map_err(|error| error.to_string())?.id,
+        let peer = match reply {
+            Some(Reply::State(state)) => state.sender().map_err(|error| error.to_string())?,
             Some(Reply::Declined) => return Err(DECLINED_ERROR.to_owned()),
             _ => return Err(WireError::Foreign.to_string()),
         };
-        if !self.joining.accept(to, id, &gossip_context!(self, now)) {
+
+        if peer == self.swim.me() {
+            self.joining.mark_own(dial.to);
+            return Err(OWN_ADDRESS_ERROR.to_owned());
+        }
+
+        // Anti-entropy keeps this node in step with a member, at the member's own address.
+        let is_alias_of_member = peer.addr() != dial.to && self.members.liveness(&peer).is_active();
+        if dial.purpose == DialPurpose::Exchange && is_alias_of_member && self.joining.is_alias(dial.to) {
+            self.joining.mark_answered(dial.to, peer.addr());
+            return Ok(IdentityOutcome::Finished);
+        }
+
+        if !self.joining.accept(dial.to, peer.id, &gossip_context!(self, now)) {
             return Err(UNKNOWN_NODE_ERROR.to_owned());
         }
-        self.link.continue_request(to, purpose, held, Recipient::Identified(id));
-        Ok(())
+        self.link.continue_request(dial, held, Recipient::Identified(peer.id));
+        Ok(IdentityOutcome::Continues)
     }
 }
 
@@ -77,7 +106,7 @@ mod tests {
             Gossip, SeedListings,
             fixture::cluster,
             inter_component_action::Action,
-            tests::{joined_pair, machine, machine_at, start},
+            tests::{exchange_all, joined_pair, machine, machine_at, start},
         },
         wire,
     };
@@ -103,6 +132,34 @@ mod tests {
         assert!(!merges_unchecked_state(&older, &mut with_inventory));
         assert!(merges_unchecked_state(&older, &mut seed_itself), "nothing else would connect it");
         assert!(merges_unchecked_state(&machine(5, now), &mut with_seeds), "an older agent may still join");
+    }
+
+    #[test]
+    fn older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses() {
+        let now = start();
+        let (mut older, mut first) = joined_pair(now);
+        let mut second = machine(4, now);
+        older.join([second.me().addr()], now);
+        exchange_all(&mut older, &mut second, now);
+        exchange_all(&mut older, &mut first, now);
+        let (addr, unrelated) = (first.me().addr(), machine(5, now).me().addr());
+
+        let reinstalled = |seeds: &[SocketAddr], listed_at| {
+            let mut seed = machine_at(3, addr, listed_at);
+            seed.set_seed_listings(SeedListings { finds_all_hosts: true, ..Default::default() }, listed_at);
+            seed.set_seeds(seeds.iter().copied(), listed_at);
+            seed
+        };
+        let long_ago = now - std::time::Duration::from_secs(30);
+        assert!(merges_unchecked_state(&older, &mut reinstalled(&[addr, second.me().addr()], now)));
+        assert!(merges_unchecked_state(&older, &mut reinstalled(&[addr], long_ago)));
+        assert!(!merges_unchecked_state(&older, &mut reinstalled(&[addr], now)), "others may be starting");
+
+        let mut declining = reinstalled(&[addr, unrelated], long_ago);
+        assert!(!merges_unchecked_state(&older, &mut declining));
+        declining.join([older.me().addr()], now);
+        exchange_all(&mut declining, &mut older, now);
+        assert!(declining.status(older.me().id).is_some(), "the warning advises this");
     }
 
     /// An older agent omits its id from the reply to a digest, and answers an identity query with its whole state.

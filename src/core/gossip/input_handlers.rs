@@ -19,12 +19,13 @@ use super::{
         },
     },
     identity::{generation::StateSender, peer::Peer},
-    identity_check::UNKNOWN_NODE_ERROR,
+    identity_check::{IdentityOutcome, OWN_ADDRESS_ERROR, UNKNOWN_NODE_ERROR},
     inter_component_action::{Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage},
     join::JoinDialResult,
     keyring_rpc, leave,
     members::MemberLiveness,
     net::{
+        dial_queue::QueuedDial,
         packet_io::Datagram,
         request_content::Recipient,
         tcp_results::{DIAL_DROPPED_ERROR, InboundRequest},
@@ -220,6 +221,7 @@ impl Gossip {
                 ))
             }
             Some(Request::Exchange(state)) if state.intent() == StateIntent::IdentityQuery => {
+                self.parts.link.expect_follow_up();
                 Some(Reply::State(SharedState::empty(self.parts.swim.me()).encode()))
             }
             Some(Request::Exchange(state)) => {
@@ -264,7 +266,7 @@ impl Gossip {
 
     /// Decodes the state in a request. Returns `None` if it was meant for a previous holder of this node's address.
     fn decode_request_state(
-        &self,
+        &mut self,
         state: EncodedState,
         now: Instant,
     ) -> Result<Option<SharedState>, FrameError> {
@@ -334,9 +336,9 @@ impl Gossip {
                 self.process_reply((to, purpose), Some(id), &opened, now)
             }
             (Ok(opened), Recipient::Unidentified(held)) => {
-                match self.parts.handle_identity((to, purpose), *held, &opened, now) {
-                    // The dial goes on with the held request.
-                    Ok(()) => return self.run_actions(out, now),
+                match self.parts.handle_identity(QueuedDial { exchange, to, purpose }, *held, &opened, now) {
+                    Ok(IdentityOutcome::Continues) => return self.run_actions(out, now),
+                    Ok(IdentityOutcome::Finished) => Ok(()),
                     Err(error) => Err(error),
                 }
             }
@@ -365,7 +367,7 @@ impl Gossip {
         self.parts.finish_input(now);
     }
 
-    /// Processes a response. A state in it must come from `expected`, if that is given.
+    /// Processes a response. If `expected` is given, a state from any other node needs an introduction of its own.
     fn process_reply(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),
@@ -402,7 +404,9 @@ impl Gossip {
             }
             Reply::State(state) => {
                 let state = self.parts.decode_state(state).map_err(|error| error.to_string())?;
-                if expected.is_some_and(|id| id != state.sender.id) {
+                let is_unexpected = expected.is_some_and(|id| id != state.sender.id);
+                let context = gossip_context!(self.parts, now);
+                if is_unexpected && !self.parts.joining.accept(to, state.sender.id, &context) {
                     return Err(UNKNOWN_NODE_ERROR.to_owned());
                 }
                 self.process_state_reply(to, state, now)
@@ -455,14 +459,15 @@ impl Gossip {
         self.parts.dispatch(now);
         match sender_kind {
             StateSender::Peer => {
-                self.parts.joining.mark_answered(to);
+                self.parts.joining.mark_answered(to, addr);
                 let has_changed = self.parts.members.digest() != before;
                 match self.parts.anti_entropy.next_step(to, has_changed) {
                     Some(SyncStep::Fetch(wanted)) => {
                         self.send_entries((to, Some(id)), &BTreeSet::new(), wanted, now)
                     }
                     None if !is_partial => {}
-                    Some(SyncStep::CompareAgain) | None => self.run_actions([Action::sync(to)], now),
+                    // A new connection to `to` might reach another node.
+                    Some(SyncStep::CompareAgain) | None => self.run_actions([Action::sync(addr)], now),
                 }
                 if joins {
                     self.run_actions([Action::Gossip, Action::SyncSoon], now);
@@ -471,7 +476,7 @@ impl Gossip {
             }
             StateSender::Myself => {
                 self.parts.joining.mark_own(to);
-                Err("this is the agent's own address".to_owned())
+                Err(OWN_ADDRESS_ERROR.to_owned())
             }
             StateSender::Duplicate => Err(format!(
                 "the agent at {addr} has this node's id: challenging it to prove that it holds this node's key"
@@ -540,6 +545,7 @@ impl Gossip {
             TimerEvent::Relay => {
                 self.parts.anti_entropy.relay().run_round(&context, self.parts.timers.rng(), &mut out)
             }
+            TimerEvent::Announce => self.parts.announce_waiting_change(now),
             TimerEvent::JoinRound => {
                 self.parts.joining.on_round_timer();
                 if self.parts.swim.is_alone() {
@@ -638,6 +644,7 @@ impl Gossip {
             self.parts.events.push_back(Event::Left);
             return;
         }
+        self.parts.announce_waiting_change(now);
         self.parts.phase = GossipPhase::Leaving;
         // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();

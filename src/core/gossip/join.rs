@@ -4,6 +4,7 @@
 mod introduction;
 #[cfg(test)]
 mod model_check;
+mod older_caller;
 mod peer_compatibility;
 
 use std::{
@@ -21,6 +22,7 @@ use rand::{
 pub use self::introduction::SeedListings;
 use self::{
     introduction::{AddressSource, Introductions},
+    older_caller::OlderCallers,
     peer_compatibility::ProtocolChecks,
 };
 use super::{
@@ -44,6 +46,10 @@ const MAX_OUTSTANDING: usize = 96;
 /// discovery provider adds another when it delivers its first seed list.
 const MAX_SCHEDULED_ROUNDS: usize = 4;
 
+/// Number of seeds that a node with members dials per heal period because a provider has just listed them. At 45 seconds
+/// between polls, that covers a list with more than a hundred addresses that are not members.
+const LISTED_DIALS_PER_PERIOD: usize = 4;
+
 /// Maximum number of operator-supplied join addresses to remember. The oldest is evicted first.
 const MAX_OPERATOR_ADDRS: usize = 1_024;
 /// Time for which an operator-supplied address is retried without a response, long enough for a host to return from
@@ -62,13 +68,19 @@ pub(super) struct JoinState {
     operator_addrs: BTreeMap<SocketAddr, Instant>,
     /// Member addresses from the previous run, loaded from the state directory.
     cached: BTreeSet<SocketAddr>,
-    /// Addresses that turned out to be this node.
-    own: BTreeSet<SocketAddr>,
-    /// Addresses at which an agent has responded, whatever address it advertises.
+    /// Seeds that have not been dialled since a provider last returned them.
+    undialled: BTreeSet<SocketAddr>,
+    /// This node's advertised address.
+    own: SocketAddr,
+    /// Addresses whose latest response came from a node that advertises another address, as behind a load balancer or a
+    /// NAT. That node may have been this one. The next connection may reach any other.
+    aliases: BTreeSet<SocketAddr>,
+    /// Addresses at which another agent has responded, whatever address it advertises.
     answered: BTreeSet<SocketAddr>,
     /// Seeds whose latest response named another cluster.
     other_cluster: BTreeSet<SocketAddr>,
     introductions: Introductions,
+    older_callers: OlderCallers,
     protocol_checks: ProtocolChecks,
     round: Option<JoinAttempt>,
     /// Number of connections opened to join the cluster that have not finished yet, including those from earlier
@@ -78,9 +90,14 @@ pub(super) struct JoinState {
     scheduled_rounds: usize,
     /// Number of consecutive attempts to join the cluster in which no agent responded.
     failed_rounds: u32,
-    /// Operators' pending join requests.
-    joins: BTreeMap<JoinId, OperatorJoin>,
-    next_join: u64,
+    joins: OperatorJoins,
+}
+
+/// Operators' join requests.
+#[derive(Debug, Default)]
+struct OperatorJoins {
+    pending: BTreeMap<JoinId, OperatorJoin>,
+    next_id: u64,
 }
 
 /// An operator's request to join a set of addresses.
@@ -112,7 +129,10 @@ impl JoinState {
             operator_addrs: BTreeMap::new(),
             introductions: Introductions::new(&cached),
             cached: cached.into_iter().collect(),
-            own: [own].into(),
+            older_callers: OlderCallers::default(),
+            undialled: BTreeSet::new(),
+            own,
+            aliases: BTreeSet::new(),
             answered: BTreeSet::new(),
             other_cluster: BTreeSet::new(),
             protocol_checks: ProtocolChecks::default(),
@@ -120,19 +140,31 @@ impl JoinState {
             outstanding: 0,
             scheduled_rounds: 1,
             failed_rounds: 0,
-            joins: BTreeMap::new(),
-            next_join: 0,
+            joins: OperatorJoins::default(),
         }
     }
 
     /// Replaces the seed addresses. Returns true if there is a new one that is not this node's own address.
     pub(super) fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>) -> bool {
         let seeds: BTreeSet<_> = seeds.into_iter().collect();
-        let any_new = seeds.difference(&self.seeds).any(|addr| !self.own.contains(addr));
+        let any_new = seeds.difference(&self.seeds).any(|addr| *addr != self.own);
+        self.undialled.retain(|addr| seeds.contains(addr));
         self.other_cluster.retain(|addr| seeds.contains(addr));
         self.seeds.difference(&seeds).for_each(|addr| self.protocol_checks.forget_seed(*addr));
         self.seeds = seeds;
         any_new
+    }
+
+    /// Records how current the seeds are. Each one that a provider has returned since the last call will be dialled.
+    pub(super) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
+        self.undialled.extend(self.introductions.newly_listed(&listings));
+        self.introductions.set_listings(listings, out);
+    }
+
+    /// Records since when this node has been the only seed. Call it after [`Self::set_seeds`].
+    pub(super) fn track_sole_seed(&mut self, now: Instant) {
+        let is_sole_seed = self.seeds.len() == 1 && self.seeds.contains(&self.own);
+        self.older_callers.set_sole_seed(is_sole_seed, now);
     }
 
     /// Dials `addrs` at an operator's request and retries them in later join rounds until an agent responds.
@@ -142,10 +174,10 @@ impl JoinState {
         now: Instant,
         out: &mut Vec<Action>,
     ) -> JoinId {
-        let id = JoinId(self.next_join);
-        self.next_join += 1;
+        let id = JoinId(self.joins.next_id);
+        self.joins.next_id += 1;
         let addrs: BTreeSet<_> = addrs.into_iter().collect();
-        self.joins.insert(id, OperatorJoin { outstanding: addrs.len(), ended: Vec::new() });
+        self.joins.pending.insert(id, OperatorJoin { outstanding: addrs.len(), ended: Vec::new() });
         self.add_operator_addrs(&addrs, now);
         for to in addrs {
             out.push(Action::Dial {
@@ -183,7 +215,7 @@ impl JoinState {
         outcome: Result<(), String>,
         out: &mut Vec<Action>,
     ) {
-        if let Some(join) = self.joins.get_mut(&id) {
+        if let Some(join) = self.joins.pending.get_mut(&id) {
             join.outstanding -= 1;
             join.ended.push((to, outcome.err()));
         }
@@ -191,8 +223,8 @@ impl JoinState {
     }
 
     fn finish_join(&mut self, id: JoinId, out: &mut Vec<Action>) {
-        if self.joins.get(&id).is_some_and(|join| join.outstanding == 0)
-            && let Some(join) = self.joins.remove(&id)
+        if self.joins.pending.get(&id).is_some_and(|join| join.outstanding == 0)
+            && let Some(join) = self.joins.pending.remove(&id)
         {
             out.push(Action::Emit(Event::JoinEnded(id, join.ended)));
         }
@@ -212,9 +244,10 @@ impl JoinState {
         }
     }
 
-    /// See [`Introductions::introduces_anyone_at`].
-    pub(super) fn introduces_anyone_at(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
-        self.introductions.introduces_anyone_at(addr, self.source_of(addr), context)
+    /// Returns true if the state may be sent to `addr` without an identity query. An alias is always asked, because the
+    /// node behind it is usually known already.
+    pub(super) fn needs_no_identity(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
+        !self.is_alias(addr) && self.introductions.introduces_anyone_at(addr, self.source_of(addr), context)
     }
 
     /// See [`Introductions::accept`].
@@ -222,33 +255,53 @@ impl JoinState {
         self.introductions.accept(addr, self.source_of(addr), id, context)
     }
 
-    /// See [`Introductions::is_misaddressed`].
-    pub(super) fn is_misaddressed(&self, state: &SharedState, context: &GossipContext<'_>) -> bool {
-        let has_seeds = self.seeds.iter().any(|addr| !self.own.contains(addr));
+    /// Returns true if `state`, from an agent that does not check whom it dials, must be declined.
+    pub(super) fn is_misaddressed(&mut self, state: &SharedState, context: &GossipContext<'_>) -> bool {
+        let has_seeds = self.seeds.iter().any(|addr| !self.is_own(*addr));
         self.introductions.is_misaddressed(state, has_seeds, context)
+            && !self.older_callers.accept(state, &self.seeds, context)
     }
 
-    /// Marks `addr` as this node's own address, so that join rounds skip it.
+    /// Records that a connection to `addr` has reached this node.
     pub(super) fn mark_own(&mut self, addr: SocketAddr) {
-        self.own.insert(addr);
+        self.prune_responders();
+        self.aliases.insert(addr);
         self.protocol_checks.clear(addr);
     }
 
-    /// Returns true if `addr` is known to be one of this node's own addresses.
+    /// Returns true if `addr` is this node's advertised address, or has so far led only to this node.
     pub(super) fn is_own(&self, addr: SocketAddr) -> bool {
-        self.own.contains(&addr)
+        addr == self.own || self.is_alias(addr) && !self.answered.contains(&addr)
     }
 
-    /// Records that an agent responded at `addr`. This is remembered at least as long as a provider lists the address.
-    pub(super) fn mark_answered(&mut self, addr: SocketAddr) {
+    /// Returns true if the node that last responded at `addr` advertises another address.
+    pub(super) fn is_alias(&self, addr: SocketAddr) -> bool {
+        self.aliases.contains(&addr)
+    }
+
+    /// Records that an agent that advertises `advertised` responded at `addr`. This is remembered at least as long as a
+    /// provider lists the address.
+    pub(super) fn mark_answered(&mut self, addr: SocketAddr, advertised: SocketAddr) {
         // From now on that agent is known by its id, and the operator has not vouched for the address's next holder.
         self.operator_addrs.remove(&addr);
         self.introductions.record_meeting(addr);
-        if self.answered.len() > self.seeds.len() + MAX_ANSWERED {
-            self.answered.retain(|addr| self.seeds.contains(addr));
-        }
-        self.answered.insert(addr);
         self.protocol_checks.clear(addr);
+
+        self.prune_responders();
+        self.answered.insert(addr);
+        if addr == advertised {
+            self.aliases.remove(&addr);
+        } else {
+            self.aliases.insert(addr);
+        }
+    }
+
+    /// Forgets the responses at addresses other than the seeds, if there are too many.
+    fn prune_responders(&mut self) {
+        if self.answered.len().max(self.aliases.len()) > self.seeds.len() + MAX_ANSWERED {
+            self.answered.retain(|addr| self.seeds.contains(addr));
+            self.aliases.retain(|addr| self.seeds.contains(addr));
+        }
     }
 
     /// Records whether the agent at `addr` belongs to another cluster, according to the latest connection to it. Only
@@ -285,7 +338,9 @@ impl JoinState {
         if is_seed {
             self.protocol_checks.record_dial(addr, now);
         }
-        if let Some(mismatch) = mismatch.filter(|_| !self.own.contains(&addr)) {
+        if let Some(mismatch) = mismatch
+            && addr != self.own
+        {
             self.protocol_checks.record_mismatch(addr, mismatch, is_seed, now);
         }
     }
@@ -311,7 +366,7 @@ impl JoinState {
 
     /// True if an agent of this cluster or another has answered at `addr`.
     pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
-        self.answered.contains(&addr) || self.own.contains(&addr) || self.other_cluster.contains(&addr)
+        self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains(&addr)
     }
 
     /// Starts a join round over all known addresses, including those of failed members, and schedules the next round.
@@ -341,7 +396,8 @@ impl JoinState {
     /// Such an attempt takes minutes if no host responds, so restarting it would never reach the last addresses.
     fn try_begin_round(&mut self, failed: impl Iterator<Item = SocketAddr>, rng: &mut StdRng) -> bool {
         let known = self.seeds.iter().chain(self.operator_addrs.keys()).chain(&self.cached).copied();
-        let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.own.contains(addr)).collect();
+        // An alias of this node is left to `heal`, which dials less often.
+        let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.is_own(*addr)).collect();
         self.failed_rounds = self.failed_rounds.saturating_add(1);
         if let Some(JoinAttempt { all_addrs: Some(of), waiting, .. }) = &mut self.round
             && !waiting.is_empty()
@@ -443,6 +499,26 @@ impl JoinState {
         {
             out.push(Action::exchange(to));
         }
+        self.dial_listed_seeds(context, rng, out);
+    }
+
+    /// Dials a few of the seeds that a provider has just returned and that are not members. The random choice in
+    /// [`Self::heal`] is not enough, because this node may be the only one of thousands that knows the address.
+    fn dial_listed_seeds(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+        // The join rounds of a node that is alone cover all seeds.
+        if self.undialled.is_empty() || context.swim.is_alone() {
+            return;
+        }
+
+        self.undialled.remove(&self.own);
+        for member in context.swim.members() {
+            self.undialled.remove(&member.addr());
+        }
+
+        for addr in self.undialled.iter().copied().sample(rng, LISTED_DIALS_PER_PERIOD) {
+            self.undialled.remove(&addr);
+            out.push(Action::exchange(addr));
+        }
     }
 
     /// Randomly picks one address among the failed members and the seeds that are not members, or none. Every active
@@ -468,7 +544,7 @@ impl JoinState {
                 .map(|(addr, _)| addr)
                 .filter(|addr| self.cached.contains(addr)),
         );
-        missing.retain(|addr| !self.own.contains(addr));
+        missing.remove(&self.own);
         // The set is small enough for a linear scan.
         let nth = rng.random_range(0..missing.len().max(count).max(1));
         missing.into_iter().nth(nth)

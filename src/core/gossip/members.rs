@@ -398,9 +398,12 @@ impl MemberTable {
         self.entries.contains(id)
     }
 
-    /// Returns true if a member of any status has this address.
-    pub(super) fn has_member_at(&self, addr: SocketAddr) -> bool {
-        self.entries.iter().any(|(id, entry)| entry.slot.with_id(*id).addr() == addr)
+    /// Returns true if a member has the address `addr`, or has failed or left there `within` the given time.
+    pub(super) fn had_member_at(&self, addr: SocketAddr, within: Duration, now: Instant) -> bool {
+        self.entries.iter().any(|(id, entry)| {
+            let is_recent = entry.status.is_active() || now < entry.since + within;
+            is_recent && entry.slot.with_id(*id).addr() == addr
+        })
     }
 
     /// Returns true if the member limit has been reached.
@@ -508,6 +511,10 @@ impl MemberTable {
     /// Returns the member table's version number, which increases with each change that API clients can see.
     pub(super) fn index(&self) -> u64 {
         self.entries.index()
+    }
+
+    pub(super) fn offset_index(&mut self, base: u64) {
+        self.entries.offset_index(base);
     }
 
     /// Returns the next member whose change has not been passed to the caller yet, and marks that change as delivered.

@@ -1,5 +1,6 @@
 //! Keeps the members' views consistent: rumours, anti-entropy and recovery from partitions.
 
+pub(crate) mod announcement_pacer;
 pub(crate) mod anti_entropy;
 pub(crate) mod merge;
 pub(crate) mod partition_recovery;

@@ -51,6 +51,8 @@ pub(super) enum TimerEvent {
     Sweep,
     /// Relays the waiting records.
     Relay,
+    /// Announces this node's record, if a change to it is waiting.
+    Announce,
     /// Sends a nack to a peer whose indirect probe got no response from its target.
     Nack {
         /// The peer that requested the indirect probe.
@@ -95,6 +97,7 @@ impl TimerEvent {
             | Self::ExtraProbe { .. }
             | Self::Sweep
             | Self::Relay
+            | Self::Announce
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)
             | Self::Reap(_)

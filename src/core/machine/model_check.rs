@@ -230,7 +230,7 @@ impl SeedCheckModel {
             Step::Refuse => {
                 if mutant == Some(Mutant::ForgetsWhenDown) {
                     self.machine.gossip.set_seeds([], now);
-                    self.machine.gossip.set_seeds(self.machine.seeds.keys().copied(), now);
+                    self.machine.gossip.set_seeds(self.machine.seeds.listed.keys().copied(), now);
                 }
                 return self.end_dials(|_, _| Err(DialError::Refused));
             }

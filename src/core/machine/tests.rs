@@ -212,9 +212,9 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     let peer_view = machine.peer_view_builder().build(now);
     machine.bootstrap.handle_sightings(peer_view, now);
     assert!(!machine.peer_view_builder().has_aged(&machine.bootstrap, now));
-    machine.seeds = peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
+    machine.seeds.listed = peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
     assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "new unresponsive seed");
-    machine.seeds.clear();
+    machine.seeds.listed.clear();
     machine.membership.members.insert(id(1), member(1, MemberStatus::Failed, [true; 2], now));
     assert!(machine.peer_view_builder().has_aged(&machine.bootstrap, now), "the member has failed");
 }

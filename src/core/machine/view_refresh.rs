@@ -2,15 +2,16 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use super::{Machine, rpc_dispatch, zone_of};
+use super::{Machine, rpc_dispatch, voter_succession, zone_of};
 use crate::{
-    bootstrap::{Certificate, Contact, FounderExpectation, PeerView},
+    bootstrap::{Certificate, Contact, FounderExpectation, PeerView, Status},
     escape::shown,
     gossip::{self, MetadataTooLarge},
     membership::{BootstrapSummary, Member, MemberStatus, Metadata, ReservedTag, datacenter},
     membership_rpc::AgentStatusReport,
-    node::{Endpoints, Role, Tags},
+    node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
+    succession::SuccessionMessage,
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -45,14 +46,14 @@ impl Machine {
         let servers = self.membership.active_servers().map(|server| self.gossip.link_delay(server.id));
         self.bootstrap.adapt_to_link(servers.max().unwrap_or_default());
         let due =
-            if may_bootstrap { self.seed_wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
+            if may_bootstrap { self.seeds.wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
         let protocols = self.gossip.check_protocols(&due, now);
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
         peer_view.counted.silent.extend(protocols.incompatible.keys());
         let running = self.membership.active_servers().filter(|it| it.founding.server_up == Some(true));
         self.bootstrap.set_running_servers(running.map(|it| it.id));
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap.set_partial_seeds(self.seed_wait.is_partial);
+        self.bootstrap.set_partial_seeds(self.seeds.wait.is_partial);
         self.bootstrap.handle_sightings(peer_view, now);
         self.refresh_tracker.mark_seen(self.membership.index);
     }
@@ -126,8 +127,23 @@ impl Machine {
     /// Sets or removes a reserved tag. Characters that peers would reject are escaped.
     #[doc(hidden)]
     pub fn set_tag(&mut self, tag: ReservedTag, value: Option<&str>, now: Instant) {
-        let value = value.map(|value| shown(value).into_owned());
-        if self.tags.reserved.insert(tag, value.clone()) != Some(value) {
+        self.set_tags([(tag, value)], now);
+    }
+
+    /// Sets or removes several reserved tags in one version of this node's record, which every member has to verify.
+    #[doc(hidden)]
+    pub fn set_tags<'a>(
+        &mut self,
+        tags: impl IntoIterator<Item = (ReservedTag, Option<&'a str>)>,
+        now: Instant,
+    ) {
+        let mut has_changed = false;
+        for (tag, value) in tags {
+            let value = value.map(|value| shown(value).into_owned());
+            has_changed |= self.tags.reserved.insert(tag, value.clone()) != Some(value);
+        }
+
+        if has_changed {
             self.publish_tags(now);
         }
     }
@@ -170,9 +186,51 @@ impl Machine {
         }
     }
 
+    pub(super) fn handle_succession_message(
+        &mut self,
+        from: NodeId,
+        message: SuccessionMessage,
+        now: Instant,
+    ) {
+        let is_duplicate = self.duplicate.is_some();
+        if let Some(view) = voter_succession::view(
+            &self.bootstrap,
+            &self.gossip,
+            &self.membership,
+            &self.succession,
+            is_duplicate,
+        ) {
+            self.succession.handle_message(from, message, &view, now);
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Runs the succession, sends its messages and announces its list.
+    pub(super) fn update_succession(&mut self, now: Instant) {
+        let is_duplicate = self.duplicate.is_some();
+        let view = voter_succession::view(
+            &self.bootstrap,
+            &self.gossip,
+            &self.membership,
+            &self.succession,
+            is_duplicate,
+        );
+        self.succession.update(view.as_ref(), now);
+
+        let announcement = self.succession.announcement();
+        if announcement.as_deref() != ReservedTag::Succession.of(&self.gossip.own_metadata().tags) {
+            self.set_tag(ReservedTag::Succession, announcement.as_deref(), now);
+        }
+
+        while let Some((to, message)) = self.succession.poll_message() {
+            self.gossip.send_founding(to, message, now);
+        }
+    }
+
     pub(super) fn refresh(&mut self, now: Instant) {
         let (server, certificate) = (self.server.status(now), self.shared_certificate());
-        self.founding.update(Self::status(&self.bootstrap, server, certificate));
+        let cluster = voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
+        self.founding.update(Status { cluster, ..Self::status(&self.bootstrap, server, certificate) });
         let is_stale = self.gossip.is_stale(now);
         let mut silent: BTreeSet<_> = if is_stale {
             self.membership.members.keys().copied().collect()

@@ -25,6 +25,8 @@ macro_rules! reserved_tags {
 }
 
 reserved_tags! {
+    /// The results of `--endpoint-check`.
+    Checks = "chronik.checks",
     /// What is wrong on the agent's host.
     Condition = "chronik.condition",
     Datacenter = "chronik.datacenter",
@@ -48,10 +50,14 @@ reserved_tags! {
     Recovery = "chronik.recovery",
     /// The public ids of the secrets that the host uses and trusts.
     Secrets = "chronik.secrets",
+    /// The digests of the provider specs that share an API quota, each followed by `!` while its provider fails.
+    Seeds = "chronik.seeds",
     /// The server's leadership or lag. A follower in good health has none.
     Server = "chronik.server",
     /// The running settings of an adopted server, as JSON.
     Settings = "chronik.settings",
+    /// The voters that the agents of a cluster without a server have agreed on.
+    Succession = "chronik.succession",
     /// The digests of the instances that the agent has found to be gone.
     Terminated = "chronik.terminated",
     /// A request for fewer voters. A running voter is removed only if all voters' agents make it, so neither a

@@ -14,6 +14,7 @@ use crate::{
     membership::{MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
     shared_state::verdict::{Health, MemberState},
+    succession,
     survivors::{self, Refusal, Support},
 };
 
@@ -45,7 +46,8 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
             ),
         ),
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
-        Phase::Quorate | Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
+        Phase::Quorate => vacancy(situation),
+        Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
     old_servers(situation)
         .chain([pending_restart(situation), blocked_recovery(situation), outage].into_iter().flatten())
@@ -129,6 +131,9 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     if situation.facts.store().is_some_and(|store| store.can_restore) && situation.facts.has_key() {
         return Some(LastResort::Restore);
     }
+    if situation.facts.serverless_cluster().is_some_and(|cluster| !cluster.established) {
+        return Some(new_bootstrap(situation));
+    }
     let facts = situation.facts;
     let support = facts.server.as_ref().map_or(Support::None, |server| server.recovery);
     let is_damaged = |id| situation.voters.iter().any(|it| it.id == Some(id) && it.may_be_damaged());
@@ -159,13 +164,37 @@ fn stalled_bootstrap(situation: &Situation<'_>) -> Option<Problem> {
     if gone.is_empty() || voters.len() - gone.len() >= quorum.required || quorum.stale {
         return None;
     }
-    let mut servers: Vec<_> = situation.facts.membership.active_servers().map(|member| member.id).collect();
-    servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
-    let restart = LastResort::Override(servers.get(..voters.len()).unwrap_or_default().to_vec());
+    let restart = new_bootstrap(situation);
     let message = format!("the cluster cannot form without its initial members {}", list(&gone));
     let problem = Problem::new(Code::BootstrapStalled, None, message)
         .with_fix("bring them back with their --state-dir");
     Some(problem.with([Advice::LastResort { step: restart, unseen: gone, suspects: Vec::new() }]))
+}
+
+/// Returns the override that starts again with as many live hosts as there are voters, preferring those voters.
+fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
+    let voters = &situation.voters;
+    let mut servers: Vec<_> = situation.facts.membership.active_servers().map(|member| member.id).collect();
+    servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
+
+    let size = situation.facts.serverless_cluster().map_or(voters.len(), succession::target_size);
+    LastResort::Override(servers.get(..size).unwrap_or_default().to_vec())
+}
+
+/// Returns the problem of a cluster without a server that has removed a voter, but has not added its successor.
+fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
+    let cluster = situation.facts.serverless_cluster()?;
+    let target = succession::target_size(cluster);
+    if cluster.voters.len() >= target {
+        return None;
+    }
+
+    let message = format!("the cluster has {} of its {target} voters", cluster.voters.len());
+    let fix = match succession::waiting_hosts(cluster, situation.facts.membership).next() {
+        Some(host) => format!("if this persists, run `chronik-agent voters add {}`", host.name),
+        None => "start a new host with --replace-voters".to_owned(),
+    };
+    Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
 }
 
 fn old_servers(situation: &Situation<'_>) -> impl Iterator<Item = Problem> {

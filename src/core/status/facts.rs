@@ -15,6 +15,7 @@ use crate::{
     node::NodeId,
     quorum::Quorum,
     shared_state::verdict::Verdict,
+    succession,
     survivors::Support,
     wire::{EncryptionStatus, ForeignSender},
 };
@@ -130,6 +131,12 @@ impl Facts<'_> {
 
     pub(super) fn is_established(&self) -> bool {
         self.bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.established)
+    }
+
+    /// Returns the cluster, if no server has shown itself in it, so that the agents keep its voters themselves.
+    pub(super) fn serverless_cluster(&self) -> Option<&bootstrap::Cluster> {
+        let cluster = self.bootstrap.cluster.as_ref()?;
+        (self.server.is_none() && succession::is_serverless(cluster, self.membership)).then_some(cluster)
     }
 
     pub(super) fn is_voter(&self) -> bool {

@@ -226,6 +226,12 @@ fn otherwise(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
     if situation.phase != Phase::Quorate || voter.held.is_some() {
         return None;
     }
+    if situation.facts.serverless_cluster().is_some() && !voter.is_in_contact {
+        return Some(Advice::Text(format!(
+            "if it is permanently gone and this cluster has no server, start a new host and run `chronik-agent voters \
+             replace {name}`, or give every server's agent --replace-voters, which does that automatically"
+        )));
+    }
     if situation.facts.server.is_none() && situation.facts.verdict.is_none() {
         let advice = || Advice::Text("otherwise replace the member with the server's own tool".to_owned());
         return (voter.server == ServerStatus::DataLost).then(advice);

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{bootstrap::ForgetRefused, node::NodeId, survivors};
+use chronik_core::{bootstrap::ForgetRefused, node::NodeId, succession, survivors};
 
 use crate::{
     api,
@@ -23,6 +23,7 @@ use crate::{
         },
         state::Api,
     },
+    snapshot::Snapshot,
 };
 
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
@@ -64,6 +65,12 @@ pub(crate) async fn forget(
             cluster.id
         )));
     }
+    if is_succeeded_founder(&snapshot, forgotten) {
+        return Err(Problem::conflict(&format!(
+            "{forgotten} is an initial member, and the cluster would end once all of those are forgotten: it no longer \
+             counts as a voter, and leaves the list after --reap-failed or --reap-left"
+        )));
+    }
     match api.handle.forget(forgotten, by).await {
         Ok(counts) => Ok(ok_response(json(&api::ForgetResponse { forgotten, counts }))),
         Err(HandleError::Refused(refused @ ForgetRefused::Unknown(_))) => {
@@ -71,6 +78,14 @@ pub(crate) async fn forget(
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns true if `id` bootstrapped a cluster without a server, and another host has taken its vote since.
+fn is_succeeded_founder(snapshot: &Snapshot, id: NodeId) -> bool {
+    let Some(cluster) = &snapshot.founding.cluster else { return false };
+    let is_founder = cluster.founding.as_ref().is_some_and(|founding| founding.founder(id).is_some());
+
+    is_founder && !cluster.has_voter(id) && succession::is_serverless(cluster, &snapshot.membership)
 }
 
 fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {

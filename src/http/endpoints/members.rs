@@ -15,6 +15,7 @@ use chronik_core::{
 
 use crate::{
     api::{self, bootstrap::ServerState},
+    endpoint_check,
     http::{
         request::query::Query,
         response::{IndexedResponse, age, json::json, problem::Problem},
@@ -58,6 +59,7 @@ pub(crate) fn to_api_members<'a>(
         member: to_api_member(snapshot, member, &sources),
         version: versions.get(&member.id).map(ToString::to_string),
         datacenter: datacenter::of(&member.tags).map(str::to_owned),
+        checks: endpoint_check::results_of(member),
     })
 }
 

@@ -56,8 +56,9 @@ pub(crate) async fn prometheus(
 }
 
 async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, Arc<ServerList>), Problem> {
-    api.snapshot(query, |_| api.handle.operator.clients.servers().index).await?;
-    let ShownServers { index, list } = (*api.handle.operator.clients.servers()).clone();
+    let clients = &api.handle.operator.clients;
+    let snapshot = api.snapshot(query, |snapshot| clients.index_in(snapshot)).await?;
+    let ShownServers { index, list } = clients.servers_in(&snapshot);
     Ok((index, list.map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?))
 }
 

@@ -12,13 +12,13 @@ use std::{
 use chronik_core::{
     bootstrap::{Attestation, Voter},
     machine::Machine,
-    membership::{Member, MemberStatus, ReservedTag, datacenter},
+    membership::{Member, MemberStatus},
     node::{NodeId, Role},
     planner::{MemberState, MemberVerdict},
     quorum::QuorumStatus,
 };
 
-use super::{server_probes::ServerProbes, state::Clients};
+use super::{live_servers::describe, server_probes::ServerProbes, state::Clients};
 use crate::{
     notice::{self, Event, Subject},
     operator::{state::OperatorState, status::report::Sources},
@@ -96,8 +96,7 @@ impl UsableServers {
     pub(crate) fn update(&mut self, sources: Sources<'_>) -> bool {
         let list = self.list(sources).map(Arc::new);
         let has_changed = self.shown.list != list;
-        // Counting from the epoch keeps a client from waiting on an index from before a restart.
-        let index = self.shown.index.max(sources.snapshot.about.epoch.0);
+        let index = self.shown.index.max(sources.snapshot.about.index_base());
         self.shown = ShownServers { index: index.wrapping_add(has_changed.into()), list };
         has_changed
     }
@@ -256,18 +255,4 @@ fn leader(sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
             .filter(|it| !it.status.is_active() || ServerClaim::of(it) == Some(ServerClaim::Unchecked));
         silent.find_map(|it| later_verdict(it, sources).filter(|member| member.is_leader)?.node)
     })
-}
-
-fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
-    let mut tags = agent.tags.clone();
-    tags.retain(|key, _| !ReservedTag::has_prefix(key));
-    UsableServer {
-        name: agent.name.clone(),
-        id: agent.id,
-        ip: agent.addr.ip(),
-        leader: leader == Some(agent.id),
-        endpoints: agent.endpoints.clone(),
-        datacenter: datacenter::of(&agent.tags).map(str::to_owned),
-        tags,
-    }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 
 /// Waits for a termination notice and handles it. Returns at once if the flag is not set.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
-    let Some(hook) = configuration.now().config.draft.aws_lifecycle_hook.clone() else { return };
+    let Some(hook) = configuration.now().config.draft.aws_hooks.termination.clone() else { return };
     let (instance, notice) = wait_for_notice().await;
     tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
     let mut has_warned = false;

@@ -14,6 +14,7 @@ use super::termination::{self, CloudMember, InstanceChecks, Terminations};
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
+    net::own_instance,
     os::clock::now,
     snapshot::Snapshot,
 };
@@ -32,7 +33,7 @@ struct OwnCloud {
 }
 
 impl OwnCloud {
-    /// Finds the instance that has this agent's address in the providers' latest results. `unsupported` remembers the
+    /// Finds the instance that has one of this host's addresses in the providers' latest results. `unsupported` remembers the
     /// specs that cannot confirm terminations, so that their providers are not created again after every poll.
     fn find(config: &Config, snapshot: &Snapshot, unsupported: &mut BTreeSet<String>) -> Option<Self> {
         let me = snapshot.about.advertised;
@@ -41,9 +42,7 @@ impl OwnCloud {
             let mut reports =
                 reports.filter(|it| !it.instances.is_empty() && !unsupported.contains(&it.spec));
             let report = reports.find(|it| it.spec == spec.to_string())?;
-            // Another agent on the same host may have the listed port.
-            let (_, instance) =
-                report.instances.iter().find(|(addr, it)| addr.ip() == me.ip() && !it.id.is_empty())?;
+            let instance = own_instance::find(&report.instances, me).filter(|it| !it.id.is_empty())?;
             let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok()?;
             if !provider.confirms_termination() {
                 unsupported.insert(report.spec.clone());
@@ -62,12 +61,9 @@ impl OwnCloud {
     /// Adopts the new id of an Azure machine that has moved to another resource group. Its last segment stays the same.
     fn follow_move(mut self, snapshot: &Snapshot) -> Self {
         let reports = snapshot.discovery.providers.iter().filter(|report| report.spec == self.spec);
-        let mut instances = reports.flat_map(|report| &report.instances);
-        let own = instances.find(|(addr, it)| {
-            addr.ip() == snapshot.about.advertised.ip()
-                && it.id.rsplit('/').next() == self.instance.rsplit('/').next()
-        });
-        if let Some((_, instance)) = own {
+        let mut own =
+            reports.filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised));
+        if let Some(instance) = own.find(|it| it.id.rsplit('/').next() == self.instance.rsplit('/').next()) {
             self.instance = format!("{}:{}", self.name, instance.id);
         }
         self

@@ -177,7 +177,8 @@ async fn execute_change(
         }
         if now() >= until {
             let timeout = humantime::format_duration(args.timeout);
-            let advice = "any change already started continues: see `chronik-agent voters`";
+            let advice =
+                "any change already started continues: see `chronik-agent voters` or `chronik-agent status`";
             writeln!(output.err, "timed out after {timeout}; {advice}")?;
             return Ok(Outcome::TimedOut);
         }

@@ -16,7 +16,10 @@ use chronik_core::{
     node::Role,
 };
 
-use super::change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT};
+use super::{
+    change_request::{self, ForwardError, LEADER_RESPONSE_TIMEOUT},
+    serverless,
+};
 use crate::{
     api::voters::{
         ChangeRequestBody, Member, VoterChangeResponse, VoterChangeStatus, Voters, VotersResponse,
@@ -41,7 +44,7 @@ use crate::{
 const CHANGE_BODY_HINT: &str = r#"send {"node":"…"} with an agent's or a member's id or name"#;
 
 fn index(snapshot: &Snapshot) -> u64 {
-    snapshot.server.as_ref().map_or(0, |server| server.index)
+    snapshot.about.index_base() + snapshot.server.as_ref().map_or(0, |server| server.index)
 }
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
@@ -93,6 +96,11 @@ async fn forward_change_request(
     request: ChangeRequestBody,
 ) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
+    if let Some(cluster) = serverless::cluster(&snapshot) {
+        let response = serverless::change(&api.handle, (&snapshot, cluster), operation, &request).await?;
+        return Ok(ok_response(json(&response)));
+    }
+
     let seen = require_server_status(&snapshot)?;
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let target = ChangeTarget { node: &node, accepts_data_loss: request.i_will_lose_data };
@@ -171,7 +179,7 @@ pub(crate) fn build_voters_response(handle: &Handle, snapshot: &Snapshot) -> Res
         message: wait.message.clone(),
     });
     let voters = Voters {
-        index: seen.index,
+        index: index(snapshot),
         server: seen.server.clone(),
         answers: seen.answers,
         leader: bootstrap::to_api_driver(seen).leader,

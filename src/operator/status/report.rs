@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::{
-    membership::{MemberStatus, ReservedTag},
+    membership::{Member, MemberStatus, ReservedTag},
     planner::NextStep,
     status::{self, Backups, Code, Facts, LocalServer, Probe, ProbedMember, Problem, Settings, Status},
 };
@@ -111,9 +111,27 @@ impl Sources<'_> {
             .chain(state.tls.get().tls.problems.clone())
             .chain(state.tls.get().secret_notes.clone())
             .chain(self.lagging_hosts())
+            .chain(self.unreachable_members())
             .chain(state.space.defragmenter().notes(&me, now()))
             .chain([leave, maintenance, recovered].into_iter().flatten())
             .collect()
+    }
+
+    fn unreachable_members(self) -> Vec<Problem> {
+        let unreachable = &self.state.status.get().unreachable;
+        let members = unreachable.iter().filter_map(|id| self.snapshot.membership.members.get(id));
+
+        let problem = |member: &Member| {
+            let Member { addr, metadata, .. } = member;
+            let name = metadata.name.as_str();
+            let message =
+                format!("{name} sends messages, but this host cannot reach it at its address {addr}");
+            Problem::new(Code::MemberUnreachable, Some(name), message).with_fix(format!(
+                "start the agent of {name} with an --advertise address that the others can reach, or open that port for \
+                 UDP and TCP"
+            ))
+        };
+        members.map(problem).collect()
     }
 
     /// Includes the server's members whose agents are down or locked out, because their servers may still be running.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::status::Problem;
+use chronik_core::{node::NodeId, status::Problem};
 
 use crate::{
     disk_space::VolumeSpace,
@@ -22,6 +22,12 @@ impl StatusInputs {
     pub(crate) fn get(&self) -> Arc<StatusState> {
         self.state.get()
     }
+
+    pub(crate) fn set_unreachable(&self, members: Vec<NodeId>) {
+        if self.get().unreachable != members {
+            self.state.update(|state| state.unreachable = members);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -30,6 +36,8 @@ pub(crate) struct StatusState {
     pub(crate) is_repair_off: bool,
     pub(crate) statefulset: Option<String>,
     pub(crate) notes: Vec<Problem>,
+    /// The members whose messages arrive, but that nothing reaches at their advertised address.
+    pub(crate) unreachable: Vec<NodeId>,
     /// The volumes of the data and the state, as of the last check.
     pub(crate) volumes: Vec<VolumeSpace>,
 }

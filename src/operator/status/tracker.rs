@@ -1,9 +1,6 @@
 //! Follows the status from one snapshot to the next.
 
-use chronik_core::{
-    node::Epoch,
-    status::{Condition, Status},
-};
+use chronik_core::status::{Condition, Status};
 
 use super::{report::Sources, state::StatusInputs};
 use crate::api::{Time, status::ClusterStatus};
@@ -27,10 +24,9 @@ impl StatusTracker {
     }
 
     /// Ends the long polls if the status has changed.
-    pub(crate) fn publish(&self, inputs: &StatusInputs, epoch: Epoch) {
+    pub(crate) fn publish(&self, inputs: &StatusInputs, index_base: u64) {
         if self.has_changed {
-            // Counting from the epoch keeps a client from waiting on an index from before a restart.
-            inputs.state.update(|state| state.index = state.index.max(epoch.0).wrapping_add(1));
+            inputs.state.update(|state| state.index = state.index.max(index_base).wrapping_add(1));
         }
     }
 }

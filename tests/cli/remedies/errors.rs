@@ -35,7 +35,24 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
     let replaced = || Test("test_suggested_commands_repair_the_cluster");
     let judged = || Test("refusal_states_cause_and_fix");
     let words = || Test("suggested_command_lists_known_clusters_and_agents");
+    let succeeded = || Test("test_voters_replace_by_hand");
     vec![
+        ("a cluster without a server keeps its", succeeded()),
+        ("a majority of the voters must agree", Informational),
+        ("is not a voter: `chronik-agent status` lists", Informational),
+        ("is not a live agent with the role `server`", Informational),
+        ("is alive: run `chronik-agent leave` on it first", succeeded()),
+        ("an earlier replacement is unfinished", Test("test_interrupted_replacement_is_finished_by_hand")),
+        (
+            "if this persists, run `chronik-agent voters add {}`",
+            Test("test_interrupted_replacement_is_finished_by_hand"),
+        ),
+        ("the voters have not changed, because", succeeded()),
+        ("if it is permanently gone and this cluster has no server", succeeded()),
+        (
+            "declined an agent of release 0.4.0",
+            Test("older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses"),
+        ),
         ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
         ("if this persists, run `chronik-agent status` on {name}", Informational),
         ("which cannot become the only voter", Test("test_cluster_is_restored_from_a_spare")),

@@ -204,6 +204,30 @@ impl<'a> ReportAuthority<'a> {
         VoterListSelection { list, conflicting: differs, established }
     }
 
+    /// Returns the latest voter list that one of `trusted`, or a voter that they list, has published for the cluster.
+    pub(crate) fn latest_list_by(self, id: ClusterId, trusted: &BTreeSet<NodeId>) -> Option<&'a GroupReport> {
+        let mut trusted = trusted.clone();
+        let mut unread: Vec<NodeId> = trusted.iter().copied().collect();
+        let mut lists = Vec::new();
+
+        while let Some(reporter) = unread.pop() {
+            let group = self.state.reports.get(&reporter).and_then(|report| report.group.as_ref());
+            let Some(group) = group.filter(|group| group.cluster_id == id && !group.voters.is_empty()) else {
+                continue;
+            };
+
+            for voter in group.voters.iter().filter_map(|voter| voter.id) {
+                if trusted.insert(voter) {
+                    unread.push(voter);
+                }
+            }
+            lists.push((reporter, group));
+        }
+
+        let latest = lists.into_iter().max_by_key(|(reporter, group)| (group.index, *reporter));
+        latest.map(|(_, group)| group)
+    }
+
     /// Returns the agent that currently represents `voter`. That is `voter` itself, unless it is dead and a live agent
     /// reports the same server's data.
     pub(crate) fn current_agent_of(

@@ -85,6 +85,10 @@ impl OneWayDetector {
         self.missed_probes.get(id).is_some_and(|probes| *probes >= MISSED_PROBE_THRESHOLD)
     }
 
+    pub(super) fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
+        self.missed_probes.keys().copied().filter(|id| self.is_unreachable(id))
+    }
+
     /// Forgets nodes that are no longer known.
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.missed_probes.retain(|id, _| known(id));

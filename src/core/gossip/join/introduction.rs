@@ -18,9 +18,12 @@ use crate::{
     node::NodeId,
 };
 
-/// Age up to which a provider's result introduces any node that answers at an address that no member has had. It covers a
+/// Age up to which a provider's result introduces any node that answers at an address that is not a member's. It covers a
 /// join round, and is less than a cloud needs to terminate an instance and boot another at its address.
 const FRESH_LISTING: Duration = Duration::from_secs(10);
+/// Time for which a provider may still list a member's address after that member has failed or left. Until then, a new
+/// node there is introduced only by a poll that began after it was seen.
+const LISTING_LAG: Duration = Duration::from_secs(30);
 /// Time for which an address is not dialled to heal a partition after an unknown node has answered there.
 const UNKNOWN_NODE_BACKOFF: Duration = Duration::from_secs(30);
 /// Time for which the providers get to find a member before cached addresses without a node id are trusted.
@@ -106,8 +109,17 @@ impl Introductions {
         self.trust_unidentified_at = has_providers.then(|| now + PROVIDER_HEAD_START);
     }
 
+    /// Returns the seeds that a provider has returned again, or for the first time, according to `listings`.
+    pub(super) fn newly_listed<'a>(
+        &'a self,
+        listings: &'a SeedListings,
+    ) -> impl Iterator<Item = SocketAddr> + 'a {
+        let is_new = |(addr, at): &(&SocketAddr, &Instant)| self.listings.listed_at.get(addr) != Some(at);
+        listings.listed_at.iter().filter(is_new).map(|(addr, _)| *addr)
+    }
+
     /// Records how current the seeds are, and dials the unknown nodes that a provider has now confirmed.
-    pub(crate) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
+    pub(super) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
         let confirmed = |known: &Self| -> BTreeSet<_> {
             let unknown_nodes = known.unknown_nodes.iter();
             unknown_nodes.filter(|(addr, it)| known.is_confirmed(**addr, it)).map(|(addr, _)| *addr).collect()
@@ -140,8 +152,7 @@ impl Introductions {
     ) -> bool {
         let is_fresh = |at: &Instant| {
             context.now < *at + FRESH_LISTING
-                && !self.unknown_nodes.contains_key(&addr)
-                && !context.members.has_member_at(addr)
+                && !context.members.had_member_at(addr, LISTING_LAG, context.now)
         };
         let stands_in = self.unidentified.contains(&addr)
             && context.members.last_contact().is_none()
@@ -191,7 +202,7 @@ impl Introductions {
     }
 
     /// Returns true if `state`, from an agent that does not check whom it dials, was meant for a previous holder of
-    /// this node's address.
+    /// this node's address, who may have belonged to another deployment.
     ///
     /// The sender may also be in this node's own cluster, which this node then joins through its seeds. A node that
     /// has no way to do so can only be found by others, and accepts the state.

@@ -200,6 +200,10 @@ impl MemberEntries {
         self.index
     }
 
+    pub(super) fn offset_index(&mut self, base: u64) {
+        self.index += base;
+    }
+
     /// Returns the next member whose change has not been passed to the caller yet, and marks that change as delivered.
     pub(super) fn poll_change(&mut self) -> Option<NodeId> {
         self.changes.pop_first()

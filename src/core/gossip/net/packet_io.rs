@@ -44,6 +44,8 @@ pub(crate) struct Link {
     /// Outbound requests that are queued or in flight.
     exchanges: BTreeMap<ExchangeId, PendingExchange>,
     next_exchange: u64,
+    /// True if the last request was answered with a challenge or an identity, after which the peer sends another.
+    expects_follow_up: bool,
     /// Datagrams to send.
     transmits: VecDeque<Transmit>,
     /// The dial queue, which limits concurrent outbound connections.
@@ -96,6 +98,7 @@ impl Link {
             validator,
             exchanges: BTreeMap::new(),
             next_exchange: 0,
+            expects_follow_up: false,
             transmits: VecDeque::new(),
             dials: DialQueue::default(),
             tcp_reply: None,
@@ -151,6 +154,7 @@ impl Link {
         now: Instant,
     ) -> InboundRequest {
         self.counters.exchanges_in += 1;
+        self.expects_follow_up = false;
         let opened = match self.wire.open_in_place(frame, None) {
             Ok(opened) if opened.kind == Kind::Request => opened,
             Ok(OpenedPacket { kind: Kind::Refusal, origin: Some(query), .. }) => {
@@ -173,6 +177,7 @@ impl Link {
         };
         let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
             self.counters.challenged += 1;
+            self.expects_follow_up = true;
             return InboundRequest::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
         };
         // Without encryption, accept an advertised address only if its IP matches the connection's source.
@@ -188,6 +193,15 @@ impl Link {
             }
             request => InboundRequest::Request(request.ok(), opened.origin),
         }
+    }
+
+    /// Records that the current request is answered with this node's identity, so that the real request follows.
+    pub(crate) fn expect_follow_up(&mut self) {
+        self.expects_follow_up = true;
+    }
+
+    pub(crate) fn expects_follow_up(&self) -> bool {
+        self.expects_follow_up
     }
 
     /// Returns true if `error` shows that the peer uses an unknown packet format version. Always false if encryption is
@@ -242,7 +256,7 @@ impl Link {
             Ok(_) | Err(_) => AttemptOutcome::Final,
         };
         if let Some(next) = retries.and_then(|retries| retries.next(outcome)) {
-            self.continue_request(to, purpose, DialContent::Retry(next), recipient);
+            self.continue_request(QueuedDial { exchange, to, purpose }, DialContent::Retry(next), recipient);
             return None;
         }
         Some(FinishedDial { to, purpose, recipient, response: answer, failure, is_other_cluster, mismatch })
@@ -355,41 +369,35 @@ impl Link {
         content: DialContent,
         recipient: Recipient,
     ) {
-        let exchange = self.register_exchange(to, purpose, content, recipient);
-        self.dials.push(QueuedDial { exchange, to, purpose });
-    }
-
-    /// Queues the next connection of an exchange ahead of new requests.
-    pub(crate) fn continue_request(
-        &mut self,
-        to: SocketAddr,
-        purpose: DialPurpose,
-        content: DialContent,
-        recipient: Recipient,
-    ) {
-        let exchange = self.register_exchange(to, purpose, content, recipient);
-        self.dials.push_first(QueuedDial { exchange, to, purpose });
-    }
-
-    fn register_exchange(
-        &mut self,
-        to: SocketAddr,
-        purpose: DialPurpose,
-        content: DialContent,
-        recipient: Recipient,
-    ) -> ExchangeId {
-        let exchange = ExchangeId(self.next_exchange);
+        let dial = QueuedDial { exchange: ExchangeId(self.next_exchange), to, purpose };
         self.next_exchange += 1;
-        let entered = PendingExchange {
-            to,
-            purpose,
+
+        self.register_exchange(&dial, content, recipient);
+        self.dials.push(dial);
+    }
+
+    /// Queues the next request of an exchange ahead of new ones. It keeps the exchange's id, by which the caller finds the
+    /// connection that is still open.
+    pub(crate) fn continue_request(&mut self, dial: QueuedDial, content: DialContent, recipient: Recipient) {
+        self.register_exchange(&dial, content, recipient);
+        self.dials.push_first(dial);
+    }
+
+    fn register_exchange(&mut self, dial: &QueuedDial, content: DialContent, recipient: Recipient) {
+        let pending = PendingExchange {
+            to: dial.to,
+            purpose: dial.purpose,
             packet_id: None,
             retries: None,
             content: Some(content),
             recipient,
         };
-        self.exchanges.insert(exchange, entered);
-        exchange
+        self.exchanges.insert(dial.exchange, pending);
+    }
+
+    /// Returns true if a request of this exchange is queued or in flight.
+    pub(crate) fn has_exchange(&self, exchange: ExchangeId) -> bool {
+        self.exchanges.contains_key(&exchange)
     }
 
     /// Returns the next queued dial that may start, and its request.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
-use super::relay::RecordRelay;
+use super::{announcement_pacer::AnnouncementPacer, relay::RecordRelay};
 use crate::{
     gossip::{
         encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
@@ -45,6 +45,7 @@ pub(crate) struct AntiEntropy {
     is_backlog_full: bool,
     missing: MissingRecords,
     relay: RecordRelay,
+    pacer: AnnouncementPacer,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
@@ -99,12 +100,17 @@ impl AntiEntropy {
             is_backlog_full: false,
             missing: MissingRecords::default(),
             relay: RecordRelay::default(),
+            pacer: AnnouncementPacer::default(),
             pending_sync: None,
         }
     }
 
     pub(crate) fn relay(&mut self) -> &mut RecordRelay {
         &mut self.relay
+    }
+
+    pub(crate) fn pacer(&mut self) -> &mut AnnouncementPacer {
+        &mut self.pacer
     }
 
     /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.

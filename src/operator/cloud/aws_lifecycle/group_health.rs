@@ -59,7 +59,10 @@ struct GroupHealth<'a> {
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
     let flags = &config.draft;
-    if flags.aws_lifecycle_hook.is_none() && flags.aws_launch_hook.is_none() && !flags.aws_report_unhealthy {
+    if flags.aws_hooks.termination.is_none()
+        && flags.aws_hooks.launch.is_none()
+        && !flags.aws_report_unhealthy
+    {
         return;
     }
     let mut health =

@@ -1,0 +1,107 @@
+//! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
+
+use std::{convert::Infallible, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::Empty;
+use hyper::{
+    Request,
+    client::conn::http1,
+    header::{CONNECTION, HOST},
+};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    endpoint_check::{CheckResults, CheckState, EndpointCheck},
+    handle::Handle,
+};
+
+/// Time between the end of one check and the start of the next.
+const INTERVAL: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of consecutive failures after which an endpoint counts as failing, so that one lost packet does not.
+const FAILURE_THRESHOLD: u32 = 2;
+
+/// Returns the results before the first check. No endpoint is offered to clients until it has responded.
+pub(super) fn initial_results(checks: &[EndpointCheck]) -> CheckResults {
+    checks.iter().map(|check| (check.endpoint.clone(), CheckState::Failing)).collect()
+}
+
+pub(super) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> Infallible {
+    join_all(checks.iter().map(|check| run_check(check, &handle))).await;
+    std::future::pending().await
+}
+
+async fn run_check(check: &EndpointCheck, handle: &Handle) {
+    let endpoint = &check.endpoint;
+    let mut failures: u32 = 0;
+
+    loop {
+        let result = timeout(TIMEOUT, probe(check, handle)).await;
+        match result.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}"))) {
+            Ok(()) => {
+                if failures >= FAILURE_THRESHOLD {
+                    tracing::info!(%endpoint, "the endpoint passes its check");
+                }
+                failures = 0;
+                publish(check, CheckState::Passing, handle);
+            }
+            Err(error) => {
+                failures = failures.saturating_add(1);
+                if failures == FAILURE_THRESHOLD {
+                    tracing::warn!(
+                        %endpoint, error,
+                        "the endpoint fails its check, so clients are not sent to it: start its service, or correct \
+                         --endpoint or --endpoint-check"
+                    );
+                    publish(check, CheckState::Failing, handle);
+                }
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn publish(check: &EndpointCheck, state: CheckState, handle: &Handle) {
+    handle.channels.endpoint_checks.send_modify(|results| {
+        results.insert(check.endpoint.clone(), state);
+    });
+}
+
+/// Checks the endpoint at the address that this agent announces for it, which is the one that clients use.
+async fn probe(check: &EndpointCheck, handle: &Handle) -> Result<(), String> {
+    let address = handle.snapshot().myself().and_then(|me| me.endpoints.get(&check.endpoint).cloned());
+    let address = address.ok_or("this agent announces no such endpoint")?;
+
+    let stream = TcpStream::connect(&address).await.map_err(|error| format!("{address}: {error}"))?;
+    match &check.http_path {
+        Some(path) => request(stream, &address, path).await.map_err(|error| format!("{address}: {error}")),
+        None => Ok(()),
+    }
+}
+
+/// Sends `GET path`, and succeeds on a status from 200 to 399, as a Kubernetes probe does.
+async fn request(stream: TcpStream, host: &str, path: &str) -> Result<(), String> {
+    let request = Request::get(path).header(HOST, host).header(CONNECTION, "close");
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+
+    let drive_connection = async {
+        // The response reports any error of the connection.
+        connection.await.ok();
+        std::future::pending().await
+    };
+    let response = tokio::select! {
+        response = sender.send_request(request) => response,
+        never = drive_connection => never,
+    };
+
+    let status = response.map_err(|error| error.to_string())?.status();
+    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("status {status}")) }
+}

@@ -1,0 +1,71 @@
+//! Coalesces the announcements of this node's own record.
+//!
+//! A starting server changes its tags and its digest of the bootstrap state many times within seconds, and every member
+//! verifies and forwards each version that it hears of. The node's own view is always current. Only the rumour waits.
+
+use std::time::{Duration, Instant};
+
+use crate::membership::{BootstrapSummary, Metadata};
+
+/// Minimum time between an announcement and that of a minor change.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct AnnouncementPacer {
+    announced_at: Option<Instant>,
+    is_waiting: bool,
+}
+
+impl AnnouncementPacer {
+    /// Returns the time until which the change from `before` to `after` waits, or `None` to announce it now. A change
+    /// after a quiet period never waits, and neither does one that a bootstrap or the quorum depends on.
+    pub(crate) fn delay(&mut self, before: &Metadata, after: &Metadata, now: Instant) -> Option<Instant> {
+        let summary = BootstrapSummary { knowledge: before.founding.knowledge, ..after.founding };
+        let is_minor = summary == before.founding && after.endpoints == before.endpoints;
+
+        let due = self.announced_at.map(|at| at + INTERVAL);
+        self.is_waiting = is_minor && due.is_some_and(|due| now < due);
+        if self.is_waiting {
+            return due;
+        }
+
+        self.announced_at = Some(now);
+        None
+    }
+
+    /// Returns true if a change is waiting, which the caller must then announce.
+    pub(crate) fn take_waiting(&mut self, now: Instant) -> bool {
+        if !self.is_waiting {
+            return false;
+        }
+
+        self.is_waiting = false;
+        self.announced_at = Some(now);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{peer, start};
+
+    #[test]
+    fn only_minor_changes_in_quick_succession_wait() {
+        let now = start();
+        let before = Metadata::placeholder(peer(1).id);
+        let with = |founding| Metadata { founding, ..before.clone() };
+        let minor = with(BootstrapSummary { knowledge: Some(1), ..before.founding });
+        let major = with(BootstrapSummary { server_up: Some(false), ..before.founding });
+        let mut pacer = AnnouncementPacer::default();
+
+        assert_eq!(pacer.delay(&before, &minor, now), None);
+        assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
+        assert_eq!(pacer.delay(&before, &major, now), None);
+        assert!(!pacer.take_waiting(now), "the major change has carried the minor one");
+
+        assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
+        assert!(pacer.take_waiting(now + INTERVAL));
+        assert_eq!(pacer.delay(&before, &minor, now + 2 * INTERVAL), None);
+    }
+}

@@ -1,0 +1,243 @@
+//! Decides when an agent polls a seed provider.
+//!
+//! The schedule keeps one promise: if a provider's current result leads to a live agent of the deployment, the two meet
+//! within 60 seconds. Where all agents share an API quota, three of them keep it for the rest; see [`duty`].
+
+mod duty;
+
+use std::time::{Duration, Instant};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use self::duty::{Duty, PollGroup};
+pub use self::duty::{PollView, announcement};
+
+/// Range of the longest interval of an agent that has nobody to poll for it. The upper end leaves five seconds of the
+/// promise for connecting. At the mean, 1,000 such agents make 19 calls per second, and EC2 allows 20.
+const SEARCH_INTERVAL: (Duration, Duration) = (Duration::from_secs(50), Duration::from_secs(55));
+/// Range of the interval of an agent that polls for its group. It leaves time for a second poll, which confirms a new
+/// node at an address that a member had a moment ago.
+const DUTY_INTERVAL: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(30));
+/// Range of the delay before an agent polls in place of another. It limits the calls while the duty passes from agent
+/// to agent during an outage, and skips them while a new agent learns the member list.
+const TAKEOVER_DELAY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
+/// Range of the delay before an agent that has just lost all contact polls. A fleet may lose it at the same moment.
+const ISOLATION_DELAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+/// Longest interval for a provider without a shared quota.
+const MAX_UNRATIONED_INTERVAL: Duration = Duration::from_secs(45);
+/// Lower bound applied to a result's TTL, so that a TTL of 0 does not cause a busy loop.
+const MIN_TTL: Duration = Duration::from_secs(5);
+/// Number of agents on standby that may each retry a failing provider once per [`SEARCH_INTERVAL`]. A larger group
+/// retries less often, which keeps it at two calls per second.
+const RETRYING_AGENTS: u32 = 100;
+/// Time per member of the group over which the agents spread their first poll after joining.
+const FIRST_POLL_SPREAD: Duration = Duration::from_millis(100);
+
+/// The intervals at which a provider wants to be polled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PollIntervals {
+    /// The minimum time between the end of one poll and the start of the next.
+    pub floor: Duration,
+    /// The usual interval. With a shared quota, it applies to all agents on standby together.
+    pub settled: Duration,
+    /// True if all agents share one API quota.
+    pub is_rationed: bool,
+}
+
+/// How a poll ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PollOutcome {
+    /// The provider returned a result, which may have a TTL.
+    Listed {
+        valid_for: Option<Duration>,
+    },
+    Failed,
+    /// The provider's API rejected the call because of its rate limit.
+    Throttled,
+}
+
+/// A finished poll.
+#[derive(Debug, Clone, Copy)]
+pub struct Poll {
+    pub intervals: PollIntervals,
+    pub outcome: PollOutcome,
+    pub began: Instant,
+    pub ended: Instant,
+}
+
+/// The polling schedule of one provider on one agent.
+///
+/// The first poll is due at once. After each poll, call [`Self::handle_poll`] and then [`Self::handle_view`]. Call the
+/// latter again whenever the members or the quorum change, and poll when the time of [`Self::next_poll`] has come.
+#[derive(Debug)]
+pub struct PollSchedule {
+    group: PollGroup,
+    rng: StdRng,
+    duty: Duty,
+    last: Option<Poll>,
+    /// `None` between a poll and the next view.
+    next: Option<Instant>,
+    /// Number of consecutive polls that have failed or have not ended the search for peers.
+    attempts: u32,
+    /// True once a poll has succeeded after the search for peers. An earlier result may not list this host yet, and so
+    /// lack its zone and instance.
+    has_settled_result: bool,
+    /// Number of seeds and voters that were down in the last view.
+    losses: usize,
+}
+
+impl PollSchedule {
+    /// Creates the schedule for the provider with this `spec`. `seed` seeds the jitter.
+    pub fn new(spec: &str, seed: u64) -> Self {
+        Self {
+            group: PollGroup::of(spec),
+            rng: StdRng::seed_from_u64(seed),
+            duty: Duty::Searching,
+            last: None,
+            next: None,
+            attempts: 0,
+            has_settled_result: false,
+            losses: 0,
+        }
+    }
+
+    /// Returns when to poll next, or `None` if a poll or a view is needed first.
+    pub fn next_poll(&self) -> Option<Instant> {
+        self.next
+    }
+
+    /// Records a finished poll.
+    pub fn handle_poll(&mut self, poll: Poll) {
+        let has_recovered = poll.has_succeeded() && self.last.is_some_and(|last| !last.has_succeeded());
+        let is_settled = poll.has_succeeded() && self.duty != Duty::Searching;
+        if has_recovered || is_settled {
+            self.attempts = 0;
+        }
+
+        self.attempts = self.attempts.saturating_add(1);
+        self.has_settled_result |= is_settled;
+        self.last = Some(poll);
+        self.next = None;
+    }
+
+    /// Adapts the schedule to the state of the cluster.
+    pub fn handle_view(&mut self, view: &PollView<'_>, now: Instant) {
+        let Some(last) = self.last else { return };
+
+        let shared_group = last.intervals.is_rationed.then_some(self.group);
+        let duty = view.duty(shared_group, !last.has_succeeded(), now);
+        let previous_duty = std::mem::replace(&mut self.duty, duty);
+
+        let losses = view.losses();
+        let has_new_loss = losses > self.losses;
+        self.losses = losses;
+
+        let Some(planned) = self.next else {
+            self.next = Some(self.regular_poll(&last));
+            return;
+        };
+
+        let next = match (previous_duty, duty) {
+            (Duty::Polling | Duty::Standby { .. }, Duty::Searching) => {
+                self.attempts = 0;
+                planned.min(now + self.random(ISOLATION_DELAY))
+            }
+            (Duty::Standby { .. }, Duty::Polling) => planned.min(now + self.random(TAKEOVER_DELAY)),
+            (Duty::Searching | Duty::Polling, Duty::Standby { .. }) => self.regular_poll(&last),
+            (Duty::Searching, Duty::Polling) => planned.min(self.regular_poll(&last)),
+            (Duty::Searching, Duty::Searching)
+            | (Duty::Polling, Duty::Polling)
+            | (Duty::Standby { .. }, Duty::Standby { .. }) => planned,
+        };
+        self.next = Some(next.max(last.next_allowed()));
+
+        if has_new_loss {
+            self.poll_early(now);
+        }
+    }
+
+    /// Handles gossip's request, made at `asked_at`, for a result that is newer than that.
+    pub fn handle_request(&mut self, asked_at: Instant) {
+        if self.last.is_some_and(|last| last.began <= asked_at) {
+            self.poll_early(asked_at);
+        }
+    }
+
+    /// Brings the next poll forward to `at`, as far as the provider allows. An agent on standby leaves that to the
+    /// others, and a failing provider keeps its backoff.
+    fn poll_early(&mut self, at: Instant) {
+        let Some(last) = self.last else { return };
+        let Some(planned) = self.next else { return };
+
+        let is_on_standby = matches!(self.duty, Duty::Standby { .. });
+        if last.has_succeeded() && !is_on_standby {
+            self.next = Some(planned.min(at).max(last.next_allowed()));
+        }
+    }
+
+    /// Returns the time of the poll after `last` if nothing else happens. The interval counts from its start, so that a
+    /// call that times out does not extend it.
+    fn regular_poll(&mut self, last: &Poll) -> Instant {
+        let longest = self.longest_interval(last);
+
+        let is_backing_off = match last.outcome {
+            PollOutcome::Listed { .. } => self.duty == Duty::Searching,
+            PollOutcome::Failed => !matches!(self.duty, Duty::Standby { .. }),
+            // Other clients share the API, so go to the longest interval at once.
+            PollOutcome::Throttled => false,
+        };
+        let doublings = self.attempts.saturating_sub(1).min(16);
+        let ceiling = last.intervals.floor.max(Duration::from_millis(250)).saturating_mul(1 << doublings);
+
+        let interval =
+            if is_backing_off && ceiling < longest { self.random((ceiling / 2, ceiling)) } else { longest };
+        last.next_allowed().max(last.began + interval)
+    }
+
+    /// Returns the interval at which any backoff ends.
+    fn longest_interval(&mut self, last: &Poll) -> Duration {
+        let PollIntervals { floor, settled, is_rationed } = last.intervals;
+
+        if !is_rationed {
+            let interval = self.random((settled / 2, settled * 3 / 2)).min(MAX_UNRATIONED_INTERVAL);
+            return match last.outcome {
+                PollOutcome::Listed { valid_for: Some(ttl) } => interval.min(ttl.max(MIN_TTL)),
+                PollOutcome::Listed { valid_for: None } => interval,
+                PollOutcome::Failed | PollOutcome::Throttled => self.random(DUTY_INTERVAL),
+            };
+        }
+
+        match self.duty {
+            Duty::Searching => self.random(SEARCH_INTERVAL),
+            Duty::Polling => self.random(DUTY_INTERVAL),
+            Duty::Standby { group_size } if last.has_succeeded() && !self.has_settled_result => {
+                self.random((floor, floor + FIRST_POLL_SPREAD * group_size))
+            }
+            Duty::Standby { group_size } if last.has_succeeded() => {
+                // Each of N members polls once per N intervals, so together they poll about once per interval.
+                let mean = settled.saturating_mul(group_size);
+                self.random((mean / 2, mean * 3 / 2))
+            }
+            Duty::Standby { group_size } => {
+                self.random(SEARCH_INTERVAL) * group_size.max(RETRYING_AGENTS) / RETRYING_AGENTS
+            }
+        }
+    }
+
+    fn random(&mut self, (shortest, longest): (Duration, Duration)) -> Duration {
+        self.rng.random_range(shortest..=longest)
+    }
+}
+
+impl Poll {
+    fn has_succeeded(&self) -> bool {
+        matches!(self.outcome, PollOutcome::Listed { .. })
+    }
+
+    fn next_allowed(&self) -> Instant {
+        self.ended + self.intervals.floor
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! Chooses the agents that poll a provider whose API quota is shared.
+//!
+//! Agents with the same spec get the same result, so a few can poll for all: whoever they meet, gossip introduces to the
+//! rest. Each agent announces a digest of such specs, and whether the provider is failing. From the member list, every
+//! agent then derives the same ranking, without any further message.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    membership::{Member, Membership, ReservedTag, datacenter},
+    node::{NodeId, Role},
+    quorum::Quorum,
+};
+
+/// Number of agents of a group that poll. The others take over if these fail.
+const POLLING_AGENTS: usize = 3;
+/// Time without a message from any member after which an agent with a stale view counts as cut off.
+const ISOLATED_AFTER: Duration = Duration::from_secs(2);
+/// The suffix of a digest whose provider is failing.
+const FAILING: char = '!';
+
+/// The agents that use the same provider spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PollGroup(u32);
+
+impl PollGroup {
+    pub(super) fn of(spec: &str) -> Self {
+        Self(crc32fast::hash(spec.as_bytes()))
+    }
+
+    /// Returns whether this group's provider is failing on `member`, or `None` if the member does not use it.
+    fn is_failing_on(self, member: &Member) -> Option<bool> {
+        let announced = ReservedTag::Seeds.of(&member.tags)?;
+        let is_this_group =
+            |entry: &&str| u32::from_str_radix(entry.trim_end_matches(FAILING), 16) == Ok(self.0);
+
+        let entry = announced.split(',').find(is_this_group)?;
+        Some(entry.ends_with(FAILING))
+    }
+}
+
+/// Returns the value of [`ReservedTag::Seeds`], given the spec of each provider with a shared quota and whether it is
+/// failing.
+pub fn announcement<'a>(providers: impl Iterator<Item = (&'a str, bool)>) -> Option<String> {
+    let mut entries = Vec::new();
+    for (spec, is_failing) in providers {
+        let mut entry = format!("{:08x}", PollGroup::of(spec).0);
+        if is_failing {
+            entry.push(FAILING);
+        }
+        entries.push(entry);
+    }
+
+    (!entries.is_empty()).then(|| entries.join(","))
+}
+
+/// An agent's part in polling a provider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// It cannot rely on others: it has no contact with them, or it is a server that waits for a bootstrap or for more
+    /// servers.
+    Searching,
+    /// It polls regularly.
+    Polling,
+    /// Other members of its group poll for it.
+    Standby { group_size: u32 },
+}
+
+/// What the schedule needs to know about the cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct PollView<'a> {
+    pub me: NodeId,
+    pub membership: &'a Membership,
+    pub quorum: &'a Quorum,
+    /// True if this agent knows of a bootstrapped cluster.
+    pub has_cluster: bool,
+    /// The provider's last result.
+    pub seeds: &'a [SocketAddr],
+}
+
+impl PollView<'_> {
+    /// Returns this agent's duty. `group` is `None` for a provider without a shared quota.
+    pub(super) fn duty(&self, group: Option<PollGroup>, is_failing: bool, now: Instant) -> Duty {
+        let Some(me) = self.membership.members.get(&self.me) else { return Duty::Searching };
+
+        let expects_servers = me.role == Role::Server && self.quorum.expect.is_some();
+        let awaits_servers = expects_servers && !(self.quorum.expect_met && self.has_cluster);
+        if awaits_servers || self.is_cut_off(now) {
+            return Duty::Searching;
+        }
+
+        let Some(group) = group else { return Duty::Polling };
+
+        // A spec without a region returns other instances in each datacenter.
+        let own_datacenter = datacenter::of(&me.tags);
+        let mut group_size = 1;
+        let mut ahead = 0;
+        for member in self.others() {
+            let Some(is_failing_there) = group.is_failing_on(member) else { continue };
+            if datacenter::of(&member.tags) != own_datacenter {
+                continue;
+            }
+
+            group_size += 1;
+            // Agents whose provider works come first, and then those with the lowest ids.
+            if (is_failing_there, member.id) < (is_failing, self.me) {
+                ahead += 1;
+            }
+        }
+
+        if ahead < POLLING_AGENTS { Duty::Polling } else { Duty::Standby { group_size } }
+    }
+
+    /// Returns the number of seeds and voters that are down. Their replacements may soon be listed.
+    pub(super) fn losses(&self) -> usize {
+        let is_lost_seed = |member: &&Member| !member.status.is_active() && self.seeds.contains(&member.addr);
+        let lost_seeds = self.membership.members.values().filter(is_lost_seed).count();
+
+        lost_seeds + self.quorum.missing.len()
+    }
+
+    /// Returns true if this agent has no other members, or only members that it no longer hears.
+    fn is_cut_off(&self, now: Instant) -> bool {
+        if !self.quorum.stale {
+            return self.others().next().is_none();
+        }
+
+        let is_heard = |member: &Member| member.last_heard.is_some_and(|at| now < at + ISOLATED_AFTER);
+        !self.others().any(is_heard)
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Member> {
+        self.membership.active().filter(|member| member.id != self.me)
+    }
+}

@@ -1,0 +1,172 @@
+//! Tests of the intervals, and of the calls that a large fleet makes.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use super::*;
+use crate::{
+    membership::{Member, MemberStatus, Membership, Metadata, ReservedTag},
+    node::{Epoch, NodeId},
+    quorum::Quorum,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const SPEC: &str = "provider=aws tag_key=chronik tag_value=server";
+const EC2: PollIntervals =
+    PollIntervals { floor: Duration::from_secs(15), settled: Duration::from_secs(300), is_rationed: true };
+const DNS: PollIntervals =
+    PollIntervals { floor: Duration::from_secs(2), settled: Duration::from_secs(30), is_rationed: false };
+const LISTED: PollOutcome = PollOutcome::Listed { valid_for: None };
+
+#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+fn start() -> Instant {
+    Instant::now()
+}
+
+fn id(number: u16) -> NodeId {
+    (u128::from(number) + 1).to_be_bytes().try_into().unwrap()
+}
+
+fn addr(number: u16) -> SocketAddr {
+    let [high, low] = number.to_be_bytes();
+    ([10, 0, high, low], 7946).into()
+}
+
+fn member(number: u16, spec: &str, is_failing: bool) -> Member {
+    let mut metadata = Metadata::placeholder(id(number));
+    ReservedTag::Seeds.write(&mut metadata.tags, announcement([(spec, is_failing)].into_iter()).as_deref());
+    Member {
+        id: id(number),
+        addr: addr(number),
+        status: MemberStatus::Alive,
+        metadata: Arc::new(metadata),
+        epoch: Epoch(1),
+        since: start(),
+        last_heard: None,
+        degraded: false,
+        rtt: None,
+        reach: None,
+        coordinate: None,
+    }
+}
+
+fn fleet(members: impl IntoIterator<Item = Member>) -> Membership {
+    Membership { index: 1, members: members.into_iter().map(|member| (member.id, member)).collect() }
+}
+
+/// One agent, whose provider lists the member with the number 0.
+struct Agent {
+    number: u16,
+    schedule: PollSchedule,
+    now: Instant,
+}
+
+impl Agent {
+    fn new(number: u16) -> Self {
+        Self { number, schedule: PollSchedule::new(SPEC, number.into()), now: start() }
+    }
+
+    /// Returns the time until the next poll.
+    fn see(&mut self, membership: &Membership) -> Duration {
+        let quorum = Quorum::forming(membership, None);
+        let view = PollView {
+            me: id(self.number),
+            membership,
+            quorum: &quorum,
+            has_cluster: true,
+            seeds: &[addr(0)],
+        };
+        self.schedule.handle_view(&view, self.now);
+        self.schedule.next_poll().unwrap().saturating_duration_since(self.now)
+    }
+
+    /// Polls when that is due, and returns the time until the next poll.
+    fn poll(&mut self, intervals: PollIntervals, outcome: PollOutcome, membership: &Membership) -> Duration {
+        self.now = self.schedule.next_poll().unwrap_or(self.now);
+        self.schedule.handle_poll(Poll { intervals, outcome, began: self.now, ended: self.now });
+        self.see(membership)
+    }
+}
+
+#[test]
+fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
+    let alone = fleet([member(1, SPEC, false)]);
+    for intervals in [EC2, DNS] {
+        for outcome in [LISTED, PollOutcome::Failed, PollOutcome::Throttled] {
+            let mut agent = Agent::new(1);
+            for _ in 0..200 {
+                let wait = agent.poll(intervals, outcome, &alone);
+                assert!((intervals.floor..=55 * SECOND).contains(&wait), "{outcome:?}: {wait:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn ttl_shortens_the_interval_down_to_five_seconds() {
+    let pair = fleet([member(1, SPEC, false), member(2, SPEC, false)]);
+    for (ttl, expected) in [(7, 7), (0, 5)] {
+        let outcome = PollOutcome::Listed { valid_for: Some(ttl * SECOND) };
+        assert_eq!(Agent::new(1).poll(DNS, outcome, &pair), expected * SECOND);
+    }
+}
+
+/// The figures in the manual. EC2 refills its bucket for `DescribeInstances` with 20 calls per second.
+#[test]
+fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
+    let calls_per_second = |outcome, view_of: &dyn Fn(u16) -> Arc<Membership>| -> f64 {
+        let rate = |number| {
+            let (mut agent, membership) = (Agent::new(number), view_of(number));
+            let waits: Vec<_> = (0..3).map(|_| agent.poll(EC2, outcome, &membership)).collect();
+            1.0 / waits[2].as_secs_f64()
+        };
+        (0..1_000).map(rate).sum()
+    };
+    let healthy = Arc::new(fleet((0..1_000).map(|number| member(number, SPEC, false))));
+    let failing = Arc::new(fleet((0..1_000).map(|number| member(number, SPEC, true))));
+    let alone = |number| Arc::new(fleet([member(number, SPEC, false)]));
+
+    let rates = [
+        calls_per_second(LISTED, &|_| healthy.clone()),
+        calls_per_second(PollOutcome::Throttled, &|_| failing.clone()),
+        calls_per_second(LISTED, &alone),
+    ];
+    assert!(rates[0] < 0.16 && rates[1] < 2.1 && rates[2] < 19.2, "{rates:?}");
+}
+
+#[test]
+fn agent_takes_over_from_members_that_cannot_poll_for_it() {
+    let others_with =
+        |change: &dyn Fn(u16) -> Member| fleet((1..4).map(change).chain([member(9, SPEC, false)]));
+    let working = others_with(&|number| member(number, SPEC, false));
+    let in_other_datacenter = |number| {
+        let mut member = member(number, SPEC, false);
+        ReservedTag::Datacenter.write(&mut Arc::make_mut(&mut member.metadata).tags, Some("west"));
+        member
+    };
+
+    for changed in [
+        others_with(&|number| member(number, SPEC, true)),
+        others_with(&|number| member(number, "provider=aws tag_key=other", false)),
+        others_with(&in_other_datacenter),
+        others_with(&|number| Member { status: MemberStatus::Failed, ..member(number, SPEC, false) }),
+    ] {
+        let mut agent = Agent::new(9);
+        assert!(agent.poll(EC2, LISTED, &working) < 16 * SECOND, "the first result may lack this host");
+        assert!(agent.poll(EC2, LISTED, &working) > 500 * SECOND);
+        agent.now += 60 * SECOND;
+        assert!(agent.see(&changed) <= 10 * SECOND);
+    }
+}
+
+#[test]
+fn death_of_a_seed_brings_the_next_poll_forward() {
+    let with_seed = |status| {
+        let seed = Member { status, ..member(0, SPEC, false) };
+        fleet([seed, member(1, SPEC, false), member(2, SPEC, false)])
+    };
+    let mut agent = Agent::new(1);
+    assert!(agent.poll(EC2, LISTED, &with_seed(MemberStatus::Alive)) >= 20 * SECOND);
+
+    agent.now += 14 * SECOND;
+    assert_eq!(agent.see(&with_seed(MemberStatus::Failed)), SECOND, "the floor still applies");
+}

@@ -1,0 +1,383 @@
+//! Lets a waiting host take the place of a voter that is gone, in a cluster that has no server.
+//!
+//! Without a server, nothing reports a voter list, so the quorum would end with the initial hosts. Here the agents keep
+//! the list themselves. It affects only the reported voters and the quorum. Bootstrap never reads it, so it cannot change
+//! a decision, and any list from a server takes precedence.
+
+mod announcement;
+mod consensus;
+#[cfg(test)]
+mod model_check;
+mod policy;
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use minicbor::{Decode, Encode};
+use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+
+pub use self::policy::{is_serverless, target_size, waiting_hosts};
+use self::{
+    consensus::{Body, Consensus, DurableState, Message, Outgoing, VoterList, Voters},
+    policy::Policy,
+};
+use crate::{
+    backoff::Backoff,
+    bootstrap::{Cluster, ClusterId},
+    membership::Membership,
+    node::NodeId,
+};
+
+/// Time allowed for a ballot, to which [`RETRY_BACKOFF`] is added.
+const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// Range of the random delay before a first ballot, per server agent, so that waiting hosts rarely compete.
+const STAGGER_PER_SERVER: Duration = Duration::from_millis(20);
+const MAX_STAGGER: Duration = Duration::from_secs(5);
+/// Time after which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
+/// next ballot, however much later, would have to carry out that outdated change.
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
+/// Limit on the messages that wait for the disk. A lost message only costs a ballot.
+const MAX_HELD_MESSAGES: usize = 256;
+
+/// The state that must survive a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuccessionRecord {
+    node: NodeId,
+    cluster_id: ClusterId,
+    #[serde(flatten)]
+    state: DurableState,
+}
+
+/// An agent's part in the succession of voters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Participation {
+    /// It only learns the list, because it has a server or cannot use its stored votes.
+    #[default]
+    Learner,
+    /// It also votes while it is a voter, and carries out an operator's request.
+    Voter,
+    /// It also takes the place of a voter that is gone.
+    Successor,
+}
+
+/// An operator's request to make `successor` a voter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SuccessionRequest {
+    pub successor: NodeId,
+    /// The voter to remove first, unless the list has a vacancy.
+    pub predecessor: Option<NodeId>,
+    /// The time after which no further ballot is started.
+    pub until: Instant,
+}
+
+/// What a node knows beside the succession's own state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SuccessionView<'a> {
+    /// The cluster according to bootstrap.
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) membership: &'a Membership,
+    /// True if gossip is encrypted, so that every member is trusted.
+    pub(crate) has_key: bool,
+    /// False if a server has listed the voters, or if this node's identity or state is in doubt.
+    pub(crate) may_change: bool,
+}
+
+/// The wire format. Its variant number sets it apart from the messages of the membership RPC.
+#[derive(Debug, Encode, Decode)]
+enum Envelope {
+    #[n(32)]
+    Succession(#[n(0)] ClusterId, #[n(1)] Message),
+}
+
+/// A decoded message from a peer.
+#[derive(Debug)]
+pub(crate) struct SuccessionMessage(Envelope);
+
+impl SuccessionMessage {
+    /// Returns `None` if the bytes belong to another protocol.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        minicbor::decode(bytes).ok().map(Self)
+    }
+}
+
+/// The succession's state machine.
+///
+/// Pass it the peers' messages, and call [`Self::update`] after any change and at [`Self::poll_timeout`]. Store each
+/// record from [`Self::poll_save`] and confirm it with [`Self::saved`], which releases the messages.
+#[derive(Debug)]
+pub(crate) struct Succession {
+    me: NodeId,
+    started: Instant,
+    rng: StdRng,
+    participation: Participation,
+    request: Option<SuccessionRequest>,
+    /// The consensus of the cluster with this id. `None` until a cluster is known.
+    current: Option<(ClusterId, Consensus)>,
+    stored: Option<SuccessionRecord>,
+    held: Outgoing,
+    /// When this node starts its next ballot, if it still has a reason to then.
+    ballot_at: Option<Instant>,
+    /// Number of ballots that this node has started for the current list.
+    attempts: u32,
+}
+
+impl Succession {
+    pub(crate) fn new(me: NodeId, now: Instant) -> Self {
+        Self {
+            me,
+            started: now,
+            rng: StdRng::seed_from_u64(0),
+            participation: Participation::default(),
+            request: None,
+            current: None,
+            stored: None,
+            held: Vec::new(),
+            ballot_at: None,
+            attempts: 0,
+        }
+    }
+
+    /// Continues from the `stored` record. `seed` must be random for each start, because ballots derive from it.
+    pub(crate) fn start(
+        &mut self,
+        participation: Participation,
+        stored: Option<SuccessionRecord>,
+        seed: u64,
+    ) {
+        self.participation = participation;
+        self.rng = StdRng::seed_from_u64(seed);
+        self.stored = stored;
+        self.current = None;
+    }
+
+    pub(crate) fn set_request(&mut self, request: Option<SuccessionRequest>) -> bool {
+        std::mem::replace(&mut self.request, request) != request
+    }
+
+    /// Returns the voters of `cluster_id`, if they have changed since the bootstrap.
+    pub(crate) fn voters(&self, cluster_id: ClusterId) -> Option<&BTreeSet<NodeId>> {
+        let (id, consensus) = self.current.as_ref()?;
+        (*id == cluster_id && consensus.list().index > 0).then_some(&consensus.list().voters)
+    }
+
+    /// Returns the value of this node's tag.
+    pub(crate) fn announcement(&self) -> Option<String> {
+        let (cluster_id, consensus) = self.current.as_ref()?;
+        Some(announcement::encode(*cluster_id, consensus.announced()?))
+    }
+
+    /// Adopts the lists that members announce, and starts a ballot if one is due. `view` is `None` without a cluster.
+    pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
+        let Some(view) = view else {
+            self.ballot_at = None;
+            return;
+        };
+        self.select_cluster(view.cluster);
+
+        for member in view.membership.members.values() {
+            let Some(index) = self.consensus().map(|consensus| consensus.list().index) else { break };
+            if let Some(list) = announcement::later_list(member, view.cluster.id, index) {
+                self.learn(member.id, &list, view);
+            }
+        }
+
+        self.deliver_own_messages(view, now);
+        self.propose_if_due(view, now);
+    }
+
+    pub(crate) fn handle_message(
+        &mut self,
+        from: NodeId,
+        SuccessionMessage(Envelope::Succession(cluster_id, message)): SuccessionMessage,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) {
+        if cluster_id == view.cluster.id {
+            self.select_cluster(view.cluster);
+            self.process(from, message, view, now);
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.ballot_at
+    }
+
+    /// Returns the record to store, if it differs from the stored one.
+    pub(crate) fn poll_save(&self) -> Option<SuccessionRecord> {
+        let (cluster_id, consensus) = self.current.as_ref()?;
+        let state = consensus.state();
+
+        let is_initial = state.list.index == 0 && state.promised.is_none();
+        let is_stored = self.stored_state(*cluster_id) == Some(state);
+        if is_initial || is_stored {
+            return None;
+        }
+        Some(SuccessionRecord { node: self.me, cluster_id: *cluster_id, state: state.clone() })
+    }
+
+    pub(crate) fn saved(&mut self, record: SuccessionRecord) {
+        self.stored = Some(record);
+    }
+
+    /// Returns the next encoded message for another node. Nothing is sent while the state is not stored.
+    pub(crate) fn poll_message(&mut self) -> Option<(NodeId, Vec<u8>)> {
+        let (cluster_id, _) = self.current.as_ref()?;
+        let position = self.held.iter().position(|(to, _)| *to != self.me)?;
+        if self.poll_save().is_some() {
+            return None;
+        }
+
+        let (to, message) = self.held.remove(position);
+        let bytes = minicbor::to_vec(Envelope::Succession(*cluster_id, message));
+        Some((to, bytes.expect("writing to a vector cannot fail")))
+    }
+
+    fn consensus(&self) -> Option<&Consensus> {
+        self.current.as_ref().map(|(_, consensus)| consensus)
+    }
+
+    fn stored_state(&self, cluster_id: ClusterId) -> Option<&DurableState> {
+        let record = self.stored.as_ref()?;
+        (record.node == self.me && record.cluster_id == cluster_id).then_some(&record.state)
+    }
+
+    /// Starts over if the cluster is another than before, as after `bootstrap override`.
+    fn select_cluster(&mut self, cluster: &Cluster) {
+        if self.current.as_ref().is_some_and(|(id, _)| *id == cluster.id) {
+            return;
+        }
+
+        self.held.clear();
+        self.current = None;
+        let Some(founding) = &cluster.founding else { return };
+
+        let stored = self.stored_state(cluster.id).cloned();
+        let state = stored.unwrap_or_else(|| DurableState::initial(self.me, founding.ids().collect()));
+        self.current = Some((cluster.id, Consensus::new(self.me, state)));
+    }
+
+    fn policy<'a>(&self, list: &'a VoterList, view: &SuccessionView<'a>) -> Policy<'a> {
+        Policy {
+            list,
+            target_size: target_size(view.cluster),
+            membership: view.membership,
+            started: self.started,
+        }
+    }
+
+    fn may_vote(&self, view: &SuccessionView<'_>) -> bool {
+        self.participation != Participation::Learner
+            && view.may_change
+            && is_serverless(view.cluster, view.membership)
+    }
+
+    /// Adopts a list that `from` calls chosen. Without a gossip key, any host can join and say so. It is then believed
+    /// only if it is a voter, if this node has voted for that list, or if too few voters are left to ask.
+    fn learn(&mut self, from: NodeId, list: &VoterList, view: &SuccessionView<'_>) {
+        let Some(state) = self.consensus().map(Consensus::state) else { return };
+        if list.index <= state.list.index {
+            return;
+        }
+
+        let is_own_vote = list.index - 1 == state.list.index
+            && state.accepted.as_ref().is_some_and(|vote| vote.voters == list.voters);
+        let is_trusted = view.has_key
+            || state.list.voters.contains(&from)
+            || is_own_vote
+            || !self.policy(&state.list, view).has_live_majority();
+
+        if is_trusted && let Some((_, consensus)) = &mut self.current {
+            consensus.learn(list);
+            self.on_new_list();
+        }
+    }
+
+    fn on_new_list(&mut self) {
+        self.attempts = 0;
+        self.ballot_at = None;
+
+        if let Some(VoterList { index, voters }) = self.consensus().map(Consensus::list) {
+            tracing::info!(index, ?voters, "the agents have agreed on a new list of voters");
+        }
+    }
+
+    fn process(&mut self, from: NodeId, message: Message, view: &SuccessionView<'_>, now: Instant) {
+        self.learn(from, &message.list, view);
+        if !self.may_vote(view) || message.body == Body::Learn {
+            return;
+        }
+
+        let Some(list) = self.consensus().map(|consensus| consensus.list().clone()) else { return };
+        let policy = self.policy(&list, view);
+        let Some((_, consensus)) = &mut self.current else { return };
+        let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
+
+        if consensus.list().index != list.index {
+            self.on_new_list();
+        }
+        self.hold(replies);
+    }
+
+    fn hold(&mut self, messages: Outgoing) {
+        self.held.extend(messages);
+        self.held.truncate(MAX_HELD_MESSAGES);
+    }
+
+    /// Handles the messages from this node to itself. Like any others, they wait until the state is stored.
+    fn deliver_own_messages(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        while let Some(position) = self.held.iter().position(|(to, _)| *to == self.me) {
+            if self.poll_save().is_some() {
+                return;
+            }
+            let (_, message) = self.held.remove(position);
+            self.process(self.me, message, view, now);
+        }
+    }
+
+    fn propose_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        let Some((voters, earliest)) = self.wish(view, now) else {
+            self.ballot_at = None;
+            return;
+        };
+
+        let Some(ballot_at) = self.ballot_at else {
+            let servers = u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
+            let stagger = STAGGER_PER_SERVER.saturating_mul(servers.max(1)).min(MAX_STAGGER);
+            self.ballot_at = Some(earliest.max(now) + self.rng.random_range(stagger / 20..=stagger));
+            return;
+        };
+        if now < ballot_at {
+            return;
+        }
+
+        self.ballot_at = Some(now + BALLOT_TIMEOUT + RETRY_BACKOFF.wait(self.attempts, &mut self.rng));
+        self.attempts = self.attempts.saturating_add(1);
+
+        let Some((_, consensus)) = &mut self.current else { return };
+        let requests = consensus.propose(voters, self.rng.next_u64());
+        self.hold(requests);
+        self.deliver_own_messages(view, now);
+    }
+
+    /// Returns the list that this node wants next, and the time from which it may propose it.
+    fn wish(&self, view: &SuccessionView<'_>, now: Instant) -> Option<(Voters, Instant)> {
+        let state = self.consensus()?.state();
+        let policy = self.policy(&state.list, view);
+
+        let step = match self.request {
+            Some(request) if now < request.until => policy.next_step(request.successor, request.predecessor),
+            Some(_) | None if self.participation == Participation::Successor => {
+                policy.next_step(self.me, None)
+            }
+            Some(_) | None => None,
+        };
+        let settlement = state.accepted.as_ref().map(|_| (state.list.voters.clone(), now + SETTLE_DELAY));
+        let wish = step.or(settlement)?;
+
+        (self.may_vote(view) && policy.has_live_majority()).then_some(wish)
+    }
+}

@@ -1,0 +1,259 @@
+//! Agrees on each next voter list, by one instance of single-decree Paxos among the voters of the current one.
+//!
+//! As in Raft's single-server changes, consecutive lists differ in at most one voter, so their majorities overlap. A voter
+//! takes part only in the instance of the list that it has adopted. A majority of each list has therefore adopted it
+//! before the next list exists, and can tell any node that still counts an earlier one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::node::NodeId;
+
+pub(super) type Voters = BTreeSet<NodeId>;
+
+/// The voters after `index` changes. The list with the index 0 holds the initial members.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+pub(super) struct VoterList {
+    #[n(0)]
+    pub(super) index: u64,
+    #[n(1)]
+    pub(super) voters: Voters,
+}
+
+impl VoterList {
+    /// Returns true if the voters for which `counts` is true are a majority.
+    pub(super) fn has_majority(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
+        self.voters.iter().filter(|voter| counts(voter)).count() > self.voters.len() / 2
+    }
+
+    fn may_precede(&self, next: &Voters) -> bool {
+        !next.is_empty() && self.voters.symmetric_difference(next).count() <= 1
+    }
+}
+
+/// A proposal number. The nonce is random, so a proposer needs no stored state to avoid reusing one.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+pub(super) struct Ballot {
+    #[n(0)]
+    pub(super) round: u64,
+    #[n(1)]
+    pub(super) nonce: u64,
+}
+
+/// The voters that a ballot proposes for the next list.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+pub(super) struct Vote {
+    #[n(0)]
+    pub(super) ballot: Ballot,
+    #[n(1)]
+    pub(super) voters: Voters,
+}
+
+/// A message about the list that follows `list`, which is the sender's.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub(super) struct Message {
+    #[n(0)]
+    pub(super) list: VoterList,
+    #[n(1)]
+    pub(super) body: Body,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub(super) enum Body {
+    /// Asks for a promise. A voter gives it only if it agrees with the change.
+    #[n(0)]
+    Prepare(#[n(0)] Vote),
+    /// The promise, with the vote that the sender has accepted before.
+    #[n(1)]
+    Promise(#[n(0)] Ballot, #[n(1)] Option<Vote>),
+    #[n(2)]
+    Accept(#[n(0)] Vote),
+    #[n(3)]
+    Accepted(#[n(0)] Ballot),
+    /// The sender has promised this higher ballot.
+    #[n(4)]
+    Outbid(#[n(0)] Ballot),
+    /// Only tells the recipient the list.
+    #[n(5)]
+    Learn,
+}
+
+/// What a node must have stored before it sends a message.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct DurableState {
+    pub(super) list: VoterList,
+    /// True if this node is in any list that it has adopted. Others may count it, so it must announce its list.
+    pub(super) was_voter: bool,
+    pub(super) promised: Option<Ballot>,
+    pub(super) accepted: Option<Vote>,
+}
+
+impl DurableState {
+    pub(super) fn initial(me: NodeId, founders: Voters) -> Self {
+        let was_voter = founders.contains(&me);
+        Self { list: VoterList { index: 0, voters: founders }, was_voter, promised: None, accepted: None }
+    }
+}
+
+/// This node's ballot in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Proposal {
+    Preparing { wish: Vote, promises: BTreeMap<NodeId, Option<Vote>> },
+    Accepting { vote: Vote, accepted_by: Voters },
+}
+
+/// The messages to send once the state is stored. A recipient may be this node.
+pub(super) type Outgoing = Vec<(NodeId, Message)>;
+
+/// One node's acceptor, proposer and learner.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Consensus {
+    me: NodeId,
+    state: DurableState,
+    proposal: Option<Proposal>,
+    /// The highest round that this node has used or been told of for the current list.
+    round: u64,
+}
+
+impl Consensus {
+    pub(super) fn new(me: NodeId, state: DurableState) -> Self {
+        Self { me, state, proposal: None, round: 0 }
+    }
+
+    pub(super) fn state(&self) -> &DurableState {
+        &self.state
+    }
+
+    pub(super) fn list(&self) -> &VoterList {
+        &self.state.list
+    }
+
+    /// Returns the list that this node must tell the others of.
+    pub(super) fn announced(&self) -> Option<&VoterList> {
+        (self.state.was_voter && self.state.list.index > 0).then_some(&self.state.list)
+    }
+
+    /// Adopts `list`, which has been chosen, if it is later than this node's.
+    pub(super) fn learn(&mut self, list: &VoterList) {
+        if list.index <= self.state.list.index || list.voters.is_empty() {
+            return;
+        }
+
+        let was_voter = self.state.was_voter || list.voters.contains(&self.me);
+        let state = DurableState { list: list.clone(), was_voter, promised: None, accepted: None };
+        *self = Self::new(self.me, state);
+    }
+
+    /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node.
+    pub(super) fn propose(&mut self, voters: Voters, nonce: u64) -> Outgoing {
+        self.round = self.round.saturating_add(1);
+        let wish = Vote { ballot: Ballot { round: self.round, nonce }, voters };
+
+        self.proposal = Some(Proposal::Preparing { wish: wish.clone(), promises: BTreeMap::new() });
+        self.to_voters(&Body::Prepare(wish))
+    }
+
+    /// Handles a message. Call [`Self::learn`] with its list first, if the sender is trusted. `agrees` says whether this
+    /// node consents to a proposed list.
+    pub(super) fn handle(
+        &mut self,
+        from: NodeId,
+        message: Message,
+        agrees: impl Fn(&Voters) -> bool,
+    ) -> Outgoing {
+        if message.list.index < self.state.list.index {
+            return self.reply(from, Body::Learn);
+        }
+        if message.list != self.state.list {
+            return Vec::new();
+        }
+
+        match message.body {
+            Body::Prepare(wish) if self.may_vote_on(&wish) && agrees(&wish.voters) => {
+                self.promise(from, wish.ballot)
+            }
+            Body::Accept(vote) if self.may_vote_on(&vote) => self.accept(from, vote),
+            Body::Promise(ballot, accepted) => self.count_promise(from, ballot, accepted),
+            Body::Accepted(ballot) => self.count_acceptance(from, ballot),
+            Body::Outbid(ballot) => {
+                self.round = self.round.max(ballot.round);
+                Vec::new()
+            }
+            Body::Prepare(_) | Body::Accept(_) | Body::Learn => Vec::new(),
+        }
+    }
+
+    fn may_vote_on(&self, vote: &Vote) -> bool {
+        self.state.list.voters.contains(&self.me) && self.state.list.may_precede(&vote.voters)
+    }
+
+    fn promise(&mut self, proposer: NodeId, ballot: Ballot) -> Outgoing {
+        if let Some(promised) = self.state.promised
+            && promised >= ballot
+        {
+            return self.reply(proposer, Body::Outbid(promised));
+        }
+
+        self.state.promised = Some(ballot);
+        self.reply(proposer, Body::Promise(ballot, self.state.accepted.clone()))
+    }
+
+    /// Accepts only the very ballot that was promised, so that no proposer can skip the voters' consent.
+    fn accept(&mut self, proposer: NodeId, vote: Vote) -> Outgoing {
+        if self.state.promised != Some(vote.ballot) {
+            return Vec::new();
+        }
+
+        let ballot = vote.ballot;
+        self.state.accepted = Some(vote);
+        self.reply(proposer, Body::Accepted(ballot))
+    }
+
+    fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
+        let Some(Proposal::Preparing { wish, promises }) = &mut self.proposal else { return Vec::new() };
+        if wish.ballot != ballot || !self.state.list.voters.contains(&from) {
+            return Vec::new();
+        }
+
+        promises.insert(from, accepted);
+        if !self.state.list.has_majority(|voter| promises.contains_key(voter)) {
+            return Vec::new();
+        }
+
+        // An earlier ballot may have chosen its value, so the latest accepted one replaces the wish.
+        let earlier = promises.values().flatten().max_by_key(|vote| vote.ballot);
+        let vote = Vote { ballot, voters: earlier.unwrap_or(wish).voters.clone() };
+
+        self.proposal = Some(Proposal::Accepting { vote: vote.clone(), accepted_by: Voters::new() });
+        self.to_voters(&Body::Accept(vote))
+    }
+
+    fn count_acceptance(&mut self, from: NodeId, ballot: Ballot) -> Outgoing {
+        let Some(Proposal::Accepting { vote, accepted_by }) = &mut self.proposal else { return Vec::new() };
+        if vote.ballot != ballot {
+            return Vec::new();
+        }
+
+        accepted_by.insert(from);
+        if !self.state.list.has_majority(|voter| accepted_by.contains(voter)) {
+            return Vec::new();
+        }
+
+        let chosen =
+            VoterList { index: self.state.list.index.saturating_add(1), voters: vote.voters.clone() };
+        self.learn(&chosen);
+        self.to_voters(&Body::Learn)
+    }
+
+    fn reply(&self, to: NodeId, body: Body) -> Outgoing {
+        vec![(to, Message { list: self.state.list.clone(), body })]
+    }
+
+    fn to_voters(&self, body: &Body) -> Outgoing {
+        self.state.list.voters.iter().flat_map(|voter| self.reply(*voter, body.clone())).collect()
+    }
+}

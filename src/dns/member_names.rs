@@ -1,0 +1,61 @@
+//! Selects the live members that a DNS name stands for: `members`, `NAME.node`, `KEY.tag` or `VALUE.KEY.tag`.
+
+use chronik_core::membership::{Member, Membership, ReservedTag};
+use hickory_proto::rr::Name;
+
+/// A name in the part of the zone that lists members.
+#[derive(Debug)]
+pub(super) struct MemberName {
+    /// The name without a leading `_ENDPOINT._tcp`.
+    pub(super) parent: Name,
+    /// The parent's labels below the zone's origin, in lower case and joined by dots.
+    selector: String,
+}
+
+impl MemberName {
+    /// Returns `None` if `name`, which is in the zone `origin`, is about the servers instead.
+    pub(super) fn parse(name: &Name, origin: &Name) -> Option<Self> {
+        let below_origin = name.iter().len().checked_sub(origin.iter().len())?;
+        let labels = name.iter().take(below_origin);
+        let labels: Vec<_> =
+            labels.map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+        if !matches!(labels.last()?.as_str(), "members" | "node" | "tag") {
+            return None;
+        }
+
+        let service_labels = labels.iter().take(2).position(|label| label == "_tcp").map_or(0, |at| at + 1);
+        let parent = name.trim_to(name.iter().len() - service_labels);
+        Some(Self { parent, selector: labels[service_labels..].join(".") })
+    }
+
+    /// Returns true if the name stands for a host, whatever the state of its services.
+    pub(super) fn is_node(&self) -> bool {
+        self.selector.ends_with(".node")
+    }
+
+    pub(super) fn members<'a>(&self, membership: &'a Membership) -> Vec<&'a Member> {
+        let is_selected = |member: &&Member| selectors(member).contains(&self.selector);
+        membership.active().filter(is_selected).collect()
+    }
+
+    /// Returns true if the parent is a live member's name, or has such a name below it.
+    pub(super) fn parent_exists(&self, membership: &Membership) -> bool {
+        let suffix = format!(".{}", self.selector);
+        let mut all = membership.active().flat_map(selectors);
+        all.any(|selector| selector == self.selector || selector.ends_with(&suffix))
+    }
+}
+
+/// Returns the names under which a member is listed.
+fn selectors(member: &Member) -> Vec<String> {
+    let mut selectors = vec!["members".to_owned(), format!("{}.node", member.name)];
+    for (key, value) in member.tags.iter().filter(|(key, _)| !ReservedTag::has_prefix(key)) {
+        selectors.push(format!("{key}.tag"));
+        selectors.push(format!("{value}.{key}.tag"));
+    }
+
+    for selector in &mut selectors {
+        selector.make_ascii_lowercase();
+    }
+    selectors
+}

@@ -1,0 +1,179 @@
+//! Handles `voters replace` and `voters add` in a cluster without a server, where the agents keep the voter list.
+
+use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    time::Duration,
+};
+
+use chronik_core::{
+    bootstrap::Cluster,
+    membership::{Member, former_id},
+    membership_rpc::ChangeOperation,
+    node::NodeId,
+    succession::{self, SuccessionRequest},
+};
+use tokio::time::timeout;
+
+use crate::{
+    api::voters::{ChangeRequestBody, VoterChangeResponse, VoterChangeStatus},
+    handle::Handle,
+    http::response::problem::Problem,
+    os::clock::now,
+    snapshot::Snapshot,
+};
+
+/// Time for which one request waits for the voters to agree. The client repeats it.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A change that the voters are expected to accept.
+struct Plan {
+    successor: NodeId,
+    predecessor: Option<NodeId>,
+    text: String,
+}
+
+/// Returns the cluster, if its voters are the agents' own affair.
+pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
+    let cluster = snapshot.founding.cluster.as_ref()?;
+    (snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership)).then_some(cluster)
+}
+
+/// Returns the plan for a request, or carries it out if the request has the plan's ticket.
+pub(super) async fn change(
+    handle: &Handle,
+    (snapshot, cluster): (&Snapshot, &Cluster),
+    operation: ChangeOperation,
+    request: &ChangeRequestBody,
+) -> Result<VoterChangeResponse, Problem> {
+    let node = former_id::resolve_text(&snapshot.membership, &request.node);
+    let plan = match operation {
+        ChangeOperation::Replace => Some(plan_replacement(snapshot, cluster, &node)?),
+        ChangeOperation::Add => plan_addition(snapshot, cluster, &node)?,
+        ChangeOperation::Remove => {
+            return Err(Problem::conflict(
+                &"a cluster without a server keeps its number of voters: use `chronik-agent voters replace`",
+            ));
+        }
+    };
+    let Some(plan) = plan else { return Ok(response(VoterChangeStatus::Done, format!("{node} is a voter"))) };
+
+    if !snapshot.quorum.has_quorum() {
+        return Err(Problem::conflict(
+            &"a majority of the voters must agree, and too few are alive: see `chronik-agent status`",
+        ));
+    }
+
+    // The ticket names this plan for these voters, so it expires with any change. It fits a JSON number.
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((
+        &cluster.voters,
+        plan.successor,
+        plan.predecessor,
+    ));
+    let ticket = hash >> 11;
+    match request.ticket {
+        None => {
+            let newcomer = plan.predecessor.map(|_| plan.successor.to_string());
+            Ok(VoterChangeResponse {
+                ticket: Some(ticket),
+                newcomer,
+                ..response(VoterChangeStatus::Plan, plan.text)
+            })
+        }
+        Some(given) if given == ticket => execute(handle, plan).await,
+        Some(_) => Err(Problem::conflict(&"the voters have changed since that plan: request a new one")),
+    }
+}
+
+async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Problem> {
+    let Plan { successor, predecessor, text } = plan;
+    let request = SuccessionRequest { successor, predecessor, until: now() + AGREEMENT_TIMEOUT };
+    handle.channels.succession_request.send_replace(Some(request));
+
+    let is_voter =
+        |snapshot: &Snapshot, id| snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(id));
+    let is_complete = |snapshot: &Snapshot| {
+        is_voter(snapshot, successor) && predecessor.is_none_or(|id| !is_voter(snapshot, id))
+    };
+    if let Ok(waited) = timeout(AGREEMENT_TIMEOUT, handle.wait_for(is_complete)).await {
+        waited?;
+    }
+
+    let snapshot = handle.snapshot();
+    let has_begun = predecessor.map_or(is_voter(&snapshot, successor), |id| !is_voter(&snapshot, id));
+    if !has_begun {
+        let text =
+            "the voters have not agreed yet; each must see the same members, and run release 0.6.0 or later";
+        return Ok(response(VoterChangeStatus::Waits, text.to_owned()));
+    }
+
+    let newcomer = predecessor.map(|_| successor.to_string());
+    Ok(VoterChangeResponse {
+        newcomer,
+        ..response(VoterChangeStatus::Made, format!("the voters agreed to {text}"))
+    })
+}
+
+fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Plan, Problem> {
+    let members = &snapshot.membership.members;
+    let is_alive = |id: &NodeId| members.get(id).is_some_and(|member| member.status.is_active());
+
+    // A successor often has the name of the host that it replaces, so a voter that is gone comes first.
+    let named = cluster.voters.iter().filter_map(|voter| {
+        let id = voter.id?;
+        let name = members.get(&id).map_or_else(|| voter.to_string(), |member| member.name.to_string());
+        (name == node || id.is_printed_as(node)).then_some(id)
+    });
+    let Some(predecessor) = named.min_by_key(is_alive) else {
+        return Err(Problem::conflict(&format!(
+            "{node} is not a voter: `chronik-agent status` lists the voters"
+        )));
+    };
+    if is_alive(&predecessor) {
+        return Err(Problem::conflict(&format!("{node} is alive: run `chronik-agent leave` on it first")));
+    }
+
+    let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
+    let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id)) else {
+        return Err(Problem::conflict(&format!(
+            "no host is waiting to take the place of {node}: start an agent with the role `server` on a new one"
+        )));
+    };
+    if cluster.voters.len() < succession::target_size(cluster) {
+        return Err(Problem::conflict(&format!(
+            "an earlier replacement is unfinished: first run `chronik-agent voters add {}`",
+            successor.id
+        )));
+    }
+
+    let text = format!("replace voter {node} with {}", successor.name);
+    Ok(Plan { successor: successor.id, predecessor: Some(predecessor), text })
+}
+
+/// Returns `None` if the node is a voter already.
+fn plan_addition(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Option<Plan>, Problem> {
+    let is_named = |member: &&Member| member.name.as_str() == node || member.id.is_printed_as(node);
+    let Some(member) = snapshot.membership.active_servers().find(is_named) else {
+        return Err(Problem::conflict(&format!(
+            "{node} is not a live agent with the role `server`: see `chronik-agent members`"
+        )));
+    };
+
+    if cluster.has_voter(member.id) {
+        return Ok(None);
+    }
+    if cluster.voters.len() >= succession::target_size(cluster) {
+        return Err(Problem::conflict(&format!(
+            "a cluster without a server keeps its {} voters: use `chronik-agent voters replace` for one that is gone",
+            cluster.voters.len()
+        )));
+    }
+    Ok(Some(Plan {
+        successor: member.id,
+        predecessor: None,
+        text: format!("add {} as a voter", member.name),
+    }))
+}
+
+fn response(verdict: VoterChangeStatus, text: String) -> VoterChangeResponse {
+    VoterChangeResponse { verdict, text, ticket: None, newcomer: None }
+}
