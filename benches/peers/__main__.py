@@ -26,7 +26,7 @@ from wan import WanBench
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak", "server_list", "fleet_growth", "fleet_loss"]
+       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_loss"]
 UNSUPPORTED = {"production": [], "serf": ["crash_server", "server_list"],
                "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
 

@@ -35,6 +35,10 @@ class FleetBench:
         self.bench = bench
         self.adapter = DiscoveryAdapter(bench.opt) if bench.ad.name == "production" else bench.ad
 
+    def fleet_join(self) -> None:
+        """Measures the join of agents that start at once, with no etcd on the same cores."""
+        self.bench.join("fleet_join", self.adapter)
+
     def fleet_growth(self) -> None:
         """Measures the costs per member until one second after the last start, and then at rest."""
         for size, rate in GROWTH:

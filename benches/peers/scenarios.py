@@ -40,12 +40,12 @@ class Bench:
     def noise(self):
         return Noise(self.opt.max_load)
 
-    def join(self):
+    def join(self, scenario="join", adapter=None):
         for n in self.opt.sizes:
             z = self.noise()
             reps = []
             for _ in range(self.opt.reps_join):
-                with Cluster(self.ad, n) as cl:
+                with Cluster(adapter or self.ad, n) as cl:
                     t1, tl, done = cl.up(timeout=self.opt.cap_join_s)
                     full = len(done) == n
                     reps.append({
@@ -56,7 +56,7 @@ class Bench:
                         "nodes_over_5s": len([x for x in done.values() if x - tl > 5])})
                     if not full:
                         log("join incomplete", n, len(done), cl.tail(0, 400))
-            self.emit("join", n, z, cap_s=self.opt.cap_join_s, all_s=mmm([r["all_s"] for r in reps]),
+            self.emit(scenario, n, z, cap_s=self.opt.cap_join_s, all_s=mmm([r["all_s"] for r in reps]),
                       from_first_s=mmm([r["from_first_s"] for r in reps]), reps=reps)
 
     def crash(self, host=False):

@@ -12,6 +12,7 @@ const AGENTS: [&str; 2] = ["production", "serf"];
 pub(super) fn comparison(rows: &[Row]) -> String {
     let metrics = [
         ("Join (s)", "join", 60, "/all_s", 1.0),
+        ("Join with a key and a bootstrap, but without etcd (s)", "fleet_join", 60, "/all_s", 1.0),
         ("Process crash (s)", "crash", 60, "/all_s", 1.0),
         ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
         ("Crash of an agent's etcd (s)", "crash_server", 60, "/all_s", 1.0),
