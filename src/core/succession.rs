@@ -339,7 +339,7 @@ impl Succession {
     }
 
     fn propose_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        let Some((voters, earliest)) = self.wish(view, now) else {
+        let Some((voters, earliest)) = self.next_proposal(view, now) else {
             self.ballot_at = None;
             return;
         };
@@ -364,7 +364,7 @@ impl Succession {
     }
 
     /// Returns the list that this node wants next, and the time from which it may propose it.
-    fn wish(&self, view: &SuccessionView<'_>, now: Instant) -> Option<(Voters, Instant)> {
+    fn next_proposal(&self, view: &SuccessionView<'_>, now: Instant) -> Option<(Voters, Instant)> {
         let state = self.consensus()?.state();
         let policy = self.policy(&state.list, view);
 
@@ -376,8 +376,8 @@ impl Succession {
             Some(_) | None => None,
         };
         let settlement = state.accepted.as_ref().map(|_| (state.list.voters.clone(), now + SETTLE_DELAY));
-        let wish = step.or(settlement)?;
+        let proposal = step.or(settlement)?;
 
-        (self.may_vote(view) && policy.has_live_majority()).then_some(wish)
+        (self.may_vote(view) && policy.has_live_majority()).then_some(proposal)
     }
 }

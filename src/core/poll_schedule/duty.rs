@@ -1,6 +1,6 @@
 //! Chooses the agents that poll a provider whose API quota is shared.
 //!
-//! Agents with the same spec get the same result, so a few can poll for all: whoever they meet, gossip introduces to the
+//! Agents with the same spec get the same result, so a few can poll for all. Gossip introduces any node that they find to the
 //! rest. Each agent announces a digest of such specs, and whether the provider is failing. From the member list, every
 //! agent then derives the same ranking, without any further message.
 

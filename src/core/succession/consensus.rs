@@ -102,7 +102,7 @@ impl DurableState {
 /// This node's ballot in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Proposal {
-    Preparing { wish: Vote, promises: BTreeMap<NodeId, Option<Vote>> },
+    Preparing { proposed: Vote, promises: BTreeMap<NodeId, Option<Vote>> },
     Accepting { vote: Vote, accepted_by: Voters },
 }
 
@@ -151,10 +151,10 @@ impl Consensus {
     /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node.
     pub(super) fn propose(&mut self, voters: Voters, nonce: u64) -> Outgoing {
         self.round = self.round.saturating_add(1);
-        let wish = Vote { ballot: Ballot { round: self.round, nonce }, voters };
+        let proposed = Vote { ballot: Ballot { round: self.round, nonce }, voters };
 
-        self.proposal = Some(Proposal::Preparing { wish: wish.clone(), promises: BTreeMap::new() });
-        self.to_voters(&Body::Prepare(wish))
+        self.proposal = Some(Proposal::Preparing { proposed: proposed.clone(), promises: BTreeMap::new() });
+        self.to_voters(&Body::Prepare(proposed))
     }
 
     /// Handles a message. Call [`Self::learn`] with its list first, if the sender is trusted. `agrees` says whether this
@@ -173,8 +173,8 @@ impl Consensus {
         }
 
         match message.body {
-            Body::Prepare(wish) if self.may_vote_on(&wish) && agrees(&wish.voters) => {
-                self.promise(from, wish.ballot)
+            Body::Prepare(proposed) if self.may_vote_on(&proposed) && agrees(&proposed.voters) => {
+                self.promise(from, proposed.ballot)
             }
             Body::Accept(vote) if self.may_vote_on(&vote) => self.accept(from, vote),
             Body::Promise(ballot, accepted) => self.count_promise(from, ballot, accepted),
@@ -214,8 +214,8 @@ impl Consensus {
     }
 
     fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
-        let Some(Proposal::Preparing { wish, promises }) = &mut self.proposal else { return Vec::new() };
-        if wish.ballot != ballot || !self.state.list.voters.contains(&from) {
+        let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else { return Vec::new() };
+        if proposed.ballot != ballot || !self.state.list.voters.contains(&from) {
             return Vec::new();
         }
 
@@ -224,9 +224,9 @@ impl Consensus {
             return Vec::new();
         }
 
-        // An earlier ballot may have chosen its value, so the latest accepted one replaces the wish.
+        // An earlier ballot may have chosen its value, so the latest accepted one replaces the proposed one.
         let earlier = promises.values().flatten().max_by_key(|vote| vote.ballot);
-        let vote = Vote { ballot, voters: earlier.unwrap_or(wish).voters.clone() };
+        let vote = Vote { ballot, voters: earlier.unwrap_or(proposed).voters.clone() };
 
         self.proposal = Some(Proposal::Accepting { vote: vote.clone(), accepted_by: Voters::new() });
         self.to_voters(&Body::Accept(vote))

@@ -70,10 +70,10 @@ impl Contest {
     fn successors(&self, mutant: Option<Mutant>) -> Vec<Self> {
         let mut successors = Vec::new();
 
-        for (proposer, wish) in [(3, [0, 1]), (4, [1, 2])] {
+        for (proposer, proposed) in [(3, [0, 1]), (4, [1, 2])] {
             if self.ballots < Self::MAX_BALLOTS && self.nodes[proposer].list().index == 0 {
                 let mut next = Self { ballots: self.ballots + 1, ..self.clone() };
-                let requests = next.nodes[proposer].propose(voters(&wish), proposer as u64);
+                let requests = next.nodes[proposer].propose(voters(&proposed), proposer as u64);
                 next.send(proposer, requests);
                 successors.push(next);
             }
@@ -144,8 +144,8 @@ fn chooses_two_lists(mutant: Option<Mutant>) -> bool {
 }
 
 /// Runs one whole ballot of `proposer`, which reaches only the voters in `reached`. Nobody else learns the result.
-fn run_ballot(nodes: &mut [Consensus], proposer: usize, wish: Voters, reached: &Voters) {
-    let mut requests = nodes[proposer].propose(wish, 0);
+fn run_ballot(nodes: &mut [Consensus], proposer: usize, proposed: Voters, reached: &Voters) {
+    let mut requests = nodes[proposer].propose(proposed, 0);
 
     while let Some((voter, request)) = requests.pop() {
         if !reached.contains(&voter) || request.body == Body::Learn {
@@ -179,18 +179,18 @@ fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Conse
     // The hosts 3 and 4 succeed one voter each.
     let successor = if list.voters.contains(&id(3)) || list.index >= 2 { 4 } else { 3 };
     let is_full = list.voters.len() == FOUNDERS;
-    let wishes: Vec<Voters> = match list.index {
+    let proposals: Vec<Voters> = match list.index {
         // The founders are interchangeable.
         0 => vec![voters(&[0, 1])],
         _ if is_full => list.voters.iter().map(|gone| &list.voters - &[*gone].into()).collect(),
         _ => vec![&list.voters | &voters(&[successor])],
     };
 
-    for wish in wishes {
+    for proposed in proposals {
         for unreached in list.voters.iter().copied().chain([id(successor)]) {
             let mut next = nodes.to_vec();
             next[successor].learn(&list);
-            run_ballot(&mut next, successor, wish.clone(), &(&list.voters - &[unreached].into()));
+            run_ballot(&mut next, successor, proposed.clone(), &(&list.voters - &[unreached].into()));
 
             let mut chosen = next[successor].state().clone();
             if chosen.list.index == list.index {
