@@ -11,6 +11,8 @@ Files in the directory $DOUBLE control it:
     N.miss      node N applies no changes
     N.stall     node N accepts changes without committing them
     N.reply     node N sends this file in reply to every request
+    version     any other version than 2.10.4 selects chronik_current_double.py, which has its own control files
+    N.version   overrides `version` for node N, and for `--version` on the host where node N last started
 """
 
 import json
@@ -21,13 +23,45 @@ import sys
 import threading
 import tomllib
 import zlib
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 CONTROL = Path(os.environ["DOUBLE"])
+
+
+def version_of(node):
+    files = (CONTROL / f"{node}.version", CONTROL / "version")
+    return next((file.read_text().strip() for file in files if file.exists()), "2.10.4")
+
+
+def local_node():
+    """The node that most recently started with an address of this host, if there is one."""
+    for file in sorted(CONTROL.glob("*.peers"), key=lambda file: -file.stat().st_mtime):
+        with suppress(KeyError, OSError):
+            host = json.loads(file.read_text())[file.stem].rpartition(":")[0].strip("[]")
+            with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+                probe.bind((host, 0))
+            return file.stem
+    return None
+
+
+if sys.argv[1:] in (["--version"], ["-V"]):
+    print(f"chronik-server {version_of(local_node())}")
+    sys.exit()
+if sys.argv[1:] == ["version"]:
+    print(f"Chronik Server v{version_of(local_node())}\nBuild features:\n  - Search: enabled")
+    sys.exit()
+
 CONFIG = tomllib.loads(Path(sys.argv[sys.argv.index("--config") + 1]).read_text())
 ME = CONFIG["node_id"]
 DATA = Path(CONFIG["data_dir"], "wal/__meta/log")
+
+if version_of(ME) != "2.10.4":
+    # Imported only here, because container tests copy this file alone.
+    import chronik_current_double
+
+    chronik_current_double.run(version_of(ME))
 
 
 def changes():
