@@ -72,10 +72,11 @@ def nats(node: Node, request: pytest.FixtureRequest) -> Iterator[Release]:
 
 @pytest.fixture
 def chronik(request: pytest.FixtureRequest) -> Iterator[Release]:
-    if not (server := os.environ.get("CHRONIK_SERVER")):
+    if not (server := Path(os.environ.get("CHRONIK_SERVER", ""))).is_file():
         pytest.skip("NOT TESTED: CHRONIK_SERVER does not name the server's binary")
     node = request.getfixturevalue("node")
-    images.load_chronik(images.image_in(f"{CHART}/presets/chronik.yaml", "chronik-stream"), Path(server))
+    repository = images.image_in(f"{CHART}/presets/chronik.yaml", "chronik-stream").split(":")[0]
+    images.load_chronik(f"{repository}:{images.chronik_version_in_guide()}", server)
     resolver = node.write("resolv.conf", f"nameserver {ADDRESS}\nsearch cluster.local\noptions ndots:5\n")
     run("mount", "--bind", resolver, "/etc/resolv.conf")
     release = Release(node, namespace_of(request), "chronik", Chronik())

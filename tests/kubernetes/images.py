@@ -40,6 +40,10 @@ def image_in(file: str, name: str) -> str:
     return re.search(rf"image: (\S+/{name}:\S+)", (REPO / file).read_text())[1]
 
 
+def chronik_version_in_guide() -> str:
+    return re.search(r"--set preset=chronik-(\S+)", (REPO / "docs/how-to/kubernetes.md").read_text())[1]
+
+
 def load(name: str, programs: dict[str, Path], **config: object) -> None:
     """Gives every node an image of `programs`, by their paths in it, and of the libraries that they need."""
     layer = io.BytesIO()

@@ -2,12 +2,18 @@
 
 import json
 import os
+import re
 import shutil
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import yaml
 from commands import REPO, attempt, run
+from images import chronik_version_in_guide
 from release import CHART
+
+CHRONIK = "ghcr.io/lspecian/chronik-stream"
 
 
 def render(values, name="etcd", chart=CHART, namespace="default"):
@@ -69,6 +75,12 @@ def test_chart_has_the_agents_version():
         ({"tls": {"auto": True, "existingCaSecret": "ca", "existingSecret": "tls"}}, "exclude each other"),
         ({"preset": "chronik", "tls": {"auto": True}}, "tls.auto is not supported"),
         ({"backup": {"existingKeySecret": "key"}}, "backup.existingKeySecret needs a store"),
+        ({"preset": "chronik-latest"}, "preset"),
+        ({"preset": "chronik-2.20"}, "preset"),
+        (
+            {"preset": "chronik-2.20.7", "backup": {"url": "s3://b", "autoRecover": True}},
+            "autoRecover is not supported",
+        ),
         ({"bootstrapExpect": 1}, "bootstrapExpect"),
         ({"preset": "none"}, "server.kind is not set"),
         ({"preset": "chronik", "tls": {"existingSecret": "tls"}}, 'not supported with preset "chronik"'),
@@ -179,6 +191,106 @@ def test_image_names(image, registry, expected):
     pod = pod_of({"server": {"image": image}, "agent": {"image": {"tag": "v2"}}, "global": {"imageRegistry": registry}})
     assert pod["containers"][0]["image"] == expected
     assert {one["image"] for one in pod["initContainers"]} == {f"{registry or 'localhost'}/chronik-agent:v2"}
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({"preset": "chronik"}, f"{CHRONIK}:2.10.4"),
+        ({"preset": "chronik", "server": {"image": {"repository": "r.test/chronik"}}}, "r.test/chronik:2.10.4"),
+        ({"preset": "chronik", "server": {"image": {"tag": "v2.10.4"}}}, f"{CHRONIK}:v2.10.4"),
+        ({"preset": "chronik-2.20.7"}, f"{CHRONIK}:2.20.7"),
+        ({"preset": "chronik-3.0.1", "global": {"imageRegistry": "r.test"}}, "r.test/lspecian/chronik-stream:3.0.1"),
+        ({"preset": "chronik-2.20.7", "server": {"image": {"tag": "own"}}}, f"{CHRONIK}:own"),
+    ],
+)
+def test_values_alone_decide_chroniks_version(values, expected):
+    """So it is the same after `helm uninstall`, and with tools that cannot read the cluster."""
+    assert pod_of(values)["containers"][0]["image"] == expected
+
+
+def test_guide_installs_the_plain_preset_with_another_image():
+    version = chronik_version_in_guide()
+    plain, current = pod_of({"preset": "chronik"}), pod_of({"preset": f"chronik-{version}"})
+    plain["containers"][0]["image"] = f"{CHRONIK}:{version}"
+    assert current == plain and not version.startswith("2.10.")
+
+
+def test_reused_values_keep_chroniks_version(released_chart, tmp_path):
+    chart = shutil.copytree(REPO / CHART, tmp_path / "chart")
+    shutil.copy(released_chart / "values.yaml", chart)
+    pod = objects({"preset": "chronik"}, chart=chart)["StatefulSet"]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["image"] == f"{CHRONIK}:2.10.4"
+
+
+KINDS = {
+    "v1": ("ConfigMap", "PersistentVolumeClaim", "Secret", "Service", "ServiceAccount"),
+    "apps/v1": ("StatefulSet",),
+    "policy/v1": ("PodDisruptionBudget",),
+    "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding"),
+}
+
+
+class ApiServer(BaseHTTPRequestHandler):
+    """Serves the server's `objects` by name, and as much discovery as Helm needs."""
+
+    def reply(self, path):
+        groups = [(name.removesuffix("/v1"), {"groupVersion": name, "version": "v1"}) for name in KINDS]
+        fixed = {
+            "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
+            "/api": {"versions": ["v1"]},
+            "/apis": {"groups": [{"name": name, "versions": [it], "preferredVersion": it} for name, it in groups[1:]]},
+        }
+        if kinds := KINDS.get(version := re.sub("^/apis?/", "", path)):
+            resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True} for kind in kinds]
+            return {"groupVersion": version, "resources": resources}
+        if path.endswith("/statefulsets"):
+            return {"apiVersion": "apps/v1", "kind": "StatefulSetList", "items": []}
+        return fixed.get(path) or self.server.objects.get("/".join(path.split("/")[-2:]))
+
+    def do_GET(self):
+        body = self.reply(self.path.split("?")[0])
+        self.send_response(200 if body else 404)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode() if body else b"")
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def upgrade(tmp_path):
+    """Returns a function that renders a preset while the service account of an earlier rendering exists."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), ApiServer) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        (tmp_path / "config").touch(0o600)
+        flags = [f"--kubeconfig={tmp_path}/config", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
+        flags += ["--namespace=default", "--is-upgrade", "--dry-run=server", "--disable-openapi-validation"]
+
+        def upgrade(installed, preset):
+            server.objects = {"serviceaccounts/etcd-agent": installed["ServiceAccount"]}
+            manifest = run("helm", "template", "etcd", CHART, f"--set=preset={preset}", *flags)
+            return {one["kind"]: one for one in yaml.safe_load_all(manifest) if one}
+
+        yield upgrade
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("presets", "version"),
+    [
+        (["chronik", "chronik"], "2.10.4"),
+        (["chronik-2.20.7", "chronik-2.20.7"], "2.20.7"),
+        (["chronik-2.20.7", "chronik", "chronik"], "2.20.7"),
+        (["chronik-2.20.7", "chronik-2.20.8", "chronik"], "2.20.8"),
+    ],
+)
+def test_upgrade_without_reused_values_keeps_chroniks_version(upgrade, presets, version):
+    release = objects({"preset": presets[0]})
+    for preset in presets[1:]:
+        release = upgrade(release, preset)
+    assert release["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"{CHRONIK}:{version}"
 
 
 @pytest.mark.parametrize(("key", "name"), [("nameOverride", "shop-db"), ("fullnameOverride", "db")])

@@ -6,7 +6,8 @@ enabled: true
 nameOverride: ""
 fullnameOverride: ""
 
-# Defaults for `server`, from presets/: etcd, chronik, or none.
+# Defaults for `server`, from presets/: etcd, chronik-X.Y.Z, or none. X.Y.Z is the version of Chronik, which no chart upgrade changes.
+# Plain `chronik` means 2.10.4, except that `helm upgrade` keeps a version that the release's preset named before.
 preset: etcd
 
 # The number of pods: odd, or 0. If unset, an installation has 3, and an upgrade keeps the number that `kubectl scale` set.

@@ -1,5 +1,6 @@
 kind: chronik
 container: chronik
+# Never change this tag: releases with the plain preset `chronik` run on data of this version. chronik-X.Y.Z replaces it.
 image: ghcr.io/lspecian/chronik-stream:2.10.4
 execArgs: [--attest, /var/lib/chronik]
 command: [chronik-server, start]

@@ -24,6 +24,8 @@ Without access to Kubernetes, as in `helm template`, the cluster may exist alrea
 {{- end -}}
 {{- if kindIs "bool" (.Values.etcd).autoDefrag }}{{ $_ := set $kept "autoDefrag" .Values.etcd.autoDefrag }}{{ end -}}
 {{- with .Values.spread.minDomains }}{{ $_ := set $kept "minDomains" . }}{{ end -}}
+{{- /* Kept, so that an upgrade with the plain preset does not start 2.10.4 on newer data. */ -}}
+{{- if hasPrefix "chronik-" .Values.preset }}{{ $_ := set $kept "chronikVersion" (trimPrefix "chronik-" .Values.preset) }}{{ end -}}
 
 {{- /* A lone pod bootstraps by itself. That ends with the first growth, after which it could start a second cluster. */ -}}
 {{- $replicas := include "chronik.replicas" . | int -}}

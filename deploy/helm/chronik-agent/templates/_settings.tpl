@@ -2,7 +2,12 @@
 
 {{/* The preset, with each key of `server` replacing the preset's. Rejects values that the schema cannot. */}}
 {{- define "chronik.server" -}}
-{{- $server := .Files.Get (printf "presets/%s.yaml" .Values.preset) | fromYaml -}}
+{{- $server := .Files.Get (printf "presets/%s.yaml" (splitList "-" .Values.preset | first)) | fromYaml -}}
+{{- if hasPrefix "chronik" .Values.preset -}}
+  {{- with (include "chronik.installation" . | fromJson).chronikVersion -}}
+    {{- $_ := set $server "image" (print (splitList ":" $server.image | first) ":" .) -}}
+  {{- end -}}
+{{- end -}}
 {{- $preset := deepCopy $server -}}
 {{- range $key, $value := .Values.server }}{{ $_ := set $server $key $value }}{{ end -}}
 {{- $_ := set $server "image" (include "chronik.image" (list . (.Values.server).image $preset.image)) -}}

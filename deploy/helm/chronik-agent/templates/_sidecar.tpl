@@ -210,7 +210,7 @@ spec:
 {{- $backup := .Values.backup | default dict -}}
 {{- if and $backup.url $backup.existingClaim }}{{ fail "backup.url and backup.existingClaim are both set: unset one" }}{{ end -}}
 {{- range $key, $value := pick $backup "autoRecover" "restoreFrom" -}}
-  {{- if and $value (eq $.Values.preset "chronik") }}{{ fail (printf `backup.%s is not supported with preset "chronik": unset it` $key) }}{{ end -}}
+  {{- if and $value (hasPrefix "chronik" $.Values.preset) }}{{ fail (printf "backup.%s is not supported with preset %q: unset it" $key $.Values.preset) }}{{ end -}}
 {{- end -}}
 {{- $store := include "chronik.store" . -}}
 {{- if $store -}}
