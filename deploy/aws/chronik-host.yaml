@@ -40,6 +40,7 @@ services:
 
   chronik:
     <<: *container
+    # A new cluster has CHRONIK_VERSION in its .env. Never change the default: clusters without it run on data of that version.
     image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:-2.10.4}
     # The image's own user, with the group that may use the agent's socket.
     user: "1001:65532"
@@ -51,7 +52,7 @@ services:
     depends_on:
       copy-agent: {condition: service_completed_successfully}
       agent: {condition: service_started}
-    # Replaces the image's check, which needs `nc`, a program that the image lacks.
+    # Replaces the image's check, which tests only the Kafka port, and always fails before 2.20.5.
     healthcheck:
       test: [CMD, /run/chronik-agent/chronik-agent, health, --for, vote]
       interval: 10s

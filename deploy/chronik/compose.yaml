@@ -24,6 +24,7 @@ x-agent: &agent
 
 x-chronik: &chronik
   <<: *container
+  # A new cluster has CHRONIK_VERSION in its .env. Never change the default: clusters without it run on data of that version.
   image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:-2.10.4}
   # The image's own user, with the group that may use the agent's socket.
   user: "1001:65532"
@@ -32,7 +33,7 @@ x-chronik: &chronik
   environment:
     CHRONIK_AGENT_HTTP: unix:/run/chronik-agent/agent.sock
     CHRONIK_ADMIN_API_KEY: *api-key
-  # Replaces the image's check, which needs `nc`, a program that the image lacks.
+  # Replaces the image's check, which tests only the Kafka port, and always fails before 2.20.5.
   healthcheck:
     test: [CMD, /opt/chronik-agent/chronik-agent, health, --for, vote]
     interval: 10s
