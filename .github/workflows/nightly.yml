@@ -1,5 +1,5 @@
 # Untested: this workflow passes actionlint, but has never run on GitHub.
-# The full run, and each part of tests/nightly in a job of its own.
+# The full run, Chronik's published images, and each part of tests/nightly in a job of its own.
 name: Nightly
 
 on:
@@ -13,6 +13,23 @@ permissions:
 jobs:
   full:
     uses: ./.github/workflows/full.yml
+
+  # The suite fails if it cannot pull the image, or if it skips every test.
+  chronik:
+    name: Chronik ${{ matrix.version }}
+    strategy:
+      fail-fast: false
+      matrix:
+        version: [2.20.7, 2.10.4]
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: |
+        apt-get update
+        apt-get install -y --no-install-recommends podman python3-venv runc
+        cargo test --workspace --locked --test all --no-run
+        export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:${{ matrix.version }}
+        tests/conformance/run test_chronik.py test_chronik_2_10.py -k real
+      cache: nightly
 
   list:
     runs-on: ubuntu-24.04

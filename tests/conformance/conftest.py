@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from booted_host import install_root
 from cluster import Cluster
+from containers import unpack_chronik
 from hosts import AGENT, REPO, private_network, shell
 from installation import build
 from packages import HOOK_VERSIONS, SYSTEM, VERSIONS
@@ -69,6 +70,27 @@ def package(tmp_path_factory):
     require("mmdebstrap", "systemd-nspawn", "dpkg-scanpackages")
     install_root()
     return build(REPO, AGENT, tmp_path_factory.mktemp("package"))
+
+
+def pytest_configure():
+    """Replaces an image in CHRONIK_SERVER with a program, so that the tests and their workers see only a path."""
+    server = os.environ.get("CHRONIK_SERVER")
+    if not server or Path(server).is_file():
+        return
+    if server.startswith(("/", ".")):
+        raise pytest.UsageError(f"CHRONIK_SERVER={server} is not a file; give a chronik-server binary or an image")
+    try:
+        os.environ["CHRONIK_SERVER"] = str(unpack_chronik(server))
+    except AssertionError as error:
+        raise pytest.UsageError(f"CHRONIK_SERVER={server} is neither a file nor a usable image: {error}") from error
+
+
+def pytest_sessionfinish(session):
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    is_worker = hasattr(session.config, "workerinput")
+    if not is_worker and session.exitstatus == 0 and "skipped" in reporter.stats and "passed" not in reporter.stats:
+        reporter.write_line("\nFAILED: nothing was tested, because every selected test was skipped")
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_runtest_setup(item):

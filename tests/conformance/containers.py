@@ -1,13 +1,16 @@
 """Containers on the test hosts: podman under the name `docker`, the images of the recipes, and ECS's container agent."""
 
+import fcntl
 import json
 import os
 import re
 import shlex
 import shutil
+import subprocess
 from pathlib import Path
 
 from hosts import AGENT, REPO, eventually, shell
+from packages import CACHE
 
 PODMAN_COMPOSE = Path(os.environ.get("PODMAN_COMPOSE", REPO / ".ci/.venv/bin/podman-compose"))
 PYTHON = Path("/usr/bin/python3").resolve()
@@ -28,20 +31,87 @@ exec podman "$@"
 """
 
 
-class Images:
-    """A store that all hosts read, with the agent's image and a stand-in for Chronik's."""
+def unpack_chronik(image):
+    """Unpacks an image of Chronik into the cache, and returns a script that runs its server without a container.
 
-    def __init__(self, directory, server):
-        """`server` is Chronik's binary, or None for the double."""
+    The script's directory also has the image's files in `root`, and the image itself as `image.tar`.
+    """
+    engine, image = engine_with(image), shlex.quote(image)
+    (description,) = json.loads(shell(f"{engine} image inspect {image}"))
+    directory = CACHE / f"chronik-{description['Id'].removeprefix('sha256:')[:12]}"
+    script, root = directory / "chronik-server", directory / "root"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(CACHE / ".chronik.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if script.exists():
+            return script
+        shutil.rmtree(directory, ignore_errors=True)
+        root.mkdir(parents=True)
+        shell(f"{engine} save --output {directory}/image.tar {description['Id']}")
+        container = shell(f"{engine} create --network none {description['Id']} none").strip()
+        try:
+            shell(f"{engine} export --output {directory}/root.tar {container}")
+        finally:
+            shell(f"{engine} rm --volumes {container}")
+        shell(f"tar -C {root} -xf {directory}/root.tar && rm {directory}/root.tar")
+        new = script.with_suffix(".new")
+        new.write_text(f'#!/bin/sh\nhere=$(dirname "$0")\nexec {server_command(directory)} "$@"\n')
+        new.chmod(0o755)
+        return new.rename(script)
+
+
+def engine_with(image):
+    """Returns podman or docker, whichever has the image. If neither has, the first pulls it."""
+    engines = [engine for engine in ("podman", "docker") if shutil.which(engine)]
+    assert engines, "neither podman nor docker is installed"
+    for engine in engines:
+        if subprocess.run([engine, "image", "inspect", image], capture_output=True, check=False).returncode == 0:
+            return engine
+    shell(f"{engines[0]} pull --quiet {shlex.quote(image)}")
+    return engines[0]
+
+
+def server_command(directory):
+    """Returns the command for the server in `directory`/root, in which $here stands for `directory`."""
+    program = "root/usr/local/bin/chronik-server"
+    assert (directory / program).is_file(), "the image has no /usr/local/bin/chronik-server"
+    # The image's C library can be newer than this machine's, so the image's own loader starts the program.
+    loaders = sorted(path for path in directory.glob("root/**/ld-linux*.so*") if not path.is_symlink())
+    if not loaders:
+        return f'"$here/{program}"'
+    loader = loaders[0].relative_to(directory)
+    # The link gives the process the server's name.
+    (directory / "loader").mkdir()
+    (directory / "loader/chronik-server").symlink_to(".." / loader)
+    libraries = f"$here/{loader.parent}:$here/root/usr/lib:$here/root/usr/local/lib"
+    return f'"$here/loader/chronik-server" --library-path "{libraries}" "$here/{program}"'
+
+
+def image_archive(server):
+    """Returns the image from which `unpack_chronik` made the program `server`, or None for any other program."""
+    archive = server and Path(server).with_name("image.tar")
+    return archive if archive and archive.parent.parent == CACHE else None
+
+
+class Images:
+    """A store that all hosts read, with the agent's image and Chronik's, or a stand-in for it."""
+
+    def __init__(self, directory, server, chronik):
+        """`server` is CHRONIK_SERVER, or None for the double. Whatever its version, its image is named `chronik`."""
         self.dir, self.store = directory, directory / "store"
         self.podman = f"podman --root {self.store} --runroot {directory}/run --events-backend none"
         self.podman += " --storage-driver overlay --storage-opt overlay.skip_mount_home=true"
         shell(f"CARGO_TARGET_DIR={directory} {REPO}/deploy/image --binary {AGENT}")
         (archive,) = directory.glob("image/*.tar")
-        self.agent = shell(f"{self.podman} load --quiet --input {archive}").split()[-1]
+        self.agent = self.load(archive)
         archive.unlink()
-        preset = (REPO / "deploy/helm/chronik-agent/presets/chronik.yaml").read_text()
-        self.build_stand_in(re.search("^image: (.*)", preset, re.MULTILINE)[1], server)
+        if archive := image_archive(server):
+            self.tag(self.load(archive), chronik)
+        else:
+            self.build_stand_in(chronik, server)
+
+    def load(self, archive):
+        return shell(f"{self.podman} load --quiet --input {archive}").split()[-1]
 
     def build_stand_in(self, name, server):
         context = self.dir / "context"
@@ -55,6 +125,7 @@ class Images:
             shell(f"strip -o {program} {server}")
         else:
             program.write_text(f"#!{PYTHON}\n" + Path(__file__).with_name("chronik_double.py").read_text())
+            shutil.copy(Path(__file__).with_name("chronik_current_double.py"), program.parent)
             shell(f"install -D {PYTHON} {root}{PYTHON}")
             unused = shutil.ignore_patterns("config-*", "test")
             shutil.copytree(f"/usr/lib/{PYTHON.name}", root / "usr/lib" / PYTHON.name, symlinks=True, ignore=unused)

@@ -1,8 +1,9 @@
-"""Follows docs/how-to/chronik.md with podman and moto. Without CHRONIK_SERVER, the double runs and takes no messages."""
+"""Follows docs/how-to/chronik.md with podman and moto. Without CHRONIK_SERVER, a double runs and takes no messages."""
 
 import json
 import os
 import re
+import shlex
 import shutil
 import tempfile
 import time
@@ -10,12 +11,13 @@ from pathlib import Path
 from string import Template
 from types import SimpleNamespace
 
+import containers
 import pytest
 from aws_double import REGION, URL, serve_aws
 from cluster import documented
 from confluent_kafka.admin import AdminClient, NewTopic
-from containers import PODMAN_COMPOSE, Images, Task, install_docker, remove_containers
-from hosts import REPO, eventually, network_namespace
+from containers import PODMAN_COMPOSE, Images, Task, image_archive, install_docker, remove_containers, unpack_chronik
+from hosts import REPO, eventually, network_namespace, shell
 from installation import on_each
 from kinds.chronik import PARTITIONS, TOPIC
 from test_chronik import install_double
@@ -25,6 +27,8 @@ pytestmark = [pytest.mark.needs("podman", "buildah", "runc", str(PODMAN_COMPOSE)
 
 GUIDE = "docs/how-to/chronik.md"
 SERVER = os.environ.get("CHRONIK_SERVER")
+CHRONIK = "ghcr.io/lspecian/chronik-stream"
+CURRENT = re.search(r"CHRONIK_VERSION=([\d.]+)", documented(GUIDE, "## Prepare\n"))[1]
 ACCOUNT = "123456789012"
 # In place of an instance role or a task role.
 AWS_ENVIRONMENT = {
@@ -39,15 +43,16 @@ AWS_ENVIRONMENT = {
 def images():
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
         Path(directory).chmod(0o755)
-        yield Images(Path(directory), SERVER)
+        yield Images(Path(directory), SERVER, f"{CHRONIK}:{CURRENT}")
 
 
 @pytest.fixture
 def deployment(images, new_cluster, tmp_path, monkeypatch, request):
+    """The parameter is the double's version. A real server has its own."""
     if not SERVER:
         install_double(tmp_path, monkeypatch)
         request.node.user_properties.append(("ran the double;", "NOT TESTED: messages, which need CHRONIK_SERVER"))
-    deployment = Deployment(new_cluster("chronik"), images)
+    deployment = Deployment(new_cluster("chronik"), images, getattr(request, "param", CURRENT))
     yield deployment
     on_each(deployment.cluster.hosts, remove_containers)
 
@@ -63,11 +68,12 @@ def aws(deployment):
 class Deployment:
     """Hosts that run containers, and share the `.env` that the guide creates."""
 
-    def __init__(self, cluster, images):
+    def __init__(self, cluster, images, double_version):
         self.cluster, self.images, self.env_file, self.written = cluster, images, None, set()
+        self.has_one_copy = cluster.kind.version < (2, 12) if SERVER else double_version == "2.10.4"
         self.double = cluster.dir / "double"
         self.double.mkdir()
-        for name, text in (("leader", "1"), ("changes", ""), ("topics", "")):
+        for name, text in (("leader", "1"), ("changes", ""), ("topics", ""), ("version", double_version)):
             (self.double / name).write_text(text)
         for path in (self.double, *self.double.iterdir()):
             path.chmod(0o777)
@@ -101,8 +107,12 @@ class Deployment:
         return host
 
     def create_topic(self, server):
-        if not SERVER:
+        if not SERVER and self.has_one_copy:
             (self.double / "topics").write_text(f"{TOPIC} 1 2 3\n")
+            return
+        if not SERVER:
+            request = f"--json '{json.dumps({'names': [TOPIC]})}' {server.ip}:6092/double/topics"
+            eventually(lambda: shell(f"curl -fsS -m 10 --noproxy '*' {request}"))
             return
         client = AdminClient(self.cluster.kind.settings(server))
         client.create_topics([NewTopic(TOPIC, PARTITIONS, 3)])
@@ -142,7 +152,7 @@ def wait_for_voters(agents, names):
     hung_since = {}
 
     def poll(host, agent):
-        # The guide's remedy for a defect of Chronik.
+        # The documented remedy for a defect of Chronik 2.10.
         if "probably hung" not in json.dumps(ask(host, agent, "self")):
             hung_since.pop((host, agent), None)
         elif time.monotonic() - hung_since.setdefault((host, agent), time.monotonic()) > 30:
@@ -194,7 +204,11 @@ def test_readme_runs_the_image(deployment, aws):
         replay(host, documented("README.md", "## List the members", "console"))
 
 
-@pytest.mark.smoke
+@pytest.mark.parametrize(
+    "deployment",
+    [pytest.param("real" if SERVER else "2.10.4", marks=pytest.mark.smoke), *([] if SERVER else [CURRENT])],
+    indirect=True,
+)
 def test_tagged_instances(deployment, aws):
     hosts = [deployment.launch(aws, "deploy/aws/chronik-host.yaml", AWS_REGION=REGION) for _ in range(3)]
     on_each(hosts, lambda host: host.check(guide("## EC2 instances")))
@@ -207,7 +221,9 @@ def test_tagged_instances(deployment, aws):
 
     leader = ask(hosts[0], agent, "voters")["leader"]["name"]
     survivor, other, lost = sorted(hosts, key=lambda host: host.name != leader)
-    at_stake = wait_for_status(survivor, rf"{lost} holds the only copy of ((?:partition \d+ of topic {TOPIC}(?:, )?)+)")
+    if deployment.has_one_copy:
+        text = wait_for_status(survivor, rf"{lost} holds the only copy of ((?:partition \d+ of topic {TOPIC}(?:, )?)+)")
+        partitions = [int(number) for number in re.findall(r"partition (\d+)", text)]
     lost.network(up=False)
     remove_containers(lost)
     lost.destroy()
@@ -220,10 +236,11 @@ def test_tagged_instances(deployment, aws):
     eventually(lambda: f"of {lost}: done" in survivor.run(f"{replace} --timeout 20s").text)
     node_ids[new.name] = node_ids.pop(lost.name)
     assert wait_for_voters([(host, agent) for host in (survivor, other, new)], sorted(node_ids)) == node_ids
-    partitions = [int(number) for number in re.findall(r"partition (\d+)", at_stake)]
-    deployment.written = {number for number in deployment.written if number % PARTITIONS not in partitions}
-    assert deployment.written or not SERVER
-    deployment.consume(new)
+    # A version that replicates also reassigns its partitions in a replacement, which can cost any message.
+    if deployment.has_one_copy:
+        deployment.written = {number for number in deployment.written if number % PARTITIONS not in partitions}
+        assert deployment.written or not SERVER
+        deployment.consume(new)
     wait_for_status(new, "(HEALTHY): ")
 
 
@@ -243,6 +260,29 @@ def aws_file(name):
     return json.loads(Template((REPO / "deploy/aws" / name).read_text()).substitute(ACCOUNT=ACCOUNT, REGION=REGION))
 
 
+def ecs_task(directory):
+    """Returns the task definition that the guide registers from the `.env` in `directory`."""
+    shutil.copy(REPO / "deploy/aws/ecs-task.json", directory)
+    aws = """aws() { [ "$2" != register-task-definition ] || printf %s "$4"; }"""
+    script = f"cd {directory}; export ACCOUNT={ACCOUNT} REGION={REGION}; {aws}; {guide('### Create the service')}"
+    return json.loads(shell(f"env -u CHRONIK_VERSION bash -c {shlex.quote(script)}"))
+
+
+@pytest.mark.needs("envsubst")
+@pytest.mark.parametrize(("recorded", "expected"), [(None, "2.10.4"), (CURRENT, CURRENT), ("2.19.2", "2.19.2")])
+def test_recipes_keep_the_clusters_version(tmp_path, recorded, expected):
+    """An `.env` from release 0.5.0 records no version."""
+    version = f"CHRONIK_VERSION={recorded}\n" if recorded else ""
+    (tmp_path / ".env").write_text(f"GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\n{version}")
+    recipes = [json.dumps(ecs_task(tmp_path))]
+    for file in ("deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"):
+        shutil.copy(REPO / file, tmp_path / "compose.yaml")
+        recipes.append(shell(f"cd {tmp_path} && env -u CHRONIK_VERSION {PODMAN_COMPOSE} config"))
+    for recipe in recipes:
+        assert set(re.findall(rf'{CHRONIK}:([^\s"]*)', recipe)) == {expected}, recipe
+
+
+@pytest.mark.needs("envsubst")
 def test_ecs_task(deployment, aws, images):
     hosts = [deployment.launch(aws) for _ in range(3)]
     secrets = dict(line.split("=", 1) for line in deployment.env_file.read_text().splitlines())
@@ -253,7 +293,7 @@ def test_ecs_task(deployment, aws, images):
     aws.client("iam").create_policy(PolicyName="start", PolicyDocument=policy)
     ecs = aws.client("ecs")
     ecs.create_cluster(clusterName="chronik")
-    ecs.register_task_definition(**aws_file("ecs-task.json"))
+    ecs.register_task_definition(**ecs_task(deployment.env_file.parent))
     ecs.create_service(**aws_file("ecs-service.json"))
 
     tasks = on_each([Task(aws, host, "chronik") for host in hosts], Task.start)
@@ -278,3 +318,22 @@ def test_ecs_task(deployment, aws, images):
     task.start()
     assert wait_for_voters(agents, names) == node_ids
     assert ask(task.host, "agent", "self")["id"] == node
+
+
+def test_server_from_an_image_uses_its_libraries(tmp_path, disk, monkeypatch):
+    """`cat` stands in for the server, because it can print what its own process has loaded."""
+    for source in ("/usr/bin/cat", *re.findall(r"(/\S+) \(", shell("ldd /usr/bin/cat"))):
+        target = Path(source).resolve().with_name(Path(source).name)
+        shell(f"install -D {source} {tmp_path}/root{target}")
+    shell(f"install -D /usr/bin/cat {tmp_path}/root/usr/local/bin/chronik-server")
+    storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{disk}/store"\nrunroot = "{disk}/run"\n'
+    (tmp_path / "storage.conf").write_text(storage)
+    monkeypatch.setenv("CONTAINERS_STORAGE_CONF", str(tmp_path / "storage.conf"))
+    monkeypatch.setattr(containers, "CACHE", tmp_path / "cache")
+    shell(f"tar -C {tmp_path}/root -c . | podman import --quiet - localhost/chronik:test")
+
+    server = unpack_chronik("localhost/chronik:test")
+    assert shell(f"{server} /proc/self/comm") == "chronik-server\n"
+    (libc,) = set(re.findall(r"/\S*/libc\.so\S*", shell(f"{server} /proc/self/maps")))
+    assert Path(libc).is_relative_to(server.parent)
+    assert unpack_chronik("localhost/chronik:test") == server and image_archive(server).is_file()

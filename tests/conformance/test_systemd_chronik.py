@@ -8,6 +8,7 @@ import pytest
 from aws_double import URL, serve_aws
 from booted_host import BootedHost
 from cluster import documented
+from containers import image_archive
 from hosts import AGENT, eventually, shell
 from installation import install, on_each
 from stores import require_backup
@@ -32,8 +33,17 @@ def wait_for_voters(cluster):
     cluster.wait_for_voters()
 
 
+def boot_with_chronik(cluster):
+    server, program = Path(os.environ["CHRONIK_SERVER"]), "/usr/local/bin/chronik-server"
+    if not image_archive(server):
+        return BootedHost(cluster, {program: server})
+    host = BootedHost(cluster, {"/opt/chronik": server.parent})
+    host.write(program, f'#!/bin/sh\nexec /opt/chronik/{server.name} "$@"\n', 0o755)
+    return host
+
+
 def launch(aws, cluster, package, secrets):
-    host = BootedHost(cluster, {"/usr/local/bin/chronik-server": os.environ["CHRONIK_SERVER"]})
+    host = boot_with_chronik(cluster)
     ec2 = aws.client("ec2")
     ec2.run_instances(
         ImageId=ec2.describe_images()["Images"][0]["ImageId"],

@@ -58,12 +58,13 @@ fn compose_environment_is_accepted() {
     );
 }
 
-/// The conformance suite runs these files, but most of them only nightly.
+/// A cluster that records no version of Chronik has data of 2.10.4, which newer versions cannot use, so that default
+/// must never change. The conformance suite runs these files, but most of them only nightly.
 #[test]
-fn chronik_recipes_name_current_images() {
+fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
-    let preset = read("helm/chronik-agent/presets/chronik.yaml");
-    let server = preset.lines().find_map(|line| line.split_once("/chronik-stream:")).unwrap().1;
+    let server = "2.10.4";
+    assert!(read("helm/chronik-agent/presets/chronik.yaml").contains(&format!("/chronik-stream:{server}\n")));
     let agent = env!("CARGO_PKG_VERSION");
     for file in ["chronik/compose.yaml", "aws/chronik-host.yaml", "aws/ecs-task.json"] {
         let text = read(file);
@@ -80,6 +81,20 @@ fn chronik_recipes_name_current_images() {
 
 fn repository_file(path: &str) -> String {
     std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+#[test]
+fn guides_install_the_chronik_that_the_nightly_workflow_runs() {
+    let workflow = repository_file(".github/workflows/nightly.yml");
+    let current = workflow.split_once("version: [").unwrap().1.split_once(',').unwrap().0;
+    for (page, setting) in [
+        ("docs/how-to/chronik.md", "CHRONIK_VERSION="),
+        ("docs/how-to/chronik-systemd.md", "`chronik-server` "),
+        ("docs/how-to/kubernetes.md", "--set preset=chronik-"),
+        ("tests/conformance/README.md", "/chronik-stream:"),
+    ] {
+        assert!(repository_file(page).contains(&format!("{setting}{current}")), "{page} lacks {current}");
+    }
 }
 
 #[test]

@@ -1,14 +1,17 @@
-"""Chronik, with librdkafka as the client. The admin API has a key. 2.10.4 has no working TLS."""
+"""Chronik, with librdkafka as the client. The admin API has a key."""
 
 import json
 import logging
+import os
+import re
+import shlex
 import time
 from contextlib import closing
 
 from cluster import Kind
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from hosts import eventually
+from hosts import eventually, shell
 
 # More partitions than Chronik gives a topic that it creates by itself.
 TOPIC, PARTITIONS = "numbers", 6
@@ -16,9 +19,23 @@ CLIENT_LOG = logging.getLogger("librdkafka")
 CLIENT_LOG.disabled = True
 
 
+def server_version():
+    """Returns the version of CHRONIK_SERVER, such as (2, 20, 7), or None if that is not set."""
+    if not (server := os.environ.get("CHRONIK_SERVER")):
+        return None
+    output = shell(f"{shlex.quote(server)} --version")
+    match = re.search(r"^chronik-server (\d+)\.(\d+)\.(\d+)", output, re.MULTILINE)
+    assert match, f"{server} --version printed no version: {output!r}"
+    return tuple(map(int, match.groups()))
+
+
 class Server(Kind):
     data_dir = "/var/lib/chronik"
     errors = (AssertionError, OSError, KafkaException)
+
+    @property
+    def version(self):
+        return server_version()
 
     def settings(self, host):
         return {"bootstrap.servers": f"{host.ip}:9092", "logger": CLIENT_LOG}
