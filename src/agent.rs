@@ -506,6 +506,7 @@ fn prepare_machine(machine: &mut Machine, config: &Config, about: &AgentStartupI
     let started = about.started;
     machine.offset_indexes(about.index_base());
     machine.note_unheard_providers(!config.retry_join.is_empty());
+    machine.note_first_poll_running(!config.retry_join.is_empty());
     if config.seed_gate == SeedGate::Strict && about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         machine.await_both_families();
     }

@@ -415,6 +415,7 @@ impl EventLoop {
         self.publisher.announce_providers(&mut self.machine, now);
 
         self.machine.note_unheard_providers(self.publisher.has_pending_provider());
+        self.machine.note_first_poll_running(self.publisher.has_unpolled_provider());
         self.machine.note_partial_seeds(self.publisher.has_partial_provider());
         self.machine.set_seed_listings(self.publisher.seed_listings(), now);
         self.machine.set_seeds(self.publisher.seeds(), now);

@@ -183,6 +183,11 @@ impl Publisher {
         self.discovery.providers.iter().any(|report| report.answered.is_none())
     }
 
+    /// Returns true if any provider's first poll has not ended.
+    pub(super) fn has_unpolled_provider(&self) -> bool {
+        self.discovery.providers.iter().any(|report| report.polls == 0)
+    }
+
     /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
     pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
         let last = self.snapshots.borrow();

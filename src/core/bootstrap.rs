@@ -82,6 +82,7 @@ pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, Vouc
 pub use paxos::ballot::Ballot;
 pub use paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
 pub use paxos::electorate::Electorate;
+pub(crate) use peer_view::SeedCoverage;
 pub use peer_view::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
 pub use replicated::signed_server_report::{
     GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
@@ -206,8 +207,8 @@ impl Bootstrap {
     }
 
     /// Records whether the seeds in the next peer view are incomplete.
-    pub(crate) fn set_partial_seeds(&mut self, is_partial: bool) {
-        self.inputs.set_partial_seeds(is_partial);
+    pub(crate) fn set_seed_coverage(&mut self, coverage: SeedCoverage) {
+        self.inputs.set_seed_coverage(coverage);
     }
 
     /// Sets or clears a reason to take part in no ballot, and not to start the local server.

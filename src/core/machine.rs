@@ -221,8 +221,18 @@ impl Machine {
     /// limit could not count them.
     #[doc(hidden)]
     pub fn note_partial_seeds(&mut self, is_partial: bool) {
-        if self.seeds.wait.is_partial != is_partial {
-            self.seeds.wait.is_partial = is_partial;
+        if self.seeds.wait.coverage.is_partial != is_partial {
+            self.seeds.wait.coverage.is_partial = is_partial;
+            self.refresh_tracker.force_refresh();
+        }
+    }
+
+    /// Records whether any provider's first poll is still running. No ballot starts meanwhile: other agents may already
+    /// have contacted this one, but the poll can list further servers, or turn out to be partial.
+    #[doc(hidden)]
+    pub fn note_first_poll_running(&mut self, is_running: bool) {
+        if self.seeds.wait.coverage.is_first_poll_running != is_running {
+            self.seeds.wait.coverage.is_first_poll_running = is_running;
             self.refresh_tracker.force_refresh();
         }
     }

@@ -32,6 +32,15 @@ pub struct PeerView {
     pub duplicate: Option<SocketAddr>,
 }
 
+/// How much of the providers' lists a node knows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SeedCoverage {
+    /// True until every provider's first poll has ended, with a list or with an error.
+    pub(crate) is_first_poll_running: bool,
+    /// True while an outage hides some of a provider's addresses.
+    pub(crate) is_partial: bool,
+}
+
 impl PeerView {
     /// Applies operator commands to `electorate`, the set of servers that may vote in a bootstrap. Nodes removed with
     /// `forget` are added back if they may have voted. Nodes declared permanently gone are dropped, and so are those in

@@ -10,7 +10,8 @@ use std::{
 
 use crate::{
     bootstrap::{
-        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry, SeedListing,
+        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry, SeedCoverage,
+        SeedListing,
     },
     gossip::Gossip,
     membership::{BootstrapSummary, Member, MemberStatus, Membership},
@@ -70,8 +71,7 @@ pub(super) fn build_seed_list(known: &Seeds, seeds: impl IntoIterator<Item = See
 pub(super) struct SeedWaitPolicy {
     /// Set while any discovery provider has yet to return its first result.
     pub(super) providers_pending: bool,
-    /// Set while an outage hides some of a provider's addresses.
-    pub(super) is_partial: bool,
+    pub(super) coverage: SeedCoverage,
     /// Set if bootstrap also waits for seeds whose IP address family differs from this node's.
     pub(super) both_families: bool,
     /// How long bootstrap waits for an unresponsive seed.

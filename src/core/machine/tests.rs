@@ -70,6 +70,10 @@ fn machine(now: Instant) -> Machine {
 
 /// Returns a machine that expects `expect` founders.
 fn machine_expecting(expect: u16, now: Instant) -> Machine {
+    machine_with_gate(expect, SeedGate::Strict, now)
+}
+
+fn machine_with_gate(expect: u16, seed_gate: SeedGate, now: Instant) -> Machine {
     let Metadata { name, role, endpoints, .. } = metadata("n0");
     let founding = Config {
         cluster_name: "test".parse().unwrap(),
@@ -81,7 +85,7 @@ fn machine_expecting(expect: u16, now: Instant) -> Machine {
         terms: Some(FounderExpectation::Count(expect.try_into().unwrap())),
         admission: BootstrapPolicy::Found,
         entry: ServerJoinMethod::Free,
-        seed_gate: SeedGate::Strict,
+        seed_gate,
         words: DirectiveScope::Here,
         timing: BallotTiming::LAN,
     };
@@ -235,6 +239,19 @@ fn strict_seed_gate_waits_for_pending_provider() {
     machine.refresh_tracker.force_refresh();
     machine.finish_input(now);
     assert!(reasons(&machine).contains(&"unheard_seeds"));
+}
+
+#[test]
+fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
+    let now = now();
+    let mut machine = machine_with_gate(3, SeedGate::Patient, now);
+    machine.note_unheard_providers(true);
+
+    for is_running in [true, false] {
+        machine.note_first_poll_running(is_running);
+        machine.finish_input(now);
+        assert_eq!(reasons(&machine).contains(&"unheard_seeds"), is_running);
+    }
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Machine {
         let running = self.membership.active_servers().filter(|it| it.founding.server_up == Some(true));
         self.bootstrap.set_running_servers(running.map(|it| it.id));
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap.set_partial_seeds(self.seeds.wait.is_partial);
+        self.bootstrap.set_seed_coverage(self.seeds.wait.coverage);
         self.bootstrap.handle_sightings(peer_view, now);
         self.refresh_tracker.mark_seen(self.membership.index);
     }

@@ -27,7 +27,7 @@ use crate::{
             forget_directive::NodeTombstone,
         },
         paxos::{acceptor::Participation, electorate::Electorate},
-        peer_view::{Attestation, PeerView, PeerViewEntry},
+        peer_view::{Attestation, PeerView, PeerViewEntry, SeedCoverage},
         server_report::{EstablishedReport, ServerReport},
         storage::start_history::StartHistory,
     },
@@ -40,8 +40,7 @@ pub(crate) struct DecisionInputs {
     config: Config,
     own_entry: Founder,
     peer_view: PeerView,
-    /// True while an outage hides some of a provider's addresses.
-    has_partial_seeds: bool,
+    seed_coverage: SeedCoverage,
     protocols: ProtocolCheckResults,
     /// The servers that may cast a Paxos vote, including this one.
     electorate: Electorate,
@@ -94,7 +93,7 @@ impl DecisionInputs {
             config,
             own_entry: founder,
             peer_view: PeerView::default(),
-            has_partial_seeds: false,
+            seed_coverage: SeedCoverage::default(),
             protocols: ProtocolCheckResults::default(),
             electorate: Electorate::default(),
             server: None,
@@ -135,12 +134,12 @@ impl DecisionInputs {
         &self.peer_view
     }
 
-    pub(crate) fn has_partial_seeds(&self) -> bool {
-        self.has_partial_seeds
+    pub(crate) fn seed_coverage(&self) -> SeedCoverage {
+        self.seed_coverage
     }
 
-    pub(crate) fn set_partial_seeds(&mut self, is_partial: bool) {
-        self.has_partial_seeds = is_partial;
+    pub(crate) fn set_seed_coverage(&mut self, coverage: SeedCoverage) {
+        self.seed_coverage = coverage;
     }
 
     pub(crate) fn protocols(&self) -> &ProtocolCheckResults {

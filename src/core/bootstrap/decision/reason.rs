@@ -128,7 +128,7 @@ reasons! {
 
     /// A discovery provider has not answered yet, so its seed addresses are unknown.
     UnheardProviders = "unheard_seeds",
-        "a provider of --retry-join has not answered yet, and --seed-gate is strict",
+        "a provider of --retry-join has not answered yet",
         "see `chronik-agent discovery`, and fix or remove the provider";
 
     /// Some seed addresses have not answered, and may belong to an existing cluster.

@@ -215,13 +215,15 @@ fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>)
         .iter()
         .filter(|(addr, since)| strict || now < *since + timeout || unchecked.contains(addr));
     let addrs: Vec<_> = holds.map(|(addr, _)| describe_unanswered_seed(inputs, **addr, now)).collect();
-    if inputs.has_partial_seeds() {
+
+    let coverage = inputs.seed_coverage();
+    if coverage.is_partial {
         reasons.push(
             WaitCause::PARTIAL_SEEDS
                 .reason("", "wait until it ends; the provider's warning in the log has details"),
         );
     }
-    if strict && inputs.peer_view().unheard_providers {
+    if coverage.is_first_poll_running || strict && inputs.peer_view().unheard_providers {
         reasons.push(Reason::UnheardProviders);
     }
     if !addrs.is_empty() {
