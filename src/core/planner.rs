@@ -378,7 +378,7 @@ impl Planner {
         self.own.is_lagging_learner = !inputs.is_voter() && state != MemberState::Current;
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
         let placement = &evidence.placement;
-        self.own.data_groups = placement.is_pinned.then_some(placement.groups.len());
+        self.own.data_groups = placement.known_groups();
         self.own.has_unlisted_data = (placement.is_pinned && !placement.unlisted.is_empty()).then_some(true);
         self.coordination.observe(inputs, evidence, self.own);
     }

@@ -190,6 +190,8 @@ codes! {
         "Wait";
     UnreplicatedData = "unreplicated_data", "A member holds data with one copy",
         "Give that data more replicas";
+    UnsupportedVersion = "unsupported_version", "The agents do not add, remove or replace servers of this version",
+        "See [Chronik's versions](../servers/chronik.md#versions)";
     UpgradeHeldBack = "upgrade_held_back", "Every voter is upgraded, but a spare keeps etcd's cluster version from rising",
         "Upgrade the spare";
     VolumeMissing = "volume_missing", "A server's data volume is not mounted",

@@ -131,7 +131,7 @@ impl Decider {
     /// Names the data that `change` gives up.
     pub(crate) fn data_given_up(&self, change: &Change, observation: &ClusterObservation) -> Option<String> {
         if let Some((id, ..)) = pinned::takeover(change, observation) {
-            return self.facts.placement.at_risk(id, false);
+            return self.facts.placement.at_risk_in_takeover(id);
         }
         if self.facts.placement.is_pinned {
             return self.facts.placement.all_data();

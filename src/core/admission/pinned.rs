@@ -1,5 +1,4 @@
-//! The rules for a [pinned placement](super::Placement::pinned), in which data has one copy and is found by its member's
-//! ordinal.
+//! The rules for a [pinned placement](super::Placement::pinned), in which data is found by its member's ordinal.
 //!
 //! Adding or removing a member puts all data at risk. A dead voter is therefore replaced by a *takeover*: an empty server
 //! gets its ordinal, and the member list stays the same. Only an operator requests one.
@@ -66,8 +65,17 @@ fn is_stopped(observation: &ClusterObservation, voter: &ClusterMemberEntry) -> b
 pub(super) fn replacement_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let placement = &policy.facts.placement;
     let voter = policy.observation.list.members.get(id).filter(|it| placement.is_pinned && it.is_voter)?;
+    if let Some(hold) = version_hold(policy) {
+        return Some(hold);
+    }
+
     let is_harmless = voter.is_up() && placement.all_data().is_none();
     (!is_harmless && !is_stopped(policy.observation, voter)).then(|| Hold::MayRun(named_member(id, voter)))
+}
+
+/// Returns why the server's version allows no change, whatever an operator accepts.
+fn version_hold(policy: &PolicyEvaluator<'_>) -> Option<Hold> {
+    policy.facts.placement.unsupported.clone().map(Hold::UnsupportedVersion)
 }
 
 /// Returns why `change` needs consent.
@@ -92,8 +100,17 @@ pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option
     if member.is_up() {
         return reassignment(policy, &member.name, true);
     }
+    if let Some(hold) = version_hold(policy) {
+        return Some(hold);
+    }
+    if policy.facts.accepts_data_loss {
+        return None;
+    }
+
+    let placement = &policy.facts.placement;
     Some(Hold::Takeover {
-        data: policy.facts.placement.at_risk(id, false).filter(|_| !policy.facts.accepts_data_loss)?,
+        data: placement.at_risk_in_takeover(id)?,
+        is_replicated: placement.is_replicated,
         member: named_member(id, member),
         successor: successor(policy, member).map(|(_, agent)| agent.name.clone()),
         is_stopped: is_stopped(policy.observation, member),
@@ -102,7 +119,15 @@ pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option
 
 /// Returns why the addition or removal of the server `name` needs consent.
 pub(super) fn reassignment(policy: &PolicyEvaluator<'_>, name: &str, is_removal: bool) -> Option<Hold> {
+    if let Some(hold) = version_hold(policy) {
+        return Some(hold);
+    }
+
     let placement = &policy.facts.placement;
-    let data = placement.all_data().filter(|_| placement.is_pinned && !policy.facts.accepts_data_loss)?;
+    if !placement.is_pinned || policy.facts.accepts_data_loss {
+        return None;
+    }
+
+    let data = placement.all_data()?;
     Some(Hold::Reassignment { name: name.to_owned(), is_removal, data })
 }

@@ -20,6 +20,12 @@ pub struct Placement<M = String> {
     pub pending: Option<String>,
     /// See [`Self::pinned`].
     pub(crate) is_pinned: bool,
+    /// See [`Self::replicated`].
+    pub(crate) is_replicated: bool,
+    /// See [`Self::unfinished`].
+    pub(crate) is_unfinished: bool,
+    /// See [`Self::without_changes`].
+    pub(crate) unsupported: Option<String>,
 }
 
 /// The replicas of one stream, queue or data set, or the processes that make a failover possible.
@@ -62,7 +68,15 @@ pub(super) enum Holder {
 
 impl<M> Default for Placement<M> {
     fn default() -> Self {
-        Self { groups: Vec::new(), unlisted: BTreeSet::new(), pending: None, is_pinned: false }
+        Self {
+            groups: Vec::new(),
+            unlisted: BTreeSet::new(),
+            pending: None,
+            is_pinned: false,
+            is_replicated: false,
+            is_unfinished: false,
+            unsupported: None,
+        }
     }
 }
 
@@ -77,12 +91,44 @@ impl<M: Ord> Placement<M> {
         Self { unlisted: members, pending: Some(reason), ..Self::default() }
     }
 
-    /// Marks the placement of a server that keeps one copy of all data, finds it by its member's ordinal, and reassigns
-    /// all of it without copying when the number of members changes. Each member may know only some of the groups.
+    /// Marks the placement of a server that finds its data by its member's ordinal, and reassigns all of it without regard
+    /// to the copies when the number of members changes. Unless it is also [replicated](Self::replicated), all data has
+    /// one copy, and each member may know only some of the groups.
     #[doc(hidden)]
     #[must_use]
     pub fn pinned(self) -> Self {
         Self { is_pinned: true, ..self }
+    }
+
+    /// Marks a pinned placement whose groups have replicas, and whose members share one list of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replicated(self) -> Self {
+        Self { is_replicated: true, ..self }
+    }
+
+    /// Marks a placement whose server has not finished listing its groups, so that any of `members` may hold others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unfinished(self, members: BTreeSet<M>) -> Self {
+        Self { unlisted: members, is_unfinished: true, ..self }
+    }
+
+    /// Forbids every membership change, with or without consent, because of the server's version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_changes(self, reason: String) -> Self {
+        Self { unsupported: Some(reason), ..self }
+    }
+
+    /// Returns true if the server keeps one copy of all data, including what is yet to be written.
+    pub(crate) fn is_single_copy(&self) -> bool {
+        self.is_pinned && !self.is_replicated
+    }
+
+    /// Returns the number of groups that the server of a pinned placement knows, once it has listed them.
+    pub(crate) fn known_groups(&self) -> Option<usize> {
+        (self.is_pinned && !self.is_unfinished).then_some(self.groups.len())
     }
 
     /// Converts the members' identifiers, and drops the members for which `convert` returns `None`.
@@ -96,6 +142,9 @@ impl<M: Ord> Placement<M> {
             unlisted: all(&self.unlisted),
             pending: self.pending.clone(),
             is_pinned: self.is_pinned,
+            is_replicated: self.is_replicated,
+            is_unfinished: self.is_unfinished,
+            unsupported: self.unsupported.clone(),
         }
     }
 
@@ -110,6 +159,12 @@ impl<M: Ord> Placement<M> {
         let groups = self.groups.iter().filter(|group| group.needs(member, is_running));
         let unlisted = self.unlisted.contains(member).then_some(UNLISTED);
         summarize(groups.map(|group| group.name.as_str()).chain(unlisted))
+    }
+
+    /// Names the data that the cluster may lose if an empty server takes the ordinal of `member`. A replicating server
+    /// must remove that member and add it again, which can reassign all data.
+    pub(super) fn at_risk_in_takeover(&self, member: &M) -> Option<String> {
+        if self.is_replicated { self.all_data() } else { self.at_risk(member, false) }
     }
 
     /// Names the data that would be safer if `member` stayed.

@@ -73,7 +73,16 @@ pub enum Hold {
     /// The member is down, and a successor would start without its data.
     #[doc(hidden)]
     #[non_exhaustive]
-    Takeover { member: NamedMember, data: String, successor: Option<String>, is_stopped: bool },
+    Takeover {
+        member: NamedMember,
+        data: String,
+        successor: Option<String>,
+        is_stopped: bool,
+        is_replicated: bool,
+    },
+    /// Membership changes are unknown or unsafe with the server's version, for this reason.
+    #[doc(hidden)]
+    UnsupportedVersion(String),
     /// The member's server may run, so another must not get its ordinal.
     #[doc(hidden)]
     MayRun(NamedMember),
@@ -114,11 +123,12 @@ impl Hold {
             Self::ReplicationPending(_) => "replication_pending",
             Self::NoDiskSpace { .. } => "no_disk_space",
             Self::IncompatibleVersion(_) => "incompatible_version",
+            Self::UnsupportedVersion(_) => "unsupported_version",
             Self::DataDiffers => "data_differs",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
+            Self::Reassignment { .. } | Self::Takeover { is_replicated: true, .. } => "data_reassigned",
             Self::OnlyCopy { .. } | Self::Takeover { .. } | Self::MayRun(_) => "only_copy",
-            Self::Reassignment { .. } => "data_reassigned",
             Self::ReplicasUnavailable { .. } => "replicas_unavailable",
         }
     }
@@ -131,6 +141,10 @@ impl Hold {
             Self::OnlyCopy { member, data, .. } => {
                 format!("{member} may hold the only current copy of {data}")
             }
+            Self::Takeover { member, data, is_replicated: true, .. } => format!(
+                "replacing {member} can make the servers reassign their data without regard to its copies, which can lose {data}"
+            ),
+            Self::UnsupportedVersion(reason) => reason.clone(),
             Self::Takeover { member, data, .. } => format!("{member} may hold the only copy of {data}"),
             Self::MayRun(member) => {
                 format!(
@@ -179,7 +193,7 @@ impl Hold {
                 "move its disk to the new host, which keeps the data; or stop the server and the agent on {member}, and retry"
             ),
             Self::Reassignment { name, is_removal: true, .. } => format!(
-                "use `chronik-agent voters replace {name}`, which keeps the other servers' data, or accept the loss with \
+                "use `chronik-agent voters replace {name}`, which keeps the number of voters, or accept the loss with \
                  `chronik-agent voters remove {name} --i-will-lose-data`"
             ),
             Self::Reassignment { name, .. } => format!(
@@ -199,6 +213,7 @@ impl Hold {
             Self::NoDiskSpace { .. } => "free some space on its data volume, or enlarge the volume".to_owned(),
             Self::MaintenanceTurn(_) => "the change is made when that turn has ended".to_owned(),
             Self::IncompatibleVersion(_) => "install an accepted version on its host".to_owned(),
+            Self::UnsupportedVersion(_) => "see \"Versions\" in chronik.md".to_owned(),
             Self::DataDiffers => "see \"Voters with different data\" in runbook.md".to_owned(),
             Self::BackingOff => "fix the error in the server's log; it is added again within ten minutes".to_owned(),
         }

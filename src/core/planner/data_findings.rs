@@ -2,7 +2,7 @@
 
 use super::inputs::Inputs;
 use crate::{
-    admission::{ClusterObservation, Placement, Redundancy, ReplicaGroup, summarize},
+    admission::{ClusterObservation, Hold, Placement, Redundancy, ReplicaGroup, summarize},
     bootstrap::ServerId,
     problem_code::Code,
     shared_state::verdict::{Finding, host_of, hosts_to_spare},
@@ -22,7 +22,7 @@ impl DataFindings<'_> {
     /// Returns the number of hosts that every replicated group can lose, or `None` if there are no such groups.
     pub(super) fn failures_tolerated(&self) -> Option<usize> {
         // This holds for the data that is yet to come, too.
-        if self.placement.is_pinned {
+        if self.placement.is_single_copy() {
             return Some(0);
         }
         let is_running = |id| self.observation.list.members.get(id).is_some_and(|member| member.is_up());
@@ -64,17 +64,21 @@ impl DataFindings<'_> {
             let message = format!("the failure tolerance is limited by {data}");
             Finding::problem(&Code::FewerReplicas, None, message, None).into_remark()
         });
-        let single_copy = self.placement.is_pinned.then(|| {
+        let single_copy = self.placement.is_single_copy().then(|| {
             Finding::problem(&Code::UnreplicatedData, None, SINGLE_COPY.to_owned(), None).into_remark()
+        });
+        let unsupported = self.placement.unsupported.clone().map(Hold::UnsupportedVersion).map(|hold| {
+            let message = format!("no server is added, removed or replaced, because {}", hold.problem());
+            Finding::problem(&Code::UnsupportedVersion, None, message, Some(&hold.remedy())).into_remark()
         });
         let unreplicated = self.observation.list.members.iter().filter_map(|(id, member)| {
             let data = names(&|it| it.quorum().is_none() && it.current.contains(id))?;
             let message = format!("{} holds the only copy of {data}", member.name);
-            let fix = (!self.placement.is_pinned)
+            let fix = (!self.placement.is_single_copy())
                 .then_some("give that data three replicas if it must survive the loss of the host");
             Some(Finding::problem(&Code::UnreplicatedData, Some(&member.name), message, fix).into_remark())
         });
-        [unavailable, orphaned, pending, limit, single_copy]
+        [unavailable, orphaned, pending, limit, single_copy, unsupported]
             .into_iter()
             .flatten()
             .chain(unreplicated)

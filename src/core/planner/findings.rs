@@ -115,10 +115,13 @@ impl Findings<'_> {
     /// a moment when data is created.
     fn forgetful_servers(&self) -> Vec<Finding> {
         let Observer { inputs, evidence, .. } = self.observer;
+        let placement = &evidence.placement;
+        if !placement.is_single_copy() {
+            return Vec::new();
+        }
+
         let groups = |member: &ClusterMemberEntry| match member.node? {
-            node if node == inputs.me => {
-                evidence.placement.is_pinned.then_some(evidence.placement.groups.len())
-            }
+            node if node == inputs.me => placement.known_groups(),
             node => self.observer.host(node)?.server?.data_groups,
         };
         let running = || self.observation.list.members.values().filter(|it| it.is_up());

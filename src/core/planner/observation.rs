@@ -150,7 +150,7 @@ impl Observer<'_> {
                     .and_then(|node| self.inputs.agents.members.get(&node))
                     .is_some_and(|it| it.status.is_active() && it.founding.attestation == Attestation::Blank);
             match known.filter(|_| member.is_up()) {
-                Some(count) if count > placement.groups.len() => {
+                Some(count) if count > placement.groups.len() && !placement.is_replicated => {
                     placement.unlisted.extend(members.keys().cloned())
                 }
                 None if !is_empty && !placement.groups.iter().any(|it| it.holders.contains(id)) => {

@@ -113,10 +113,7 @@ fn answer_takeover(
         }
         if let Some(address) = voter.address.as_ref().filter(|it| Some(*it) != inputs.address_of(joiner.node))
         {
-            text += &format!(
-                "\nThe other servers keep sending to {address} until they restart, which can make their data unreadable. \
-                 Until then, {new} serves clients but does not count for their quorum. A host at that address avoids this."
-            );
+            text += &new_address_warning(address, &new, decider.facts.placement.is_replicated);
         }
         return (None, ChangeResult { verdict: ChangeResultKind::Plan, text, newcomer });
     }
@@ -128,6 +125,20 @@ fn answer_takeover(
         replaces: None,
     };
     (Some(intended), ChangeResult { verdict: ChangeResultKind::Made, text: text + ": done", newcomer })
+}
+
+/// Describes what it costs that the successor `new` does not have the `address` of the server that it replaces.
+fn new_address_warning(address: &str, new: &str, is_replicated: bool) -> String {
+    let cost = if is_replicated {
+        format!(". Until then, they cannot copy the data that {new} accepts, so restart them one at a time.")
+    } else {
+        format!(
+            ", which can make their data unreadable. Until then, {new} serves clients but does not count for their quorum."
+        )
+    };
+    format!(
+        "\nThe other servers keep sending to {address} until they restart{cost} A host at that address avoids this."
+    )
 }
 
 /// Returns the removal that finishes a requested replacement, once the successor is ready.

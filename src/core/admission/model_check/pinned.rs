@@ -2,6 +2,7 @@
 //!
 //! Three voters hold one partition each, and a fourth host waits. Servers stop, hosts fail and return, and disks are lost.
 //! The agents make every automatic change, and an operator makes every request, but consents only to a replacement.
+//! The server keeps one copy, or replicates, or has a version whose members must not be changed.
 
 use crate::{
     admission::{
@@ -20,6 +21,15 @@ const REASSIGNED: &str = "the survivors' data is reassigned";
 const UNANNOUNCED: &str = "data is given up without consent";
 const DUPLICATE: &str = "two servers run under one ordinal";
 const MIXED: &str = "a server takes over with another member's data";
+const UNSUPPORTED: &str = "the members of an unsupported version are changed";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Server {
+    SingleCopy,
+    /// Every voter holds every partition. A takeover may reassign them all, so it still needs consent.
+    Replicated,
+    Unsupported,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
@@ -34,6 +44,10 @@ enum Mutant {
     StoppedIsDead,
     /// Every waiting server counts as empty.
     WaitingIsEmpty,
+    /// A takeover risks only the data that has no other copy.
+    ReplicasSuffice,
+    /// Consent overrides the version.
+    ConsentOverridesVersion,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,6 +62,7 @@ enum Activity {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct World {
+    server: Server,
     /// The host that has each ordinal.
     holders: [usize; VOTERS],
     activity: [Activity; HOSTS],
@@ -90,8 +105,17 @@ impl World {
                 ReplicaGroup::new(String::new(), Redundancy::Fixed, [member(ordinal)].into(), current);
             groups.extend((is_up || mutant != Mutant::IgnoreDownMembers).then_some(group));
         }
-        decider.facts.placement =
-            Placement { is_pinned: mutant != Mutant::FreeGrowth, ..Placement::new(groups, None) };
+        if self.server == Server::Replicated {
+            let holders = (0..VOTERS).map(member).collect();
+            let current = groups.iter().flat_map(|it| it.current.clone()).collect();
+            groups = vec![ReplicaGroup::new(String::new(), Redundancy::Replicated(2), holders, current)];
+        }
+        decider.facts.placement = Placement {
+            is_pinned: mutant != Mutant::FreeGrowth,
+            is_replicated: self.server == Server::Replicated && mutant != Mutant::ReplicasSuffice,
+            unsupported: (self.server == Server::Unsupported).then(String::new),
+            ..Placement::new(groups, None)
+        };
         (observation, decider)
     }
 
@@ -108,12 +132,19 @@ impl World {
             }),
         );
         for (request, consents) in requests {
+            if consents && mutant == Mutant::ConsentOverridesVersion {
+                decider.facts.placement.unsupported = None;
+            }
             decider.facts.accepts_data_loss = consents;
             decider.facts.placement.is_pinned = !(consents && mutant == Mutant::NewOrdinal);
             if let Ok(Ok(RequestEvaluation::Does(plan))) = decider.request(&request, &observation, now) {
                 changes.push((plan.step.change, consents));
             }
         }
+        if self.server == Server::Unsupported && !changes.is_empty() {
+            return Err(UNSUPPORTED);
+        }
+
         let apply = |(change, consents): &(Change, bool)| {
             let (.., joiner) = takeover(change, &observation).ok_or(REASSIGNED)?;
             let ordinal = usize::from(joiner.number.unwrap()) - 1;
@@ -153,9 +184,9 @@ impl World {
 }
 
 /// Returns the number of takeovers in all reachable worlds, or the first violation.
-fn explore(mutant: Mutant) -> Result<usize, &'static str> {
+fn explore(server: Server, mutant: Mutant) -> Result<usize, &'static str> {
     let activity = [Activity::Running, Activity::Running, Activity::Running, Activity::Waiting];
-    let first = World { holders: [0, 1, 2], activity, data: [Some(0), Some(1), Some(2), None] };
+    let first = World { server, holders: [0, 1, 2], activity, data: [Some(0), Some(1), Some(2), None] };
     let (mut search, mut takeovers) = (StateSearch::new(first), 0);
     while let Some(world) = search.pop() {
         let is_stray =
@@ -174,7 +205,7 @@ fn explore(mutant: Mutant) -> Result<usize, &'static str> {
 
 #[test]
 fn replacement_keeps_the_survivors_data_and_nothing_is_lost_without_consent() {
-    assert!(explore(Mutant::None).unwrap() > 0);
+    assert!(explore(Server::SingleCopy, Mutant::None).unwrap() > 0);
     for (mutant, violation) in [
         (Mutant::NewOrdinal, REASSIGNED),
         (Mutant::FreeGrowth, REASSIGNED),
@@ -182,6 +213,18 @@ fn replacement_keeps_the_survivors_data_and_nothing_is_lost_without_consent() {
         (Mutant::StoppedIsDead, DUPLICATE),
         (Mutant::WaitingIsEmpty, MIXED),
     ] {
-        assert_eq!(explore(mutant), Err(violation), "{mutant:?}");
+        assert_eq!(explore(Server::SingleCopy, mutant), Err(violation), "{mutant:?}");
     }
+}
+
+#[test]
+fn replicas_do_not_make_a_takeover_free() {
+    assert!(explore(Server::Replicated, Mutant::None).unwrap() > 0);
+    assert_eq!(explore(Server::Replicated, Mutant::ReplicasSuffice), Err(UNANNOUNCED));
+}
+
+#[test]
+fn no_consent_changes_the_members_of_an_unsupported_version() {
+    assert_eq!(explore(Server::Unsupported, Mutant::None), Ok(0));
+    assert_eq!(explore(Server::Unsupported, Mutant::ConsentOverridesVersion), Err(UNSUPPORTED));
 }
