@@ -2,11 +2,18 @@
 //!
 //! The operator asks for a capability instead of testing the kind. These traits are private, unlike the released `Driver`.
 
-use std::{collections::BTreeMap, ffi::OsString, fmt::Debug, io, path::Path};
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fmt::Debug,
+    io,
+    path::{Path, PathBuf},
+};
 
 use chronik_core::{
     certificate::PlainPeerCause,
     defrag::Database,
+    launch::Obstacle,
     node::Endpoints,
     planner::{HashRequest, Hashes},
 };
@@ -90,4 +97,38 @@ pub(crate) struct PeerSchemes {
     pub(crate) plain: Option<PlainPeerCause>,
     /// For a joining member, which must repeat the member list exactly: the scheme of each `HOST:PORT`.
     pub(crate) listed: BTreeMap<String, String>,
+}
+
+/// Checks a start against the server's version, its data and the other voters. One instance serves one wait of `exec`.
+pub(crate) trait StartGuard: Debug + Send + Sync {
+    /// Returns what must be done just before the start, or why the server must wait. It writes nothing.
+    fn check<'a>(
+        &'a self,
+        start: &'a ServerStart<'a>,
+    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, Obstacle>>;
+}
+
+/// A start that the bootstrap decision allows.
+#[derive(Debug)]
+pub(crate) struct ServerStart<'a> {
+    /// The directory whose state `exec` reports.
+    pub(crate) dir: &'a Path,
+    pub(crate) command: &'a [OsString],
+    /// The generated configuration files, and the values of `--set`.
+    pub(crate) outputs: &'a [PathBuf],
+    pub(crate) set: &'a [(String, String)],
+    /// The local server's member number.
+    pub(crate) me: u16,
+    /// The voters, by member number.
+    pub(crate) voters: BTreeMap<u16, Endpoints>,
+    /// True if the server has no data, and its cluster has not formed yet.
+    pub(crate) is_first: bool,
+    /// True if the server has no data, and joins a cluster that it did not found.
+    pub(crate) is_joining: bool,
+}
+
+/// Prepares the data directory once the start is certain.
+pub(crate) trait StartStep: Send {
+    /// Returns the work that must continue beside the running server. Messages for the operator go to `notes`.
+    fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>>;
 }

@@ -6,7 +6,7 @@ use chronik_core::{node::Endpoints, signing::NodeKey};
 
 use super::{
     admin_credential,
-    capabilities::{Defrag, ManagedTls, PeerInspection},
+    capabilities::{Defrag, ManagedTls, PeerInspection, StartGuard},
     client::{tls::TlsFiles, url::Url},
     driver::{Driver, ServerDataDirs},
     error::Fault,
@@ -39,11 +39,17 @@ pub(super) struct Capabilities<A> {
     pub(super) defrag: Option<NewCapability<A, dyn Defrag>>,
     pub(super) managed_tls: Option<NewCapability<A, dyn ManagedTls>>,
     pub(super) peer_inspection: Option<NewCapability<A, dyn PeerInspection>>,
+    pub(super) start_guard: Option<NewCapability<A, dyn StartGuard>>,
 }
 
 impl<A> Capabilities<A> {
-    pub(super) const NONE: Self =
-        Self { snapshots: |_, _, _| None, defrag: None, managed_tls: None, peer_inspection: None };
+    pub(super) const NONE: Self = Self {
+        snapshots: |_, _, _| None,
+        defrag: None,
+        managed_tls: None,
+        peer_inspection: None,
+        start_guard: None,
+    };
 }
 
 /// The part of a [`Descriptor`] that does not depend on the server's address.

@@ -126,18 +126,6 @@ pub trait Driver: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
-    /// Fetches new files for the data directory that the server needs to join or rejoin the `voters`, which are keyed by
-    /// member number. The error says why the server must wait. Returns within ten seconds.
-    #[doc(hidden)]
-    fn join_files<'a>(
-        &'a self,
-        _dir: &'a Path,
-        _voters: &'a BTreeMap<u16, Endpoints>,
-        _is_member: bool,
-    ) -> BoxFuture<'a, Result<JoinFiles, String>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
-
     /// Returns the reason why `command` must not yet start a server on the data in `dir`; `None` if it may. Returns
     /// within two seconds.
     fn restart_blocker<'a>(
@@ -342,6 +330,19 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// configuration still has that version. Returns within six seconds.
     fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
 
+    /// Prepares the cluster for an empty server at `endpoints` that takes over the member `number`.
+    #[doc(hidden)]
+    fn prepare_takeover<'a>(&'a self, _number: u16, _endpoints: &'a Endpoints) -> ServerChangeFuture<'a> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Returns what a restart of the local server costs even if all others are healthy, as of the last poll. A maintenance
+    /// turn then needs consent.
+    #[doc(hidden)]
+    fn restart_cost(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Applies a removal like [`Self::change`], which may refuse to give up the only copy of any data. This one is called
     /// instead if that data is already lost, or if an operator has accepted its loss.
     fn change_with_data_loss<'a>(
@@ -362,9 +363,6 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Timeout for one membership change. etcd gives up on its own after seven seconds; other servers are given only as
 /// long as they need to elect a new leader.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Paths, each with its contents.
-pub(crate) type JoinFiles = Vec<(PathBuf, Vec<u8>)>;
 
 /// A future that resolves to the result of polling the local server.
 pub type ServerPollFuture<'a> = BoxFuture<'a, Result<ServerPollResult, ServerRequestError>>;

@@ -35,8 +35,8 @@ pub(crate) struct ServerHealth {
     /// Members that could not be checked, each with the error.
     pub(crate) unknown: BTreeMap<String, String>,
     pub(crate) replication_pending: Option<String>,
-    /// True if the server's placement is pinned, and it is known to hold no data.
-    pub(crate) is_empty: bool,
+    /// What a restart of the running server costs, unless it is known to hold no data.
+    pub(crate) restart_cost: Option<&'static str>,
     /// The value of `--voters`, while this agent asks for the cluster to shrink to it.
     pub(crate) shrink_target: Option<usize>,
     /// The value of the tag that announces the running settings of an adopted server.

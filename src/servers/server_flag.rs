@@ -7,7 +7,7 @@ use chronik_core::{node::Endpoints, signing::NodeKey, string_enum::StringEnum, s
 use chronik_providers::nearest;
 
 use super::{
-    capabilities::{Defrag, ManagedTls, PeerInspection},
+    capabilities::{Defrag, ManagedTls, PeerInspection, StartGuard},
     client::{tls::TlsFiles, url::Url},
     descriptor::Properties,
     driver::Driver,
@@ -88,6 +88,12 @@ macro_rules! define_dispatch {
             pub(crate) fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
                 Some(match self {
                     $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.peer_inspection?(it.clone(), tls.clone()),)*
+                })
+            }
+
+            pub(crate) fn start_guard(&self, tls: &TlsFiles) -> Option<Arc<dyn StartGuard>> {
+                Some(match self {
+                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.start_guard?(it.clone(), tls.clone()),)*
                 })
             }
 

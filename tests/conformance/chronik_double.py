@@ -1,14 +1,17 @@
 """A test double for the admin API of chronik-server 2.10.4, built from replies observed from that version.
 
 It has no Raft and no Kafka. Like the real server, it takes its voters and their addresses from the configuration file
-at each start, and knows a topic from before that start only if its metadata log has it.
+at each start, and knows a topic from before that start only if its metadata log has it. It deletes the messages of
+any other.
 Files in the directory $DOUBLE control it:
 
     leader      the leader's node id
     changes     committed changes, one per line: N adds node N and -N removes it
     topics      one per line: a name, then the node id that leads each partition
+    deleted     the topics that have been deleted, one per line
+    slow        the seconds that the list of partitions takes
     N.hang      node N opens its Raft port but not its API
-    N.miss      node N applies no changes
+    N.miss      node N applies no changes and no deletions
     N.stall     node N accepts changes without committing them
     N.reply     node N sends this file in reply to every request
     version     any other version than 2.10.4 selects chronik_current_double.py, which has its own control files
@@ -17,10 +20,12 @@ Files in the directory $DOUBLE control it:
 
 import json
 import os
+import shutil
 import socket
 import struct
 import sys
 import threading
+import time
 import tomllib
 import zlib
 from contextlib import suppress
@@ -55,7 +60,9 @@ if sys.argv[1:] == ["version"]:
 
 CONFIG = tomllib.loads(Path(sys.argv[sys.argv.index("--config") + 1]).read_text())
 ME = CONFIG["node_id"]
-DATA = Path(CONFIG["data_dir"], "wal/__meta/log")
+MESSAGES = Path(CONFIG["data_dir"], "wal")
+DATA = MESSAGES / "__meta/log"
+MAX_PARTITIONS_WITH_MESSAGES = 100
 
 if version_of(ME) != "2.10.4":
     # Imported only here, because container tests copy this file alone.
@@ -72,23 +79,51 @@ def topics():
     return [line.split() for line in (CONTROL / "topics").read_text().splitlines()]
 
 
-def logged_assignments():
+def control(name):
+    return (CONTROL / name).read_text() if (CONTROL / name).exists() else ""
+
+
+def logged_events():
     segments = Path(CONFIG["data_dir"]).glob("metadata_wal/__chronik_metadata/0/wal_0_*.log")
-    rest = b"".join(segment.read_bytes() for segment in segments)
-    while rest:
-        magic, version, _, length, checksum, name_length = struct.unpack_from("<HBBIIH", rest)
-        body, header, rest = rest[12 : 12 + length], rest[:8], rest[12 + length :]
-        assert (magic, version, checksum) == (0xCA7E, 2, zlib.crc32(header + body))
-        payload = json.loads(body[2 + name_length + 8 : -20])["payload"]
-        if payload["type"] == "PartitionAssigned":
-            yield tuple(payload["assignment"][key] for key in ("topic", "partition", "leader_id"))
+    for segment in sorted(segments, key=lambda file: int(file.stem.removeprefix("wal_0_"))):
+        content, start = segment.read_bytes(), 0
+        while start < len(content):
+            magic, version, _, length, checksum, name_length = struct.unpack_from("<HBBIIH", content, start)
+            header, body = content[start : start + 8], content[start + 12 : start + 12 + length]
+            assert (magic, version, checksum) == (0xCA7E, 2, zlib.crc32(header + body))
+            yield json.loads(body[2 + name_length + 8 : -20])["payload"]
+            start += 12 + length
+
+
+def replay():
+    """Returns the leader of each partition in the metadata log, and deletes the messages of all other topics."""
+    assigned = {}
+    for event in logged_events():
+        if event["type"] == "PartitionAssigned":
+            assignment = event["assignment"]
+            assigned[assignment["topic"], assignment["partition"]] = assignment["leader_id"]
+        elif event["type"] == "TopicDeleted":
+            assigned = {key: leader for key, leader in assigned.items() if key[0] != event["name"]}
+
+    known = {topic for topic, _ in assigned} | {"__meta"}
+    for log in MESSAGES.iterdir():
+        if log.name not in known:
+            shutil.rmtree(log)
+    return assigned
 
 
 def partitions(voters):
     """Every replica is listed as in sync, although only the leader has the messages."""
     later = topics()[TOPICS_BEFORE_START:]
-    heard = [(topic, partition, int(node)) for topic, *nodes in later for partition, node in enumerate(nodes)]
-    for topic, partition, leader in sorted({*logged_assignments(), *heard}):
+    heard = {(topic, partition): int(node) for topic, *nodes in later for partition, node in enumerate(nodes)}
+    deleted = set() if has("miss") else set(control("deleted").split()) - DELETED_BEFORE_START
+
+    for (topic, partition), leader in sorted((REPLAYED | heard).items()):
+        if topic in deleted:
+            continue
+        if leader == ME and len(heard) < MAX_PARTITIONS_WITH_MESSAGES:
+            (MESSAGES / topic / str(partition)).mkdir(parents=True, exist_ok=True)
+            (MESSAGES / topic / str(partition) / "messages").write_text("messages")
         replicas = [leader, *(node for node in voters if node != leader)][:3]
         yield {"topic": topic, "partition": partition, "leader": leader, "replicas": replicas, "isr": replicas}
 
@@ -123,6 +158,7 @@ class Api(BaseHTTPRequestHandler):
         if self.headers["X-API-Key"] != os.environ["CHRONIK_ADMIN_API_KEY"]:
             return 401, {"status": 401, "error": "invalid X-API-Key"}
         if self.path == "/admin/status":
+            time.sleep(float(control("slow") or 0))
             status = {"node_id": ME, "leader_id": leader if is_reached_by(leader) else None, "is_leader": leader == ME}
             return 200, status | {"nodes": [], "partitions": list(partitions(self.voters()))}
         sign = {"/admin/add-node": 1, "/admin/remove-node": -1}[self.path]
@@ -146,6 +182,8 @@ class Api(BaseHTTPRequestHandler):
 TOPICS_BEFORE_START = len(topics())
 DATA.parent.mkdir(parents=True, exist_ok=True)
 DATA.write_text("data")
+DELETED_BEFORE_START = set(control("deleted").split())
+REPLAYED = replay()
 (CONTROL / f"{ME}.new").write_text(json.dumps({peer["id"]: peer["raft"] for peer in CONFIG["peers"]}))
 (CONTROL / f"{ME}.new").replace(CONTROL / f"{ME}.peers")
 raft = socket.create_server(("", 5001))

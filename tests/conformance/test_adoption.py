@@ -4,9 +4,9 @@ import shutil
 import tomllib
 
 import pytest
+from chronik_steps import install_double
 from cluster import documented
 from hosts import eventually
-from test_chronik import install_double
 
 PAGE = "docs/how-to/adopt.md"
 ADOPT = documented(PAGE, "## 3. Adopt").strip() + " --yes"

@@ -1,506 +1,323 @@
-"""The Chronik driver. `test_double_*` use chronik_double.py; `test_real_*` need the server in CHRONIK_SERVER."""
+"""The driver with a current Chronik.
 
+`test_double_*` use chronik_current_double.py. `test_real_*` need the server in CHRONIK_SERVER. A double shows only that
+the driver agrees with a reading of Chronik's source.
+"""
+
+import json
 import re
-import sys
-import time
-import tomllib
-from pathlib import Path
 
 import pytest
-from hosts import TIMEOUT, consistently, eventually
-from kinds.chronik import PARTITIONS, TOPIC
+from chronik_steps import (
+    install_double,
+    node_id,
+    restart,
+    sees_up,
+    start_real,
+    wait_for_status,
+    wait_for_trouble,
+    wait_until_readable,
+    write,
+)
+from hosts import consistently, eventually
 
-
-def node_id(host):
-    return host.api("/v1/bootstrap?look=true").get("me", {}).get("ordinal")
-
-
-def restart(host):
-    host.kill("server")
-    host.start()
-
-
-def wait_for_trouble(host, text):
-    def check():
-        assert host.api("/v1/self")["driver"] and text in host.troubles()
-
-    eventually(check)
-
-
-def sees_up(observer, host):
-    return any(member["name"] == host.name and member["up"] for member in observer.api("/v1/voters")["members"])
-
-
-def leaders(host):
-    partitions = host.cluster.kind.admin(host, "status")["partitions"]
-    return {(it["topic"], it["partition"]): it["leader"] for it in partitions}
-
-
-def wait_for_status(host, *texts):
-    def check():
-        status = host.run("chronik-agent status").text
-        assert all(text in " ".join(status.split()) for text in texts), status
-        return " ".join(status.split())
-
-    return eventually(check)
-
-
-def follow_advice_to_replace(host, old, data):
-    """Runs the command that `status` gives, which must need its consent flag. Returns the plan."""
-    status = wait_for_status(host, f"{old} may hold the only copy of {data}", f"`chronik-agent voters replace {old} ")
-    assert "start a new" not in status
-    command = re.search(r"`(chronik-agent voters replace [^`]*)`", status)[1]
-    refusal = host.run(command.replace("--i-will-lose-data", "--yes --timeout 1s"))
-    assert not refusal.ok and data in refusal.text, refusal.text
-    result = host.run(f"{command} --yes")
-    assert result.ok and f"This may lose {data}" in result.text, result.text
-    return result.text
+CURRENT = "2.20.7"
+HEALTHY = "HEALTHY: 3 of 3 voters are alive"
 
 
 class Double:
-    """Three hosts that run the double, in `nodes` by node id. Node 1 leads."""
+    """Three hosts that run the double, and a client that remembers what they have acknowledged."""
 
-    def __init__(self, cluster, directory, flags="--replace-failed 5s --voters 5"):
+    def __init__(self, cluster, directory, version=CURRENT, flags=""):
         self.cluster, self.dir = cluster, directory
-        self.set("leader", "1")
-        self.set("changes")
+        self.acknowledged = set()
+        self.curl = "curl -fsS -m 20 http://localhost:6092"
+        self.set("version", version)
         cluster.agent_flags = flags
         cluster.kind.initialize = lambda: None
-        self.nodes = sorted(cluster.bootstrap(), key=node_id)
+
+    def bootstrap(self):
+        """Returns the hosts by node id, once they have a topic with messages."""
+        nodes = sorted(self.cluster.bootstrap(), key=node_id)
+        eventually(lambda: self.post(nodes[0], "topics", {"names": ["events"], "partitions": 6}))
+        self.write(nodes[0])
+        self.wait_for_tolerance(nodes[0], 1, "degraded" if "--voters 5" in self.cluster.agent_flags else "healthy")
+        return nodes
 
     def set(self, name, text=""):
         (self.dir / "new").write_text(text)
         (self.dir / "new").replace(self.dir / name)
 
-    def clear(self, name):
-        (self.dir / name).unlink()
+    def lines(self, name):
+        return (self.dir / name).read_text().splitlines() if (self.dir / name).exists() else []
 
-    def changes(self):
-        return [int(change) for change in (self.dir / "changes").read_text().split()]
+    def post(self, host, route, body):
+        host.write("/var/lib/request.json", json.dumps(body))
+        return host.run(f"{self.curl}/double/{route} -H 'Content-Type: application/json' -d @/var/lib/request.json").ok
 
+    def write(self, host):
+        for _ in range(6):
+            number = next(self.cluster.numbers)
+            eventually(lambda number=number: self.post(host, "write", {"topic": "events", "number": number}))
+            self.acknowledged.add(number)
 
-def install_double(tmp_path, monkeypatch):
-    program, script = tmp_path / "chronik-server", Path(__file__).with_name("chronik_double.py")
-    program.write_text(f"#!/bin/sh\nDOUBLE='{tmp_path}' exec '{sys.executable}' '{script}' \"$@\"\n")
-    program.chmod(0o755)
-    monkeypatch.setenv("CHRONIK_SERVER", str(program))
+    def verify(self, host):
+        """Asserts that the cluster takes writes, and has every message."""
+        self.write(host)
+        read = json.loads(eventually(lambda: host.check(f"{self.curl}/double/read/events")))
+        assert self.acknowledged <= set(read["numbers"]), self.lines("events")
+
+    def wait_for_tolerance(self, host, failures, health="healthy"):
+        def check():
+            status = host.api("/v1/status")
+            assert (status["health"], status["failures_tolerated"]) == (health, failures), status
+
+        eventually(check)
 
 
 @pytest.fixture
-def double(new_cluster, tmp_path, monkeypatch):
+def new_double(new_cluster, tmp_path, monkeypatch):
     install_double(tmp_path, monkeypatch)
-    return Double(new_cluster("chronik"), tmp_path)
+    return lambda secure=False, **settings: Double(new_cluster("chronik", secure=secure), tmp_path, **settings)
 
 
-def test_double_missed_change(double):
-    first, _, third = double.nodes
-    double.set("3.miss")
-    fourth = double.cluster.add_host().start()
-    for host in (first, third):
-        wait_for_trouble(host, "node 3 missed a membership change")
-    eventually(fourth.votes)
-    double.cluster.add_host().start()
-    wait_for_trouble(first, "blocked by the agent: node 3 missed")
-    assert double.changes() == [4]
-
-    # Electing the stale member must not undo the change.
-    double.set("leader", "3")
-    wait_for_trouble(third, "node 3 was elected with voters {1, 2, 3}")
-    third.kill("server")
-    double.clear("3.miss")
-    third.start()
-    double.cluster.wait_for_voters()
-    config = tomllib.loads(third.path("/var/lib/chronik/cluster.toml").read_text())
-    assert [peer["id"] for peer in config["peers"]] == [1, 2, 3, 4]
-    assert double.changes() == [4, 5]
+def follow_advice(host, verb, name):
+    """Runs the command that `status` gives, which must need its consent flag."""
+    status = wait_for_status(host, f"`chronik-agent voters {verb} {name} --i-will-lose-data`")
+    command = re.search(rf"`(chronik-agent voters {verb} [^`]*)`", status)[1]
+    refusal = host.run(command.replace("--i-will-lose-data", "--yes --timeout 1s"))
+    assert not refusal.ok, refusal.text
+    host.check(f"{command} --yes --timeout 4m")
 
 
-def test_double_forgotten_log(double):
-    first, second, third = double.nodes
-    third.kill("server")
-    eventually(lambda: not sees_up(first, third))
-    third.start()
-    # A restart can cost messages, so none is advised until a change is due.
-    eventually(lambda: sees_up(first, third))
-    consistently(lambda: not first.troubles(), 5)
-    double.cluster.add_host().start()
-    wait_for_trouble(first, "blocked by the agent: node 3 lost its Raft log in a restart")
-    assert double.changes() == []
-
-    # Restarts that the agent did not witness show only in their effect.
-    double.set("2.stall")
-    double.set("leader", "2")
-    wait_for_trouble(second, "accepted but not committed")
-    double.set("leader", "1")
-    double.cluster.wait_for_voters()
-    assert double.changes() == [4]
-
-
-def test_double_hang_and_unknown_replies(double):
-    _, second, third = double.nodes
-    check_wrong_key_and_scheme(double.cluster)
-
-    double.set("3.hang")
-    restart(third)
-    wait_for_trouble(third, "probably hung")
-    third.kill("server")
-    eventually(lambda: "hung" not in third.troubles())
-
-    double.clear("3.hang")
-    double.set("3.reply", '{"node_id": 3, "is_leader": false, "cluster_nodes": []}')
-    third.start()
-    wait_for_trouble(third, "single-node mode")
-    double.set("3.reply", '{"node_id": 3, "is_leader": false}')
-    wait_for_trouble(third, "missing field `cluster_nodes`")
-    third.kill("agent")
-    double.cluster.add_host().start()
-    eventually(lambda: third.name in second.check("chronik-agent members --status failed"))
-    consistently(lambda: double.changes() == [], 10)
-    third.destroy()
-    # No topic is known, but a server that is out of sight may have created one.
-    wait_for_status(second, f"{third} may hold the only copy of data that the agent cannot list")
-    assert double.changes() == []
-
-
-def test_double_changes_need_consent(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    double = Double(new_cluster("chronik"), tmp_path)
-    first, _, third = double.nodes
-    third.check("chronik-agent maintenance run -- true")
-
-    double.set("topics", "events 1 2 3")
-    status = wait_for_status(first, f"{third} holds the only copy of partition 2 of topic events")
-    assert status.partition(": ")[2].startswith(
-        "3 of 3 voters are alive. One failure can make data unavailable or lose it."
-    )
-    assert first.api("/v1/status")["failures_tolerated"] == 0
-    fourth = double.cluster.add_host().start()
-    wait_for_status(fourth, f"voters add {fourth} --i-will-lose-data")
-    for command, cost in [
-        (f"voters add {fourth} --yes", "can lose partition 0 of topic events"),
-        (f"voters remove {third} --yes", "can lose partition 0 of topic events"),
-        ("maintenance acquire", "unreadable after a restart"),
-    ]:
-        result = third.run(f"chronik-agent {command}")
-        assert not result.ok and cost in result.text and "--i-will-lose-data" in result.text, result.text
-    lock = """curl -fsS -H 'fleet-lock-protocol: true' -d '{"client_params":{"id":"a","group":"%s"}}' localhost:7947"""
-    assert "409" in third.run(lock % "default" + "/v1/pre-reboot").text
-    eventually(lambda: third.check(lock % "i-will-lose-data" + "/v1/pre-reboot"))
-    third.check("chronik-agent maintenance release")
-    assert double.changes() == []
-
-    first.check(f"chronik-agent voters add {fourth} --yes --i-will-lose-data")
-    assert double.changes() == [4]
+def restart_in_turn(host):
+    host.check("chronik-agent maintenance acquire")
+    host.stop("server")
+    host.start()
+    host.check("chronik-agent maintenance release")
 
 
 @pytest.mark.smoke
-def test_double_replacement_keeps_the_node_id(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    double = Double(new_cluster("chronik"), tmp_path, flags="")
-    first, second, third = double.nodes
-    double.set("topics", "events 1 2 3")
+def test_double_tolerance_follows_the_in_sync_replicas(new_double):
+    double = new_double()
+    first, second, third = double.bootstrap()
+    assert "only copy" not in wait_for_status(first, HEALTHY)
 
-    second.lose_disk()
-    follow_advice_to_replace(first, second, "partition 1 of topic events")
-    double.cluster.wait_for_voters()
+    restart_in_turn(third)
+    double.wait_for_tolerance(first, 1)
 
-    third.kill()
-    wait_for_status(first, "no server is serving partition 2 of topic events", "start a new host")
-    # After a restart, only the voter list has the name of the dead host.
-    for host in (first, second):
-        host.kill("agent")
-    first.start(), second.start()
-    fourth = double.cluster.add_host().start()
-    wait_for_status(fourth, f"voters replace {third} --i-will-lose-data")
-    plan = follow_advice_to_replace(first, third, "partition 2 of topic events")
-    assert f"keep sending to {third.ip}:5001" in plan
-    wait_for_status(first, f"node 3 has moved to {fourth.ip}:5001", "restart Chronik on node 1")
-    wait_for_trouble(fourth, "node 3 knows no leader")
-    wait_for_status(fourth, f"{first} reports: node 3 has moved")
+    double.set("3.lag")
+    double.write(first)
+    wait_for_status(first, "DEGRADED", "has 2 of 3 replicas in sync")
+    double.wait_for_tolerance(second, 0, "degraded")
+    assert not second.run("chronik-agent maintenance acquire --timeout 5s").ok
 
-    third.start()
-    third.wait_for_reason("removed_voter")
-    for host in (first, second):
-        restart(host)
-    double.cluster.wait_for_voters([first, second, fourth])
-    assert [node_id(host) for host in (first, second, fourth)] == [1, 2, 3] and double.changes() == []
-    assert not third.run("curl -m 5 localhost:6092/health").ok and not third.old_data()
-    assert (
-        leaders(second) == leaders(fourth) == leaders(first) == {("events", 0): 1, ("events", 1): 2, ("events", 2): 3}
-    )
+    (double.dir / "3.lag").unlink()
+    double.wait_for_tolerance(first, 1)
+    double.verify(first)
+
+    assert double.post(first, "topics", {"names": ["single"], "partitions": 3, "replication_factor": 1})
+    wait_for_status(first, f"{second} holds the only copy of partition")
+    assert "--i-will-lose-data" in second.run("chronik-agent maintenance acquire --timeout 5s").text
 
 
-@pytest.mark.nightly
-def test_double_replaced_server_that_was_only_cut_off_is_reported(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    double = Double(new_cluster("chronik"), tmp_path, flags="")
-    first, _, third = double.nodes
-    double.set("topics", "events 1 2 3")
-    fourth = double.cluster.add_host().start()
-    third.kill("server")
-    wait_for_status(first, f"shut its host down, so that {fourth} can take its place")
-    refusal = first.run(f"chronik-agent voters replace {third} --yes --i-will-lose-data")
-    assert not refusal.ok and "may still use that id" in refusal.text, refusal.text
+def test_double_partition_and_restarts_of_all(new_double):
+    double = new_double()
+    first, second, third = double.bootstrap()
 
-    third.start()
-    eventually(lambda: sees_up(first, third))
     third.network(up=False)
-    follow_advice_to_replace(first, third, "partition 2 of topic events")
+    wait_for_status(third, "UNAVAILABLE")
+    double.wait_for_tolerance(first, 0, "degraded")
+    double.write(first)
     third.network(up=True)
-    for host in (third, first):
-        wait_for_status(host, f"still runs under the id 3, which {fourth} has taken over")
-    assert double.changes() == []
+    double.wait_for_tolerance(third, 1)
 
-
-@pytest.mark.nightly
-def test_double_server_that_forgot_the_topics_is_named(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    double = Double(new_cluster("chronik"), tmp_path, flags="")
-    first, second, third = double.nodes
-    double.set("topics", "events 1 2 3")
-    # It starts on its data although no other server can tell it the topics.
-    third.network(up=False)
-    restart(third)
-    eventually(lambda: leaders(third) == {})
-    third.network(up=True)
-    wait_for_status(first, f"the server of {third} does not know where all data is")
-    restart(third)
-    eventually(lambda: leaders(third) == leaders(second))
-
-
-@pytest.mark.nightly
-def test_double_store_of_an_earlier_release_keeps_working(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    store = tmp_path / "store"
-    store.mkdir()
-    double = Double(new_cluster("chronik"), tmp_path, flags=f"--voters 5 --backup {store} --backup-record-only")
-    eventually(lambda: any(store.glob("chronik/records/*")))
-    for host in (double.nodes[2], double.cluster.add_host()):
-        host.kill("agent")
-        host.edit("agent", "--backup-record-only", "")
+    for host in double.cluster.hosts:
+        host.kill()
+    for host in double.cluster.hosts:
         host.start()
-        eventually(lambda host=host: host.votes() and "cannot back up" in host.log("agent"))
+    double.cluster.wait_for_voters()
+    double.verify(third)
+
+    # The first node is the one that a bootstrap by lowest id would depend on.
+    first.destroy()
+    for host in (second, third):
+        host.stop()
+    for host in (second, third):
+        host.edit("agent", "--bootstrap-expect 3", "--bootstrap-expect 2")
+        host.start()
+    wait_for_status(second, "DEGRADED: 2 of 3 voters are alive")
+    double.verify(second)
+    assert double.lines("changes") == []
 
 
-def check_wrong_key_and_scheme(cluster):
-    host = cluster.leader()
-
-    def check_unknown(text):
-        wait_for_trouble(host, text)
-        assert host.api("/v1/voters")["state"] == "unknown"
-        assert "voters recover" not in host.run("chronik-agent voters").text
-
-    host.write("/etc/chronik-agent/secret", "wrong\n", 0o600)
-    check_unknown("invalid X-API-Key")
-    host.write("/etc/chronik-agent/secret", cluster.kind.secret + "\n", 0o600)
-
-    command, (ca, _, _) = host.commands["agent"], cluster.certificate("unused")
-    host.kill("agent")
-    host.edit("agent", "--server chronik", f"--server chronik=https://127.0.0.1:6092 --server-ca-file {ca}")
-    host.start()
-    check_unknown("TLS")
-    host.kill("agent")
-    host.commands["agent"] = command
-    host.start()
-    cluster.wait_for_voters()
-
-
-class Operator:
-    """Restarts a server when an agent's message has kept asking for it, and does nothing else."""
-
-    def __init__(self, cluster):
-        self.cluster, self.since, self.restarts = cluster, {}, []
-
-    def follow_advice(self):
-        hosts, advice = self.cluster.hosts, {}
-        for host in hosts:
-            assert host.api("/v1/self")["driver"]
-            for trouble in host.troubles().splitlines():
-                if "probably hung" in trouble:
-                    advice[host] = (30, trouble)
-                elif match := re.search(r"restart Chronik on (?:the leader, )?node (\d+)", trouble):
-                    advice |= {other: (5, trouble) for other in hosts if node_id(other) == int(match[1])}
-        self.since = {host: self.since.get(host, time.monotonic()) for host in advice}
-        for host, (delay, trouble) in advice.items():
-            if time.monotonic() > self.since[host] + delay:
-                print(f"restarting {host}: {trouble}")
-                self.restarts.append(trouble)
-                self.since = {}
-                restart(host)
-                break
-
-    def until(self, check):
-        def attempt():
-            self.follow_advice()
-            return check()
-
-        eventually(attempt, 2 * TIMEOUT)
-
-    def settle(self):
-        """Waits until every server lists exactly the live hosts and no agent reports a problem."""
-
-        def check():
-            hosts = self.cluster.hosts
-            ids = {node_id(host) for host in hosts}
-            for host in hosts:
-                assert not host.troubles()
-                assert set(self.cluster.kind.admin(host, "health")["cluster_nodes"]) == ids
-                assert host.votes()
-
-        self.until(check)
-
-
-def start_real(new_cluster):
-    cluster = new_cluster("chronik")
-    for _ in range(3):
-        cluster.add_host().start()
-    operator = Operator(cluster)
-    operator.settle()
-    cluster.kind.initialize()
-    return cluster, operator
-
-
-@pytest.mark.nightly
-def test_real_fixed_membership(new_cluster, record_property):
-    cluster, _ = start_real(new_cluster)
-    writer = cluster.start_writer()
-    check_wrong_key_and_scheme(cluster)
-    writer.wait_for_progress()
-    record_property("writes lost", f"0 of {writer.verify()}")
-
-
-def write(cluster, host, partitions=range(PARTITIONS)):
-    """Writes two messages to each partition through `host`, and returns them."""
-    numbers = [next(cluster.numbers) for _ in range(2 * PARTITIONS)]
-    numbers = {number for number in numbers if number % PARTITIONS in partitions}
-    for number in numbers:
-        eventually(lambda number=number: cluster.kind.write(host, number), errors=cluster.kind.errors)
-    return numbers
-
-
-def wait_until_readable(cluster, numbers):
-    for host in cluster.hosts:
-        eventually(lambda host=host: numbers <= cluster.kind.read(host))
-
-
-def led_by(host):
-    return sorted(at for (topic, at), node in leaders(host).items() if topic == TOPIC and node == node_id(host))
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("where", ["same address", "new address", "same host"])
-def test_real_replacement_loses_only_what_status_announced(new_cluster, where):
-    """The lost server is node 1, the one that a bootstrap by lowest id would depend on."""
-    cluster, operator = start_real(new_cluster)
-    old, survivor, _ = sorted(cluster.hosts, key=node_id)
-    messages, assigned, lost = write(cluster, survivor), leaders(survivor), led_by(old)
-    data = ", ".join(f"partition {partition} of topic {TOPIC}" for partition in lost)
-    wait_for_status(survivor, "One failure can make data unavailable", f"{old} holds the only copy of {data}")
+@pytest.mark.parametrize("where", ["same host", "same address", "new address"])
+def test_double_replacement_keeps_every_message(new_double, where):
+    double = new_double(flags="--replace-failed 5s")
+    old, *survivors = double.bootstrap()
+    # The worst case: Chronik notices both changes, and makes the empty server a leader.
+    double.set("unlucky")
 
     if where == "same host":
         new = old
         old.lose_disk()
     else:
         old.destroy()
-        wait_for_status(survivor, f"no server is serving {data}")
-        new = cluster.add_host()
-        new.edit("agent", f"provider=file path={cluster.dir}/seeds", f"provider=static addrs={survivor.ip}")
+        new = double.cluster.add_host()
         new.change_address(old.ip) if where == "same address" else new.start()
-    follow_advice_to_replace(survivor, old, data)
+    double.wait_for_tolerance(survivors[0], 0, "degraded")
+    consistently(lambda: double.lines("changes") == [], 10)
+    follow_advice(survivors[0], "replace", old)
+    assert double.lines("changes") == ["-1", "1"]
 
-    kept = {number for number in messages if number % PARTITIONS not in lost}
-    later = write(cluster, new)
-    # Chronik would reassign the partitions within 30 s of a change in size.
-    consistently(lambda: all(leaders(host) == assigned for host in cluster.hosts), 35)
-    wait_until_readable(cluster, kept)
     if where == "new address":
-        wait_for_status(survivor, f"node 1 has moved to {new.ip}:5001")
-        for host in set(cluster.hosts) - {new}:
+        for host in survivors:
+            wait_for_status(host, f"node 1 has moved to {new.ip}:5001")
             host.stop("server")
             host.start()
-            operator.until(lambda host=host: leaders(host) == assigned)
-        operator.settle()
-    wait_until_readable(cluster, kept | later)
+            eventually(lambda host=host: sees_up(new, host) and host.api("/v1/voters")["leader"])
+    double.wait_for_tolerance(new, 1)
+    double.verify(new)
     assert node_id(new) == 1
-    wait_for_status(survivor, "HEALTHY")
+    assert not [event for event in double.lines("events") if "stopped" in event]
+
+
+def test_double_growth_and_removal_need_consent(new_double):
+    double = new_double(flags="--voters 5")
+    first, *_ = double.bootstrap()
+
+    fourth = double.cluster.add_host()
+    fourth.edit("agent", f"provider=file path={double.cluster.dir}/seeds", f"provider=static addrs={first.ip}")
+    fourth.start()
+    follow_advice(first, "add", fourth)
+    double.cluster.wait_for_voters()
+    double.verify(fourth)
+
+    leaving = double.cluster.leader_first()[1]
+    leader = double.cluster.leader()
+    assert "--i-will-lose-data" in leader.run(f"chronik-agent voters remove {leaving} --yes").text
+    assert double.lines("changes") == ["4"]
+    number = node_id(leaving)
+    leader.check(f"chronik-agent voters remove {leaving} --yes --i-will-lose-data")
+    assert double.lines("changes") == ["4", f"-{number}"]
+
+
+def test_double_server_whose_raft_has_stopped_does_not_count(new_double):
+    double = new_double()
+    double.bootstrap()
+    leader, _, victim = double.cluster.leader_first()
+
+    # A restored volume can lose the Raft log while `exec` still finds its own files.
+    victim.stop("server")
+    victim.check("find /var/lib/chronik/catalog-raft -mindepth 1 -delete")
+    victim.start()
+    eventually(lambda: f"{node_id(victim)} stopped" in double.lines("events"))
+
+    wait_for_trouble(victim, "its Raft has stopped")
+    wait_for_status(leader, "DEGRADED: 2 of 3 voters are alive")
+    eventually(lambda: not sees_up(leader, victim))
+    consistently(lambda: not sees_up(leader, victim), 5)
+
+
+@pytest.mark.parametrize(("version", "reason"), [("2.20.4", "cannot add a server safely"), ("2.21.0", "is newer than")])
+def test_double_one_unsupported_version_blocks_changes(new_double, version, reason):
+    double = new_double(flags="--voters 5")
+    first, _, third = double.bootstrap()
+    double.set("3.version", version)
+    restart_in_turn(third)
+    wait_for_status(first, f"no server is added, removed or replaced, because Chronik {version} {reason}")
+
+    fourth = double.cluster.add_host().start()
+    wait_for_status(fourth, reason)
+    for command in (f"add {fourth}", f"remove {third}", f"replace {third}"):
+        result = first.run(f"chronik-agent voters {command} --yes --i-will-lose-data")
+        assert not result.ok and reason in result.text, result.text
+    assert double.lines("changes") == []
+
+
+def test_double_old_server_does_not_start_on_current_data(new_double):
+    double = new_double()
+    *_, third = double.bootstrap()
+
+    double.set("3.version", "2.10.4")
+    restart(third)
+    wait_for_status(third, "Chronik 2.10.4 would delete the messages that a later version has stored here")
+
+
+def test_double_with_tls(new_double):
+    double = new_double(secure=True)
+    double.curl = "curl -fsS -m 20 --cacert /etc/chronik/ca.pem https://localhost:6092"
+    first, _, third = double.bootstrap()
+    assert not first.run("curl -fsS -m 5 http://localhost:6092/health").ok
+
+    third.lose_disk()
+    follow_advice(first, "replace", third)
+    double.wait_for_tolerance(first, 1)
+    double.verify(third)
+
+
+def test_double_ten_thousand_topics(new_double):
+    double = new_double()
+    double.set("period", "30")
+    first, *_ = double.bootstrap()
+    assert double.post(first, "topics", {"names": [f"topic-{number}" for number in range(10_000)]})
+
+    consistently(lambda: "3 of 3 voters are alive" in first.run("chronik-agent status").text, 20)
+    double.wait_for_tolerance(first, 1)
 
 
 @pytest.mark.nightly
-def test_real_partition_and_fourth_host(new_cluster, record_property):
-    cluster, operator = start_real(new_cluster)
+def test_real_restarts_keep_every_message(new_cluster):
+    cluster, operator = start_real(new_cluster, is_current=True)
     leader, _, cut_off = cluster.leader_first()
-    messages, assigned, own = write(cluster, leader), leaders(leader), led_by(cut_off)
+    messages = write(cluster, leader)
+    assert "only copy" not in wait_for_status(leader, HEALTHY)
+
+    for host in cluster.hosts:
+        restart_in_turn(host)
     cut_off.network(up=False)
-    wait_for_status(cut_off, "UNAVAILABLE")
-    wait_for_status(leader, "DEGRADED", f"no server is serving partition {own[0]} of topic {TOPIC}")
-    messages |= write(cluster, leader, set(range(PARTITIONS)) - set(own))
+    wait_for_status(leader, "DEGRADED")
+    messages |= write(cluster, leader)
     cut_off.network(up=True)
+    wait_for_status(leader, HEALTHY)
+
+    for host in cluster.hosts:
+        host.kill()
+    for host in cluster.hosts:
+        host.start()
     operator.settle()
-    wait_until_readable(cluster, messages)
+    wait_until_readable(cluster, messages | write(cluster, leader))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("where", ["same host", "same address"])
+def test_real_replacement_keeps_every_message(new_cluster, where):
+    cluster, _ = start_real(new_cluster, is_current=True)
+    old, survivor, _ = sorted(cluster.hosts, key=node_id)
+    messages = write(cluster, survivor)
+    wait_for_status(survivor, HEALTHY)
+
+    if where == "same host":
+        old.lose_disk()
+    else:
+        old.destroy()
+        cluster.add_host().change_address(old.ip)
+    follow_advice(survivor, "replace", old)
+    wait_for_status(survivor, HEALTHY)
+    wait_until_readable(cluster, messages | write(cluster, survivor))
+
+
+@pytest.mark.nightly
+def test_real_growth_keeps_every_message(new_cluster):
+    cluster, _ = start_real(new_cluster, is_current=True)
+    first, *_ = cluster.hosts
+    messages = write(cluster, first)
 
     for host in cluster.hosts:
         host.kill("agent")
         host.commands["agent"] += " --voters 5"
         host.start()
     fourth = cluster.add_host().start()
-    wait_for_status(fourth, f"voters add {fourth} --i-will-lose-data")
-    consistently(lambda: leaders(leader) == assigned, 35)
-    operator.until(lambda: leader.check(f"chronik-agent voters add {fourth} --yes --i-will-lose-data --timeout 30s"))
-    eventually(lambda: leaders(leader) != assigned)
-    record_property("unreadable after growth", f"{len(messages - cluster.kind.read(leader))} of {len(messages)}")
-
-
-@pytest.mark.nightly
-def test_real_restart_without_the_first_node(new_cluster, record_property):
-    """Asserts that the cluster returns. A restart can cost messages, so they are only counted."""
-    cluster, operator = start_real(new_cluster)
-    first, *others = sorted(cluster.hosts, key=node_id)
-    messages, lost = write(cluster, first), led_by(first)
-    first.destroy()
-    for host in others:
-        host.stop()
-    for host in others:
-        host.edit("agent", "--bootstrap-expect 3", "--bootstrap-expect 2")
-        host.start()
-    operator.until(lambda: all(host.run("chronik-agent health --for vote").ok for host in others))
-    new = cluster.add_host().start()
-    follow_advice_to_replace(others[0], first, "")
-    for host in others:
-        host.stop("server")
-        host.start()
-    operator.settle()
-    assert node_id(new) == 1
-    kept = {number for number in messages if number % PARTITIONS not in lost}
-    record_property("unreadable after restarts", f"{len(kept - cluster.kind.read(new))} of {len(kept)}")
-
-
-@pytest.mark.nightly
-def test_real_change_of_the_api_key(new_cluster):
-    """One host with a new key waits, and the manual's steps change the key without a loss."""
-    cluster, operator = start_real(new_cluster)
-    first, *_ = cluster.hosts
-    messages, assigned = write(cluster, first), leaders(first)
-
-    def set_key(host, key):
-        host.write("/etc/chronik-agent/secret", key + "\n", 0o600)
-
-    first.stop("server")
-    set_key(first, "new-key")
-    first.start()
-    eventually(lambda: "the same admin API key" in first.log("server"))
-    set_key(first, cluster.kind.secret)
-    for host in cluster.hosts:
-        host.stop("server")
-        host.start()
-        operator.until(lambda host=host: leaders(host) == assigned)
-    wait_until_readable(cluster, messages)
-
-    cluster.kind.secret = "new-key"
-    for host in cluster.hosts:
-        host.stop("server")
-    for host in cluster.hosts:
-        set_key(host, cluster.kind.secret)
-        host.start()
-    operator.settle()
-    wait_until_readable(cluster, messages | write(cluster, first))
-    assert "does not know where" not in wait_for_status(first, "HEALTHY")
+    follow_advice(first, "add", fourth)
+    cluster.wait_for_voters()
+    wait_until_readable(cluster, messages | write(cluster, fourth))

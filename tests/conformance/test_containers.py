@@ -14,13 +14,13 @@ from types import SimpleNamespace
 import containers
 import pytest
 from aws_double import REGION, URL, serve_aws
+from chronik_steps import install_double
 from cluster import documented
 from confluent_kafka.admin import AdminClient, NewTopic
 from containers import PODMAN_COMPOSE, Images, Task, image_archive, install_docker, remove_containers, unpack_chronik
 from hosts import REPO, eventually, network_namespace, shell
 from installation import on_each
 from kinds.chronik import PARTITIONS, TOPIC
-from test_chronik import install_double
 from test_readme import replay
 
 pytestmark = [pytest.mark.needs("podman", "buildah", "runc", str(PODMAN_COMPOSE)), pytest.mark.xdist_group("heavy")]

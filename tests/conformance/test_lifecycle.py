@@ -9,7 +9,7 @@ from cluster import Cluster, Writer
 from hosts import Host, eventually
 from packages import VERSIONS
 
-# Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenario in test_chronik.py.
+# Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenarios in test_chronik.py.
 KINDS = [kind for kind in VERSIONS if kind != "chronik"]
 # These take minutes to replace every host, so the full run has only the first steps of that scenario.
 SLOW_KINDS = ["rabbitmq", "redis", "zookeeper"]

@@ -437,7 +437,7 @@ impl Reconciler {
             state,
             unknown,
             replication_pending,
-            is_empty,
+            restart_cost: if is_empty { None } else { self.driver.restart_cost() },
             shrink_target,
             ..ServerHealth::default()
         };

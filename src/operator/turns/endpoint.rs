@@ -36,9 +36,8 @@ const NEEDED: &str =
     "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
 const CANCELLED: &str =
     "this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe";
-const RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and can \
-                            stay unreadable after a restart; `chronik-agent status` names that data: accept this with \
-                            --i-will-lose-data, or with the FleetLock group i-will-lose-data";
+const ACCEPT_COST: &str = "`chronik-agent status` names that data: accept this with --i-will-lose-data, or with the \
+                           FleetLock group i-will-lose-data";
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
@@ -96,9 +95,10 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
     let snapshot = api.handle.snapshot();
     let failed = repair.shared.failed_turn(snapshot.about.id, turns.turn().ledger());
     let refused = finding(api, &Code::TurnRefused);
+    let cost = restart_cost(api);
     let facts = RestartFacts {
         is_rollout_stopped: failed.is_some(),
-        risks_data: !i_will_lose_data && risks_data(api),
+        risks_data: !i_will_lose_data && cost.is_some(),
         is_server_needed: repair.shared.depends_on(snapshot.about.id, &snapshot.membership),
         is_server_down: repair.server_health.state == LocalServerState::Down,
         lacks_verdict: repair.verdict.current.is_none(),
@@ -125,7 +125,7 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
                 RestartRefusal::RolloutStopped => {
                     format!("{}; {CANCELLED}", failed.map_or("", |it| &it.message))
                 }
-                RestartRefusal::RisksData => RESTART_COST.to_owned(),
+                RestartRefusal::RisksData => format!("{}; {ACCEPT_COST}", cost.unwrap_or_default()),
                 RestartRefusal::ByPlanner => refused.unwrap_or_default(),
             }));
         }
@@ -133,13 +133,24 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
     Ok(TurnStatus { state: turn::State::Waiting, reason: Some(reason), ..status })
 }
 
-/// Returns true if the local server may be serving the only copy of some data, which it may not serve after a restart.
-fn risks_data(api: &Api) -> bool {
-    let (snapshot, health) = (api.handle.snapshot(), api.handle.operator.repair.get().server_health.clone());
-    api.shared.driver.as_deref().is_some_and(|driver| driver.kind().properties().has_pinned_data)
-        && snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(snapshot.about.id))
-        && health.state != LocalServerState::Down
-        && !health.is_empty
+/// Returns what a restart costs, if the local server may be serving data that cannot do without it.
+fn restart_cost(api: &Api) -> Option<&'static str> {
+    let snapshot = api.handle.snapshot();
+    let health = api.handle.operator.repair.get().server_health.clone();
+
+    let is_voter = snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(snapshot.about.id));
+    if !is_voter {
+        return None;
+    }
+
+    match health.state {
+        LocalServerState::Up => health.restart_cost,
+        LocalServerState::Down => None,
+        // This driver has never polled, so it assumes the worst.
+        LocalServerState::Unknown | LocalServerState::WrongCluster => {
+            api.shared.driver.as_deref()?.restart_cost()
+        }
+    }
 }
 
 pub(super) fn release(api: &Api, owner: Option<&str>) {

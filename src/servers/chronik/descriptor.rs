@@ -1,8 +1,12 @@
 //! Registers Chronik: its `--server` address, default ports, driver and template.
 
-use super::{Chronik, KEY_HEADER, RAFT, default_data_dir, merge_user_config};
+use std::sync::Arc;
+
+use super::{
+    Chronik, RAFT, admin_api::AdminApi, default_data_dir, merge_user_config, start_guard::ChronikStartGuard,
+};
 use crate::servers::{
-    client::{http::Client, url::Url},
+    client::url::Url,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
@@ -15,9 +19,12 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Properties::new("chronik", "Chronik 2.10 or later", FACTS)
     },
     address: AddressSyntax::url(str::parse),
-    capabilities: Capabilities::NONE,
+    capabilities: Capabilities {
+        start_guard: Some(|url, tls| Arc::new(ChronikStartGuard::new(AdminApi::local(url, tls)))),
+        ..Capabilities::NONE
+    },
     new_driver: |url, endpoints, tls, _| {
-        Box::new(Chronik::new(Client::new(url.clone(), tls.clone()).with_secret(KEY_HEADER), endpoints))
+        Box::new(Chronik::new(AdminApi::local(url.clone(), tls.clone()), endpoints))
     },
 };
 
@@ -36,6 +43,11 @@ const FACTS: ServerKindProperties = ServerKindProperties {
     recovery: None,
 };
 
+/// Keeps a server with an empty Raft log from founding a cluster of its own. One that joined may have stopped before it
+/// received the log, so it also gets this when it resumes. Chronik ignores it with a log, and before 2.17.
+const CLUSTER_JOIN: &str = "{% set founded = founders | default([]) | map(attribute='id') | list %}\
+                            {{ 'true' if decision == 'join' or founded and node.id not in founded else '' }}";
+
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("cluster.toml"),
     programs: &["chronik-server"],
@@ -47,6 +59,7 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
         // The API's listener, which the other agents query at the host of the Raft address.
         ("CHRONIK_BIND", "{{ '[::]' if wildcard(node, endpoint(node, 'raft')) == '[::]' else '' }}"),
         ("CHRONIK_ADMIN_API_KEY", "{{ api_key | default }}"),
+        ("CHRONIK_CLUSTER_JOIN", CLUSTER_JOIN),
     ],
     join_instructions: Some(include_str!("templates/chronik.join")),
     choose_data_dir: Some(default_data_dir::choose),

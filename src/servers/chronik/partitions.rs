@@ -1,78 +1,218 @@
-//! Reads where Chronik's messages are. Only a partition's leader stores them, whatever the server lists as in sync.
+//! Works out where Chronik's messages are, from the servers' lists of partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::admission::{Placement, Redundancy, ReplicaGroup};
-use serde::Deserialize;
 
-use crate::servers::driver::ServerMember;
+use super::{admin_api::Partition, server_lists::List};
 
-/// The partitions that one server knows. The default value says that nothing is known.
-#[derive(Debug, Default)]
-pub(super) struct Partitions {
-    pub(super) listed: Vec<Partition>,
-    pub(super) is_complete: bool,
+/// The in-sync replicas that a write with `acks=all` needs. Chronik does not report it, so this is what `exec` sets.
+const MIN_IN_SYNC: usize = 2;
+/// The most partitions that get a group of their own. The planner examines every group in every poll.
+const MAX_NAMED: usize = 3_000;
+
+/// The servers that have one partition.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Copies {
+    assigned: BTreeSet<u16>,
+    in_sync: BTreeSet<u16>,
 }
 
-#[derive(Debug, Clone, Deserialize)]
-pub(super) struct Partition {
-    pub(super) topic: String,
-    pub(super) partition: u32,
-    /// Null if the server has heard of the topic, but not of its assignment.
-    pub(super) leader: Option<u64>,
-    pub(super) replicas: Vec<u64>,
+/// Collects the groups, and merges the partitions beyond [`MAX_NAMED`] that have the same copies.
+#[derive(Default)]
+struct Groups {
+    named: Vec<ReplicaGroup>,
+    merged: BTreeMap<Copies, usize>,
 }
 
-impl Partitions {
-    /// Parses the JSON array at the start of `text`, as far as it goes.
-    pub(super) fn parse(text: &str) -> Self {
-        let (mut listed, mut rest) = (Vec::<Partition>::new(), text.strip_prefix('[').unwrap_or_default());
-        loop {
-            let mut items = serde_json::Deserializer::from_str(rest).into_iter();
-            let Some(Ok(partition)) = items.next() else { break };
-            listed.push(partition);
-            rest = rest[items.byte_offset()..].trim_start_matches(',');
+/// Returns the placement of a version whose partitions are only on their leaders, whatever it lists as in sync.
+pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
+    let List::Finished { status, .. } = list else {
+        return Placement::default().pinned().unfinished(members);
+    };
+
+    let mut groups = Groups::default();
+    let mut has_gap = false;
+    for partition in &status.partitions {
+        match partition.leader {
+            Some(leader) => {
+                groups.add(partition, Copies { assigned: [leader].into(), in_sync: [leader].into() })
+            }
+            None => has_gap = true,
         }
-        listed.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
-        Self { listed, is_complete: rest.starts_with(']') }
     }
 
-    pub(super) fn placement(&self, members: &[ServerMember]) -> Placement {
-        let group = |Partition { topic, partition, leader, .. }: &Partition| {
-            let (name, holder) = (format!("partition {partition} of topic {topic}"), (*leader)?.to_string());
-            let holders = BTreeSet::from([holder]);
-            Some(ReplicaGroup::new(name, Redundancy::Fixed, holders.clone(), holders))
+    let mut placement = Placement::new(groups.finish(), None).pinned();
+    if has_gap {
+        placement.unlisted = members;
+    }
+    placement
+}
+
+/// Returns the placement of a replicating version. The local server, node `me`, names the partitions and their leaders.
+/// Each leader's own list gives the in-sync replicas.
+pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
+    let members = || lists.keys().map(u16::to_string).collect();
+    let Some(List::Finished { status, .. }) = lists.get(&me) else {
+        let pending = unlisted_by(me, lists.get(&me));
+        return Placement::new(Vec::new(), Some(pending)).pinned().replicated().unfinished(members());
+    };
+
+    let mut groups = Groups::default();
+    let mut behind = None;
+    let mut unknown = None;
+    for partition in &status.partitions {
+        let in_sync = match in_sync_replicas(partition, lists) {
+            Ok(in_sync) => in_sync,
+            Err(reason) => {
+                unknown = Some(reason);
+                continue;
+            }
         };
-        let mut placement = Placement::new(self.listed.iter().filter_map(group).collect(), None).pinned();
-        if !self.is_complete || placement.groups.len() < self.listed.len() {
-            placement.unlisted = members.iter().map(|it| it.member.clone()).collect();
+
+        let assigned = BTreeSet::from_iter(partition.replicas.iter().copied());
+        if behind.is_none() && !assigned.is_subset(&in_sync) {
+            let (current, all) = (assigned.intersection(&in_sync).count(), assigned.len());
+            behind = Some(format!("{} has {current} of {all} replicas in sync", partition.name()));
         }
-        placement
+        groups.add(partition, Copies { assigned, in_sync });
+    }
+
+    let is_unfinished = unknown.is_some();
+    let placement = Placement::new(groups.finish(), unknown.or(behind)).pinned().replicated();
+    if is_unfinished { placement.unfinished(members()) } else { placement }
+}
+
+/// Returns true if node `id` has a replica of a partition that takes no writes without it, even if all others are in sync.
+pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
+    partitions.iter().any(|it| it.replicas.contains(&id) && it.replicas.len() <= MIN_IN_SYNC)
+}
+
+/// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.
+fn in_sync_replicas(partition: &Partition, lists: &BTreeMap<u16, List>) -> Result<BTreeSet<u16>, String> {
+    let Some(leader) = partition.leader else {
+        return Ok(BTreeSet::new());
+    };
+    let status = match lists.get(&leader) {
+        Some(List::Finished { status, .. }) => status,
+        Some(List::Absent) | None => return Ok(BTreeSet::new()),
+        list @ Some(List::Unknown | List::Failed(_)) => return Err(unlisted_by(leader, list)),
+    };
+
+    match status.led_row(partition) {
+        Some(row) => Ok(row.isr.iter().copied().collect()),
+        // The two lists were read at different times.
+        None => Err(format!("node {leader} has not reported on {} yet", partition.name())),
+    }
+}
+
+fn unlisted_by(id: u16, list: Option<&List>) -> String {
+    if let Some(List::Failed(error)) = list {
+        return format!("cannot list the partitions of node {id}: {error}");
+    }
+    format!("node {id} has not listed its partitions yet")
+}
+
+impl Groups {
+    fn add(&mut self, partition: &Partition, copies: Copies) {
+        if self.named.len() < MAX_NAMED {
+            self.named.push(copies.group(partition.name()));
+        } else {
+            *self.merged.entry(copies).or_default() += 1;
+        }
+    }
+
+    /// The merged groups come first, because messages name only the first few.
+    fn finish(self) -> Vec<ReplicaGroup> {
+        let merged = self.merged.iter().map(|(copies, count)| copies.group(format!("{count} partitions")));
+        merged.chain(self.named).collect()
+    }
+}
+
+impl Copies {
+    fn group(&self, name: String) -> ReplicaGroup {
+        let redundancy =
+            if self.assigned.len() > 1 { Redundancy::Replicated(MIN_IN_SYNC) } else { Redundancy::Fixed };
+        let names = |ids: &BTreeSet<u16>| ids.iter().map(u16::to_string).collect();
+        ReplicaGroup::new(name, redundancy, names(&self.assigned), names(&self.in_sync))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::{os::clock::now, servers::chronik::admin_api::Status};
 
     #[test]
     fn leader_holds_the_only_copy_and_any_gap_may_be_on_any_member() {
-        let led = r#"{"topic":"events","partition":1,"leader":2,"replicas":[2,1],"isr":[2,1]}"#;
-        let unassigned = r#"{"topic":"logs","partition":0,"leader":null,"replicas":[],"isr":[]}"#;
-        for (text, groups, unlisted) in [
-            ("[]}".to_owned(), 0, 0),
-            (format!("[{led}]}}"), 1, 0),
-            (format!("[{led},{unassigned}]}}"), 1, 2),
-            (format!("[{led},{}", &led[..20]), 1, 2),
-            (format!("[{led}"), 1, 2),
-            ("null}".to_owned(), 0, 2),
-            (r#"[{"name":"events"}]}"#.to_owned(), 0, 2),
+        let led = partition(1, Some(2), &[1, 2, 3]);
+        let unassigned = partition(2, None, &[]);
+
+        for (list, groups, unlisted) in [
+            (finished(vec![]), 0, 0),
+            (finished(vec![led.clone()]), 1, 0),
+            (finished(vec![led, unassigned]), 1, 2),
+            (List::Unknown, 0, 2),
         ] {
-            let placement = Partitions::parse(&text).placement(&[1, 2].map(super::super::member));
-            assert_eq!((placement.groups.len(), placement.unlisted.len()), (groups, unlisted), "{text}");
+            let placement = single_copy(&list, ["1", "2"].map(str::to_owned).into());
+            assert_eq!((placement.groups.len(), placement.unlisted.len()), (groups, unlisted), "{list:?}");
             for ReplicaGroup { name, holders, .. } in placement.groups {
                 assert_eq!((&*name, holders), ("partition 1 of topic events", ["2".to_owned()].into()));
             }
         }
+    }
+
+    #[test]
+    fn only_the_leader_of_a_partition_is_believed() {
+        let local = finished(vec![partition(0, Some(2), &[1, 2, 3])]);
+
+        for (of_leader, current, pending) in [
+            (local.clone(), Some(3), None),
+            (
+                finished(vec![partition(0, Some(2), &[2, 3])]),
+                Some(2),
+                Some("partition 0 of topic events has 2 of 3 replicas in sync"),
+            ),
+            (List::Absent, Some(0), Some("partition 0 of topic events has 0 of 3 replicas in sync")),
+            (List::Unknown, None, Some("node 2 has not listed its partitions yet")),
+            (
+                finished(vec![partition(0, Some(3), &[1, 2, 3])]),
+                None,
+                Some("node 2 has not reported on partition 0 of topic events yet"),
+            ),
+        ] {
+            let placement = replicated(1, &[(1, local.clone()), (2, of_leader), (3, local.clone())].into());
+            assert_eq!(placement.groups.first().map(|it| it.current.len()), current);
+            assert_eq!(placement.pending.as_deref(), pending);
+            assert_eq!(placement.unlisted.is_empty(), current.is_some());
+        }
+    }
+
+    #[test]
+    fn weak_partition_is_found_among_thirty_thousand() {
+        let mut partitions = Vec::from_iter((0..30_000).map(|at| partition(at, Some(1), &[1, 2, 3])));
+        partitions[29_999].isr = vec![1];
+
+        let placement = replicated(1, &[(1, finished(partitions))].into());
+        assert_eq!(placement.groups.len(), MAX_NAMED + 2);
+        assert_eq!(placement.groups.iter().map(|it| it.current.len()).min(), Some(1));
+    }
+
+    fn partition(partition: u32, leader: Option<u16>, isr: &[u16]) -> Partition {
+        let topic = "events".to_owned();
+        Partition {
+            topic,
+            partition,
+            leader,
+            replicas: vec![1, 2, 3],
+            isr: isr.to_vec(),
+            replica_lag: Vec::new(),
+        }
+    }
+
+    fn finished(partitions: Vec<Partition>) -> List {
+        List::Finished { began: now(), status: Arc::new(Status { leader_id: Some(1), partitions }) }
     }
 }

@@ -1,14 +1,11 @@
 //! Compares the members' views of the Raft configuration.
 //!
-//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik.md`) can only be
+//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik-2.10.md`) can only be
 //! inferred from voter lists and from restarts that the agent witnessed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-
-/// Follows every advice to restart a server that is serving.
-pub(super) const RESTART_COST: &str = ", which can make messages unreadable";
 
 /// One server's view of the cluster: the reply to `/admin/health`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -36,6 +33,8 @@ pub(super) enum ChronikPeerProbe {
 /// every health reply of the local server to `handle_local`, and all probe results of other members to `handle_peers`.
 #[derive(Debug, Default)]
 pub(super) struct ChronikMemberViews {
+    /// True if the servers replicate their messages, so that a restart costs nothing.
+    pub(super) is_replicated: bool,
     local: ChronikMemberView,
     peers: BTreeMap<u16, ChronikPeerProbe>,
     /// The results of the previous probe. Followers apply a change slightly after the leader, so a difference seen in
@@ -96,6 +95,39 @@ impl ChronikMemberViews {
         self.addresses = addresses.into_iter().map(entry).collect();
     }
 
+    pub(super) fn local_id(&self) -> u16 {
+        self.local.node_id
+    }
+
+    pub(super) fn running_peers(&self) -> impl Iterator<Item = u16> {
+        self.views().map(|view| view.node_id)
+    }
+
+    /// Returns true if a member that was not up in the last probe is up in the next one, `peers`.
+    pub(super) fn has_peer_returned(&self, peers: &BTreeMap<u16, ChronikPeerProbe>) -> bool {
+        let is_up = |peer: &ChronikPeerProbe| matches!(peer, ChronikPeerProbe::Up(_));
+        let was_away = |id| self.peers.get(id).is_some_and(|peer| !is_up(peer));
+        peers.iter().any(|(id, peer)| is_up(peer) && was_away(id))
+    }
+
+    /// Returns the local server if it claims to lead, or else the only other member that does.
+    pub(super) fn claimed_leader(&self) -> Option<u16> {
+        if self.local.is_leader {
+            return Some(self.local.node_id);
+        }
+
+        let leaders = Vec::from_iter(self.views().filter(|view| view.is_leader));
+        let [leader] = leaders[..] else {
+            return None;
+        };
+        Some(leader.node_id)
+    }
+
+    /// Returns the text that follows every advice to restart a server that is serving.
+    pub(super) fn restart_cost(&self) -> &'static str {
+        if self.is_replicated { "" } else { ", which makes its partitions unavailable meanwhile" }
+    }
+
     /// Explains why the local server names no leader.
     pub(super) fn missing_leader(&self) -> String {
         let me = self.local.node_id;
@@ -144,28 +176,40 @@ impl ChronikMemberViews {
     /// difference seen in only one probe is left out, because followers apply changes slightly after the leader.
     pub(super) fn problems(&self) -> Vec<String> {
         let ChronikMemberView { node_id, voters, .. } = &self.local;
+        let cost = self.restart_cost();
         if self.is_disputed_leader() && !self.is_in_majority() {
             return vec![format!(
                 "node {node_id} was elected with voters {voters:?}, which a majority of the running members does not confirm, \
-                 so it may have missed a membership change; restart Chronik on node {node_id}{RESTART_COST}"
+                 so it may have missed a membership change; restart Chronik on node {node_id}{cost}"
             )];
         }
         let persistent =
             self.views().filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
         let mut problems: Vec<_> = persistent.filter_map(|view| self.problem(view)).collect();
         if self.leadership.as_ref().is_some_and(|leadership| leadership.has_uncommitted_change) {
-            problems.push(uncommitted_change(*node_id));
+            problems.push(self.uncommitted_change());
         }
         problems.extend(self.views().filter_map(|view| self.moved(view.node_id)));
         problems
     }
 
+    /// Returns the message for a change that the local server accepted and did not commit.
+    pub(super) fn uncommitted_change(&self) -> String {
+        format!(
+            "a membership change was accepted but not committed, probably because followers lost their Raft logs in a \
+             restart; restart Chronik on the leader, node {}{}",
+            self.local.node_id,
+            self.restart_cost()
+        )
+    }
+
     /// This matters only to a membership change, so it is no reason for a restart until one is due.
     fn lost_log(&self, id: u16) -> Option<String> {
+        let cost = self.restart_cost();
         self.leadership.as_ref()?.lost_log.contains(&id).then(|| {
             format!(
                 "node {id} lost its Raft log in a restart and cannot apply membership changes until the next election; \
-                 restart Chronik on the leader, node {}{RESTART_COST}",
+                 restart Chronik on the leader, node {}{cost}",
                 self.local.node_id
             )
         })
@@ -174,22 +218,23 @@ impl ChronikMemberViews {
     fn moved(&self, id: u16) -> Option<String> {
         let (first, now) = self.addresses.get(&id).filter(|(first, now)| first != now)?;
         let me = self.local.node_id;
+        let cost = self.restart_cost();
         Some(format!(
-            "node {id} has moved to {now}, but node {me} sends Raft messages to {first}; to correct that, restart \
-             Chronik on node {me}{RESTART_COST}; see \"A new address\" in chronik.md"
+            "node {id} has moved to {now}, but node {me} still connects to {first}; to correct that, restart \
+             Chronik on node {me}{cost}; see \"A new address\" in chronik.md"
         ))
     }
 
     fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
         let (local, me, id) = (&self.local, self.local.node_id, peer.node_id);
+        let cost = self.restart_cost();
         let differs = peer.voters != local.voters;
         match (local.is_leader, peer.is_leader) {
             (true, true) => Some(format!(
-                "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at a time, which can make \
-                 messages unreadable"
+                "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at a time{cost}"
             )),
-            (true, false) if differs => Some(missed_change(peer, local)),
-            (false, true) if differs && !self.is_in_majority() => Some(missed_change(local, peer)),
+            (true, false) if differs => Some(missed_change(peer, local, cost)),
+            (false, true) if differs && !self.is_in_majority() => Some(missed_change(local, peer, cost)),
             _ => None,
         }
     }
@@ -207,19 +252,11 @@ impl ChronikMemberViews {
     }
 }
 
-/// Returns the message for a change that `leader` accepted and did not commit.
-pub(super) fn uncommitted_change(leader: u16) -> String {
-    format!(
-        "a membership change was accepted but not committed, probably because followers lost their Raft logs in a restart; \
-         restart Chronik on the leader, node {leader}{RESTART_COST}"
-    )
-}
-
-fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView) -> String {
+fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView, cost: &str) -> String {
     let ChronikMemberView { node_id, voters, .. } = follower;
     format!(
         "node {node_id} missed a membership change: it has voters {voters:?} and the leader has {:?}; \
-         restart Chronik on node {node_id}{RESTART_COST}",
+         restart Chronik on node {node_id}{cost}",
         leader.voters
     )
 }
@@ -236,7 +273,7 @@ mod tests {
         let mut views = node_1(true, FOUR);
         let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, ChronikPeerProbe::Down)]);
         let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
-                       restart Chronik on node 3, which can make messages unreadable";
+                       restart Chronik on node 3, which makes its partitions unavailable meanwhile";
         views.handle_peers(peers.clone());
         assert_eq!((views.change_blocker(None).as_deref(), views.problems()), (Some(message), vec![]));
         views.handle_peers(peers);
@@ -301,8 +338,8 @@ mod tests {
         for (peer, message) in [
             (
                 up(2, true, THREE),
-                "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time, which can make \
-                 messages unreadable",
+                "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time, which makes its \
+                 partitions unavailable meanwhile",
             ),
             (
                 (2, ChronikPeerProbe::Unknown("status 502".to_owned())),
@@ -320,7 +357,7 @@ mod tests {
         let mut views = node_1(true, THREE);
         views.handle_uncommitted_change();
         views.handle_local(view(1, true, THREE));
-        assert_eq!(views.problems(), [uncommitted_change(1)]);
+        assert_eq!(views.problems(), [views.uncommitted_change()]);
         views.handle_local(view(1, true, FOUR));
         assert!(views.problems().is_empty());
     }
@@ -331,7 +368,7 @@ mod tests {
         views.handle_peers([up(3, false, THREE)].into());
         for (address, problems) in [("a:1", 0), ("b:1", 1), ("c:1", 1), ("a:1", 0)] {
             views.handle_addresses([(3, address.to_owned())].into());
-            let expected = format!("node 3 has moved to {address}, but node 1 sends Raft messages to a:1");
+            let expected = format!("node 3 has moved to {address}, but node 1 still connects to a:1");
             assert_eq!(views.problems().iter().filter(|it| it.starts_with(&expected)).count(), problems);
         }
     }

@@ -41,6 +41,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         defrag: Some(|url, tls| Arc::new(EtcdDefrag::new(Client::new(url, tls)))),
         managed_tls: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
         peer_inspection: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
+        start_guard: None,
     },
     new_driver: |url, endpoints, tls, _| {
         Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), endpoints))

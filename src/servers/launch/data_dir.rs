@@ -198,16 +198,6 @@ impl DataDir {
         }
     }
 
-    /// Asks the driver for the files that the server needs to join or rejoin, or for the reason why they are missing.
-    pub(crate) async fn join_files(
-        &self,
-        voters: &BTreeMap<u16, Endpoints>,
-        is_member: bool,
-    ) -> Result<Vec<(PathBuf, Vec<u8>)>, String> {
-        let Self::Generic { driver: Some(driver), dir, .. } = self else { return Ok(Vec::new()) };
-        driver.join_files(dir, voters, is_member).await
-    }
-
     /// Asks the driver for a reason why `command` must not yet start a server that may have run before.
     pub(crate) async fn restart_blocker(&self, command: &[OsString], voters: &[Endpoints]) -> Option<String> {
         let Self::Generic { driver: Some(driver), dir, .. } = self else { return None };
@@ -244,13 +234,6 @@ impl DataDir {
         let starts = advance_start_counter(dir).map_err(|error| cannot_use(dir, error))?;
         Ok(DataDirInspection { starts: Some(starts), ..self.inspect()? })
     }
-}
-
-/// Writes one of the [`DataDir::join_files`].
-pub(crate) fn write_join_file(path: &Path, bytes: &[u8]) -> Result<(), ExecError> {
-    create_dir_inheriting_owner(parent_dir(path))
-        .and_then(|()| atomic_file::replace(path, bytes, ID_MODE))
-        .map_err(|error| cannot_use(path, error))
 }
 
 fn cannot_use(dir: &Path, error: io::Error) -> ExecError {

@@ -7,6 +7,7 @@ import re
 import shlex
 import time
 from contextlib import closing
+from pathlib import Path
 
 from cluster import Kind
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -36,6 +37,13 @@ class Server(Kind):
     @property
     def version(self):
         return server_version()
+
+    def provision(self, host):
+        if not self.secure:
+            return
+        files = self.cluster.certificate("server", host=host)
+        for target, source in zip(("ca.pem", "server.pem", "server.key"), files, strict=True):
+            host.write(f"/etc/chronik/{target}", Path(source).read_text(), 0o600)
 
     def settings(self, host):
         return {"bootstrap.servers": f"{host.ip}:9092", "logger": CLIENT_LOG}

@@ -119,6 +119,16 @@ impl Decision {
         }
     }
 
+    /// Returns the endpoints of the voters, or of the founders if none are known yet, keyed by member number.
+    pub(super) fn numbered_voters(&self) -> BTreeMap<u16, Endpoints> {
+        match &self.response.voters {
+            Some(voters) => {
+                voters.iter().filter_map(|it| Some((it.ordinal?, it.endpoints.clone()))).collect()
+            }
+            None => self.founders().iter().map(|it| (it.ordinal, it.endpoints.clone())).collect(),
+        }
+    }
+
     /// Returns the endpoints of the servers that should already be running when the local server starts. In a new
     /// cluster, these are the founders with a lower member number. In an existing cluster, they are its members.
     pub(super) fn predecessors(&self) -> Vec<Endpoints> {

@@ -1,13 +1,6 @@
 //! The loop of `exec`: makes the checks that [`launch::decide`] asks for, reports to the agent, and obeys.
 
-use std::{
-    ffi::OsString,
-    mem,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
-    time::Duration,
-};
+use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Duration};
 
 use chronik_core::{
     launch::{
@@ -43,8 +36,9 @@ use crate::{
         wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
     },
     servers::{
+        capabilities::StartStep,
         launch::{
-            data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE, write_join_file},
+            data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE},
             error::ExecError,
         },
         snapshots::Snapshots,
@@ -97,8 +91,8 @@ struct Round {
     facts: Facts,
     verdict: DiskVerdict,
     decision: Option<Decision>,
-    /// The files to write once the server may start.
-    join_files: Vec<(PathBuf, Vec<u8>)>,
+    /// What must be done once the server may start.
+    start_step: Option<Box<dyn StartStep>>,
     installed_version: Option<MinorVersion>,
     stored_version: Option<MinorVersion>,
     /// Why the agent gives no decision, and the server that may start without one.
@@ -202,14 +196,14 @@ impl Launcher<'_, '_, '_> {
     async fn start_from_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
         let Some(recorded) = round.recorded.take() else { return Ok(Next::Round) };
         let RecordedServer { server, decision, .. } = &recorded;
-        let files = match preconditions::peers(server, &server.data.inspect()?, decision).await {
-            Ok(files) => files,
+        let step = match preconditions::peers(server, &server.data.inspect()?, decision).await {
+            Ok(step) => step,
             Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
         };
-        files.iter().try_for_each(|(path, bytes)| write_join_file(path, bytes))?;
         let why = &round.agent_problem;
         self.waiting.note(&format!("warning: restarting the server without the agent's decision: {why}"));
-        let (prepared, supervised) = recorded.prepare(self.waiting).await?;
+        let (prepared, mut supervised) = recorded.prepare(self.waiting).await?;
+        supervised.companion = preconditions::finish(&supervised.server, step, self.waiting)?;
         Ok(Next::End(End::Start(prepared.command, Some(supervised))))
     }
 
@@ -373,8 +367,13 @@ impl Launcher<'_, '_, '_> {
                 facts.package_data = Some(result);
             }
             (Check::Peers, Some(found), Some(decision)) => {
-                let files = preconditions::peers(server, found, decision).await;
-                facts.peers = Some(files.map(|files| round.join_files = files));
+                match preconditions::peers(server, found, decision).await {
+                    Ok(step) => {
+                        round.start_step = step;
+                        facts.peers = Some(Ok(()));
+                    }
+                    Err(obstacle) => facts.peers = Some(Err(obstacle)),
+                }
             }
             _ => unreachable!("the table asks for {check:?} only after the checks that it needs"),
         }
@@ -440,7 +439,7 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Prepares the command, and tells the agent that the server is starting, which it may no longer allow.
-    async fn start(&mut self, opened: &mut Opened, round: &Round) -> Result<Next, CliError> {
+    async fn start(&mut self, opened: &mut Opened, round: &mut Round) -> Result<Next, CliError> {
         let (Ok(found), Some(decision)) = (&opened.found, &round.decision) else { return Ok(Next::Round) };
         let (client, waiting, server, verdict) =
             (self.client, &mut *self.waiting, &opened.server, &round.verdict);
@@ -482,7 +481,7 @@ impl Launcher<'_, '_, '_> {
                 .prepare(client, args, variables, starting.has_state.then_some(&server.data), waiting)
                 .await?;
         }
-        round.join_files.iter().try_for_each(|(path, bytes)| write_join_file(path, bytes))?;
+        let companion = preconditions::finish(server, round.start_step.take(), waiting)?;
         if let Some(restorer) = opened.restorer.as_ref().filter(|_| last.response.recover) {
             restorer.prepare_in_place(waiting)?;
         }
@@ -498,9 +497,8 @@ impl Launcher<'_, '_, '_> {
         restorer.iter_mut().for_each(|it| it.is_in_place = last.response.recover);
         let recorder =
             self.agent_timeout.applies_to(server)?.then(|| Recorder::new(server.clone(), has_store, true));
-        let supervised =
-            (restorer.is_some() || recorder.is_some() || verdict.can_defragment || tls.is_some())
-                .then(|| Supervised { server: server.clone(), restorer, tls, recorder });
+        let supervised = Supervised { server: server.clone(), restorer, tls, recorder, companion };
+        let supervised = (supervised.has_work() || verdict.can_defragment).then_some(supervised);
         Ok(Next::End(End::Start(prepared.command, supervised)))
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     pki::{self, settings::TlsSettings},
     servers::{
         Driver, ServerDataDirs, ServerFlag, TlsFiles,
-        capabilities::{ManagedTls, PeerInspection},
+        capabilities::{ManagedTls, PeerInspection, StartGuard},
         launch::{
             data_archive::DataEntries,
             data_dir::{self, DataDir},
@@ -57,6 +57,7 @@ pub(super) struct LocalServer {
     pub(super) settings: NewerSettings,
     pub(super) configuration: ServerConfigArgs,
     pub(super) command: Vec<OsString>,
+    pub(super) start_guard: Option<Arc<dyn StartGuard>>,
 }
 
 impl Location {
@@ -138,7 +139,10 @@ impl Location {
                 DataDir::generic(driver, &dirs.dir, &configuration.generated_files(&dirs.dir), &name)?
             }
         };
-        Ok(LocalServer { dirs, data, info, settings, configuration, command: command.to_vec() })
+
+        let flag = info.config.server.as_ref().and_then(|server| server.parse::<ServerFlag>().ok());
+        let start_guard = flag.and_then(|flag| flag.start_guard(&tls_files(&info)));
+        Ok(LocalServer { dirs, data, info, settings, configuration, command: command.to_vec(), start_guard })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The checks that may still hold back a start which the bootstrap decision allows.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use chronik_core::{
     launch::{
@@ -9,7 +9,7 @@ use chronik_core::{
     },
     node::Endpoints,
 };
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::{
     decision::{Decision, Node},
@@ -20,7 +20,11 @@ use crate::{
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::{
         ServerDataDirs,
-        launch::data_dir::{self, DataDir, DataDirInspection},
+        capabilities::{ServerStart, StartStep},
+        launch::{
+            data_dir::{self, DataDir, DataDirInspection},
+            error::ExecError,
+        },
     },
 };
 
@@ -116,33 +120,75 @@ pub(super) fn package_data(
     )))
 }
 
-/// Asks the driver whether the other servers are ready for this one. Returns the files that it must join with.
+/// Asks the driver whether the other servers are ready for this one. Returns what must be done just before the start.
 pub(super) async fn peers(
     server: &LocalServer,
     found: &DataDirInspection,
     decision: &Decision,
-) -> Result<Vec<(PathBuf, Vec<u8>)>, Obstacle> {
-    let delay = |why: Option<String>| why.map_or(Ok(()), |why| Err(Delayed.because(why)));
-    let voters = decision.response.voters.iter().flatten();
-    let voters = voters.filter_map(|it| Some((it.ordinal?, it.endpoints.clone()))).collect();
-    if !found.has_state {
-        delay(server.data.unmet_precondition(&decision.predecessors()).await)?;
-        if decision.response.decision == DecisionName::Join {
-            return server.data.join_files(&voters, false).await.map_err(|why| Delayed.because(why));
-        }
-        // A founder that keeps its data in memory looks as if its first start had failed.
-        if !(decision.response.decision == DecisionName::Bootstrap && decision.response.established) {
-            return Ok(Vec::new());
-        }
+) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+    let response = &decision.response;
+    let is_joining = !found.has_state && response.decision == DecisionName::Join;
+    // A founder that keeps its data in memory looks as if its first start had failed.
+    let may_have_run =
+        found.has_state || response.decision == DecisionName::Bootstrap && response.established;
+
+    if !found.has_state
+        && let Some(why) = server.data.unmet_precondition(&decision.predecessors()).await
+    {
+        return Err(Delayed.because(why));
     }
+    if may_have_run {
+        check_restart(server, decision).await?;
+    }
+
+    let Some(guard) = &server.start_guard else {
+        return Ok(None);
+    };
+    let start = ServerStart {
+        dir: &server.dirs.dir,
+        command: &server.command,
+        outputs: server.configuration.outputs(),
+        set: server.configuration.set(),
+        me: response.me.and_then(|me| me.ordinal).unwrap_or_default(),
+        voters: decision.numbered_voters(),
+        is_first: !may_have_run && !is_joining,
+        is_joining,
+    };
+    guard.check(&start).await
+}
+
+/// Runs the step that [`peers`] has returned. Its result must run beside the server.
+pub(super) fn finish(
+    server: &LocalServer,
+    step: Option<Box<dyn StartStep>>,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Option<BoxFuture<'static, ()>>, ExecError> {
+    let Some(step) = step else {
+        return Ok(None);
+    };
+
+    let mut notes = Vec::new();
+    let result = step.run(&mut notes);
+    for note in &notes {
+        waiting.note(note);
+    }
+    result.map(Some).map_err(|error| ExecError::File {
+        what: "cannot use",
+        path: server.dirs.dir.clone(),
+        error,
+    })
+}
+
+async fn check_restart(server: &LocalServer, decision: &Decision) -> Result<(), Obstacle> {
     if let Some(name) = Box::pin(recovered_voter(server, decision)).await {
         return Err(Refused.because(format!(
             "{name} runs another etcd cluster, as after a recovery, so this server could cause a split brain: give this agent \
              the gossip key and --cluster of {name}, and check port 7946; to keep this cluster instead, stop that server"
         )));
     }
-    delay(server.data.restart_blocker(&server.command, &decision.voter_endpoints()).await)?;
-    server.data.join_files(&voters, true).await.map_err(|why| Delayed.because(why))
+
+    let blocker = server.data.restart_blocker(&server.command, &decision.voter_endpoints()).await;
+    blocker.map_or(Ok(()), |why| Err(Delayed.because(why)))
 }
 
 /// Returns a voter whose server belongs to another cluster. An agent that cannot gossip with it would not know.

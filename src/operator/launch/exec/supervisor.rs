@@ -19,7 +19,7 @@ use std::{
 };
 
 use chronik_core::{disaster_recovery::Shutdown, escape::shown};
-use futures_util::future::select_all;
+use futures_util::future::{BoxFuture, select_all};
 use rustix::{
     fs::{Access, access},
     process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal},
@@ -59,6 +59,15 @@ pub(super) struct Supervised {
     pub(super) restorer: Option<Box<Restorer>>,
     pub(super) tls: Option<Box<ServerTls>>,
     pub(super) recorder: Option<Box<Recorder>>,
+    /// Work of the driver's that runs beside the server.
+    pub(super) companion: Option<BoxFuture<'static, ()>>,
+}
+
+impl Supervised {
+    /// Returns true if anything must run beside the server.
+    pub(super) fn has_work(&self) -> bool {
+        self.restorer.is_some() || self.tls.is_some() || self.recorder.is_some() || self.companion.is_some()
+    }
 }
 
 /// The server's process, and the signals that are meant for it.
@@ -77,7 +86,7 @@ enum Interruption {
 /// Runs `server`, and exits with its status. If the agent has it stopped, starts `exec` again instead.
 pub(super) async fn run(
     server: &Command,
-    supervised: Supervised,
+    mut supervised: Supervised,
     api: &ApiFlags,
     output: &mut Output<'_>,
 ) -> io::Result<Infallible> {
@@ -90,16 +99,25 @@ pub(super) async fn run(
     command.env_clear().envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let relay = relay_notifications(notification_socket(&mut command)?);
     let server = Server { child: tokio::process::Command::from(command).spawn()?, listeners };
+    let companion = run_companion(supervised.companion.take());
     tokio::select! {
         status = server.supervise(supervised, api, output) => exit_like(status?),
         never = relay => match never {},
+        never = companion => match never {},
     }
+}
+
+async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> Infallible {
+    if let Some(companion) = companion {
+        companion.await;
+    }
+    std::future::pending().await
 }
 
 impl Server {
     async fn supervise(
         mut self,
-        Supervised { server, mut restorer, tls, recorder }: Supervised,
+        Supervised { server, mut restorer, tls, recorder, .. }: Supervised,
         api: &ApiFlags,
         output: &mut Output<'_>,
     ) -> io::Result<ExitStatus> {

@@ -171,7 +171,7 @@ impl RecordedServer {
         let prepared = decision.render(args, local, variables, Some(&server.data), waiting)?;
         let restorer = record.has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
         let recorder = Some(Recorder::new(server.clone(), record.has_store, false));
-        Ok((prepared, Supervised { server, restorer, tls, recorder }))
+        Ok((prepared, Supervised { server, restorer, tls, recorder, companion: None }))
     }
 }
 

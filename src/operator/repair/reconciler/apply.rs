@@ -305,7 +305,7 @@ impl ChangeApplier {
         }
     }
 
-    /// Records that a member's number belongs to another agent now. The server's own member list stays the same.
+    /// Records that a member's number belongs to another agent now. The server's own member list ends up the same.
     async fn take_over(
         &self,
         planned: &PlannedChange,
@@ -318,6 +318,14 @@ impl ChangeApplier {
         if report.voters.len() != observation.list.members.len() {
             return Err(self.refusal(&"another member has no agent: start one on its host"));
         }
+
+        let snapshot = self.handle.snapshot();
+        let (Some(number), Some(successor)) = (joiner.number, snapshot.membership.members.get(&joiner.node))
+        else {
+            return Err(self.refusal(&"the successor's agent is gone"));
+        };
+        self.driver.prepare_takeover(number, &successor.endpoints).await?;
+
         match self.handle.establish(report).await {
             // The event loop repeats a failed write, and reports it.
             Ok(()) | Err(HandleError::Unwritten(_)) => {

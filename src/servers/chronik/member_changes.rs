@@ -1,0 +1,155 @@
+//! Adds and removes Chronik's voters.
+
+use std::time::Duration;
+
+use chronik_core::node::Endpoints;
+use serde_json::{Value, json};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use super::{
+    REQUEST_TIMEOUT,
+    admin_api::{ADD, AdminApi, REMOVE},
+    raft_config_comparison::{ChronikMemberView, ChronikMemberViews},
+};
+use crate::servers::{
+    driver::{Fault, MemberChange, ServerRequestError},
+    kind::Kind,
+};
+
+/// Timeout for 2.10 to commit a membership change. With the request that precedes it, a change stays within the six
+/// seconds that [`Driver::change`](crate::servers::Driver::change) allows.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
+/// The same for a replicating version. It makes a change in several steps, and abandons it halfway if the client
+/// disconnects. A step takes milliseconds, or up to 30 seconds without a leader.
+const STEPWISE_TIMEOUT: Duration = Duration::from_secs(35);
+/// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The smallest cluster size at which Chronik removes a member without the `force` option. In smaller clusters the
+/// agent sets `force`, after checking for itself that the removal keeps quorum.
+const MIN_MEMBERS_WITHOUT_FORCE: usize = 4;
+
+/// Makes changes through the local server, which is the leader.
+pub(super) struct MemberChanges<'a> {
+    pub(super) api: &'a AdminApi,
+    pub(super) views: &'a watch::Sender<ChronikMemberViews>,
+    pub(super) is_replicated: bool,
+}
+
+impl MemberChanges<'_> {
+    pub(super) async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
+        let view = self.api.health(REQUEST_TIMEOUT).await?;
+
+        match change {
+            MemberChange::Admit { endpoints, number: Some(id), .. } => {
+                let request = self.add_request(*id, endpoints)?;
+                self.check(ADD, None)?;
+                self.commit(ADD, &request, *id).await
+            }
+            MemberChange::Remove { member, .. } => {
+                match view.voters.iter().find(|id| id.to_string() == *member) {
+                    Some(id) => self.remove(*id, &view).await,
+                    None => Ok(()),
+                }
+            }
+            MemberChange::Admit { number: None, .. }
+            | MemberChange::Promote { .. }
+            | MemberChange::Swap { .. }
+            | MemberChange::Move { .. } => {
+                Err(self.refusal("", "Chronik only supports adding and removing voters"))
+            }
+        }
+    }
+
+    /// Removes node `id` and adds it again, for an empty server at `endpoints`.
+    ///
+    /// Nothing comes between the two requests. Chronik counts its voters every 30 seconds, and reassigns the partitions
+    /// only if that number has changed.
+    pub(super) async fn add_again(&self, id: u16, endpoints: &Endpoints) -> Result<(), ServerRequestError> {
+        let request = self.add_request(id, endpoints)?;
+        self.check(REMOVE, Some(id))?;
+
+        // Without `force`, Chronik would move the node's replicas to the others.
+        let removal = self.commit(REMOVE, &json!({"node_id": id, "force": true}), id).await;
+        if let Err(error) = removal {
+            // A later step may have failed after the voter was removed.
+            let view = self.api.health(REQUEST_TIMEOUT).await?;
+            if view.voters.contains(&id) {
+                return Err(error);
+            }
+        }
+
+        self.commit(ADD, &request, id).await
+    }
+
+    async fn remove(&self, id: u16, view: &ChronikMemberView) -> Result<(), ServerRequestError> {
+        // A leader that is removed keeps leading, and commits nothing more.
+        if id == view.node_id {
+            let cost = self.views.borrow().restart_cost();
+            let problem = format!(
+                "Chronik cannot transfer leadership; restart this server so that another one is elected{cost}"
+            );
+            return Err(self.refusal(REMOVE, &problem));
+        }
+        self.check(REMOVE, Some(id))?;
+
+        let force = view.voters.len() < MIN_MEMBERS_WITHOUT_FORCE;
+        self.commit(REMOVE, &json!({"node_id": id, "force": force}), id).await
+    }
+
+    fn add_request(&self, id: u16, endpoints: &Endpoints) -> Result<Value, ServerRequestError> {
+        let address =
+            |at: usize| Kind::Chronik.facts().endpoints[at].of(endpoints).map(|(_, address)| address);
+        let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
+            let problem = "the joining agent does not advertise the raft, kafka and wal endpoints; run it with --server chronik";
+            return Err(self.refusal(ADD, problem));
+        };
+        Ok(json!({"node_id": id, "raft_addr": raft, "kafka_addr": kafka, "wal_addr": wal}))
+    }
+
+    /// Fails if the members, apart from the one that is `leaving`, are not ready for a change.
+    fn check(&self, path: &str, leaving: Option<u16>) -> Result<(), ServerRequestError> {
+        match self.views.borrow().change_blocker(leaving) {
+            Some(obstacle) => Err(self.refusal(path, &format!("blocked by the agent: {obstacle}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change. The wait is needed
+    /// because 2.10 replies before the change is committed.
+    async fn commit(&self, path: &str, request: &Value, id: u16) -> Result<(), ServerRequestError> {
+        let limit = if self.is_replicated { STEPWISE_TIMEOUT } else { COMMIT_TIMEOUT };
+        let must_vote = path == ADD;
+
+        let mut is_accepted = false;
+        let applied = async {
+            self.api.change(path, request, limit).await?;
+            is_accepted = true;
+
+            // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an
+            // agent.
+            loop {
+                let view = self.api.health(REQUEST_TIMEOUT).await;
+                if view.is_ok_and(|view| view.voters.contains(&id) == must_vote) {
+                    return Ok(());
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+
+        match timeout(limit, applied).await {
+            Ok(result) => result,
+            Err(_) if is_accepted => {
+                self.views.send_modify(ChronikMemberViews::handle_uncommitted_change);
+                Err(self.refusal(path, &self.views.borrow().uncommitted_change()))
+            }
+            Err(_) => Err(self.api.fault(path, Fault::Silent(limit))),
+        }
+    }
+
+    fn refusal(&self, path: &str, problem: &str) -> ServerRequestError {
+        self.api.fault(path, Fault::Refused(problem.to_owned()))
+    }
+}

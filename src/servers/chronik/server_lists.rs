@@ -1,0 +1,289 @@
+//! Reads each server's version and partitions in the background, because a long list takes longer than a poll may.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+use super::{
+    admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
+    in_sync::InSyncTracker,
+    versions::{Behaviour, ClusterRules},
+};
+use crate::{
+    os::clock::now,
+    servers::driver::{PROBE_TIMEOUT, ServerRequestError},
+};
+
+/// How long a server may know no leader while a majority follows one. An election takes two to four seconds.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What each server has said, and the requests in progress.
+#[derive(Debug, Default)]
+pub(super) struct ServerLists {
+    servers: watch::Sender<Servers>,
+    requests: watch::Sender<JoinSet<()>>,
+}
+
+/// What is known about each server, by node id.
+#[derive(Debug, Default)]
+pub(super) struct Servers(BTreeMap<u16, Server>);
+
+#[derive(Debug, Default)]
+struct Server {
+    /// The version that it reported last, which still counts while it is down.
+    version: Option<String>,
+    list: List,
+    is_request_running: bool,
+    /// The earliest time for the next request.
+    due: Option<Instant>,
+    in_sync: InSyncTracker,
+    /// The time of the first of the consecutive lists that named no Raft leader.
+    leaderless_since: Option<Instant>,
+    /// True if its Raft has stopped, or it is cut off from the leader. The process answers in both cases.
+    is_stalled: bool,
+}
+
+/// The result of the latest request for a server's partitions.
+#[derive(Debug, Clone, Default)]
+pub(super) enum List {
+    /// No request has finished.
+    #[default]
+    Unknown,
+    /// The server does not answer at its address.
+    Absent,
+    /// The server runs, but the request failed.
+    Failed(ServerRequestError),
+    Finished {
+        began: Instant,
+        status: Arc<Status>,
+    },
+}
+
+/// A server to ask.
+#[derive(Debug)]
+pub(super) enum Source {
+    Local(AdminApi),
+    /// Its partitions are read only if they show the in-sync replicas.
+    Peer(AdminApi),
+}
+
+/// What one request has found.
+#[derive(Debug)]
+struct Reply {
+    version: Option<String>,
+    list: List,
+    pause: Duration,
+}
+
+impl ServerLists {
+    pub(super) fn get(&self) -> watch::Ref<'_, Servers> {
+        self.servers.borrow()
+    }
+
+    /// Starts the requests that are due, and waits for them for up to `within`. They continue after that.
+    pub(super) async fn refresh(&self, sources: Vec<(u16, Source)>, within: Duration) {
+        let mut started = Vec::new();
+        for (id, source) in sources {
+            if self.start_if_due(id, source) {
+                started.push(id);
+            }
+        }
+
+        let mut changes = self.servers.subscribe();
+        let is_running = |servers: &Servers, id| servers.0.get(id).is_some_and(|it| it.is_request_running);
+        let finished = changes.wait_for(|servers| !started.iter().any(|id| is_running(servers, id)));
+        timeout(within, finished).await.ok();
+    }
+
+    pub(super) fn record_version(&self, id: u16, version: &str) {
+        self.servers
+            .send_modify(|servers| servers.0.entry(id).or_default().version = Some(version.to_owned()));
+    }
+
+    /// Forgets the servers that are no longer members, and finds the stalled ones among the rest.
+    pub(super) fn review(&self, voters: &[u16]) {
+        self.servers.send_modify(|servers| servers.review(voters));
+    }
+
+    /// Discards the lists, because a server has stopped or started since they were read.
+    pub(super) fn discard(&self) {
+        self.requests.send_replace(JoinSet::new());
+        self.servers.send_modify(|servers| {
+            for server in servers.0.values_mut() {
+                server.list = List::Unknown;
+                server.is_request_running = false;
+                server.due = None;
+            }
+        });
+    }
+
+    fn start_if_due(&self, id: u16, source: Source) -> bool {
+        let is_waiting =
+            |server: &Server| server.is_request_running || server.due.is_some_and(|due| now() < due);
+        if self.get().0.get(&id).is_some_and(is_waiting) {
+            return false;
+        }
+        self.servers.send_modify(|servers| servers.0.entry(id).or_default().is_request_running = true);
+
+        let servers = self.servers.clone();
+        self.requests.send_modify(|requests| {
+            while requests.try_join_next().is_some() {}
+            requests.spawn(async move {
+                let reply = source.ask(id).await;
+                servers.send_modify(|servers| servers.0.entry(id).or_default().record(id, reply, now()));
+            });
+        });
+        true
+    }
+}
+
+impl Servers {
+    pub(super) fn list(&self, id: u16) -> List {
+        self.0.get(&id).map(|server| server.list.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn version(&self, id: u16) -> Option<&str> {
+        self.0.get(&id)?.version.as_deref()
+    }
+
+    pub(super) fn versions(&self) -> Vec<&str> {
+        self.0.values().filter_map(|server| server.version.as_deref()).collect()
+    }
+
+    pub(super) fn is_stalled(&self, id: u16) -> bool {
+        self.0.get(&id).is_some_and(|server| server.is_stalled)
+    }
+
+    fn review(&mut self, voters: &[u16]) {
+        self.0.retain(|id, _| voters.contains(id));
+
+        // A leader of 2.10 is not followed by a server that has moved, which still serves its partitions.
+        if !ClusterRules::of(&self.versions()).is_replicated {
+            return;
+        }
+
+        let named: Vec<(u16, Instant)> = self.0.values().filter_map(Server::named_leader).collect();
+        for server in self.0.values_mut() {
+            let (Some(since), List::Finished { began, .. }) = (server.leaderless_since, &server.list) else {
+                continue;
+            };
+
+            // Only what the others have said meanwhile shows that there is a leader.
+            let followers =
+                |leader: u16| named.iter().filter(|(other, at)| *other == leader && *at >= since).count();
+            let has_leader = named.iter().any(|(leader, _)| followers(*leader) > voters.len() / 2);
+            if has_leader && *began >= since + STALL_TIMEOUT {
+                server.is_stalled = true;
+            }
+        }
+    }
+}
+
+impl Server {
+    fn record(&mut self, id: u16, reply: Reply, now: Instant) {
+        self.is_request_running = false;
+        self.due = Some(now + reply.pause);
+        self.list = reply.list;
+        if reply.version.is_some() {
+            self.version = reply.version;
+        }
+
+        // A server that comes back is a new process.
+        if matches!(self.list, List::Absent) {
+            self.leaderless_since = None;
+        }
+
+        let List::Finished { began, status } = &mut self.list else {
+            return;
+        };
+        self.in_sync.confirm(id, &mut Arc::make_mut(status).partitions, *began);
+
+        if status.leader_id.is_some() {
+            self.leaderless_since = None;
+            self.is_stalled = false;
+        } else if self.leaderless_since.is_none() {
+            self.leaderless_since = Some(*began);
+        }
+    }
+
+    /// Returns the Raft leader that the server has named, and when.
+    fn named_leader(&self) -> Option<(u16, Instant)> {
+        let List::Finished { began, status } = &self.list else {
+            return None;
+        };
+        Some((status.leader_id?, *began))
+    }
+}
+
+impl Source {
+    async fn ask(self, id: u16) -> Reply {
+        let peer = match self {
+            Self::Local(api) => return read_list(&api).await,
+            Self::Peer(peer) => peer,
+        };
+
+        let without_list = |version, list| Reply { version, list, pause: Duration::ZERO };
+        let failed = |error: ServerRequestError| {
+            let list = if error.fault.is_inconclusive() { List::Failed(error) } else { List::Absent };
+            without_list(None, list)
+        };
+        let api = match peer.identify(id).await {
+            Ok(api) => api,
+            Err(error) => return failed(error),
+        };
+        let version = match peer.version(PROBE_TIMEOUT).await {
+            Ok(version) => version,
+            Err(error) => return failed(error),
+        };
+
+        if !Behaviour::of(&version).is_some_and(|it| it.is_replicated) {
+            return without_list(Some(version), List::Unknown);
+        }
+        Reply { version: Some(version), ..read_list(&api).await }
+    }
+}
+
+async fn read_list(api: &AdminApi) -> Reply {
+    let began = now();
+    let result = api.status(STATUS_TIMEOUT).await;
+    let pause = pause_after(now() - began, &result);
+
+    let list = match result {
+        Ok(status) => List::Finished { began, status: Arc::new(status) },
+        Err(error) => List::Failed(error),
+    };
+    Reply { version: None, list, pause }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_is_stalled_once_it_has_long_missed_the_leader_of_a_majority() {
+        let start = now();
+        let mut servers = Servers::default();
+        let mut stalled_after = |seconds, leaders: [Option<u16>; 3]| {
+            let began = start + Duration::from_secs(seconds);
+            for (id, leader_id) in (1..).zip(leaders) {
+                let status = Arc::new(Status { leader_id, partitions: Vec::new() });
+                let version = Some("2.20.7".to_owned());
+                let reply = Reply { version, list: List::Finished { began, status }, pause: Duration::ZERO };
+                servers.0.entry(id).or_default().record(id, reply, began);
+            }
+            servers.review(&[1, 2, 3]);
+            Vec::from_iter((1..=3).filter(|id| servers.is_stalled(*id)))
+        };
+
+        assert!(stalled_after(0, [Some(1), Some(1), None]).is_empty());
+        assert!(stalled_after(9, [Some(1), Some(1), None]).is_empty());
+        assert_eq!(stalled_after(10, [Some(1), Some(1), None]), [3]);
+        assert_eq!(stalled_after(11, [None, None, None]), [3], "an election does not revive it");
+        assert_eq!(stalled_after(60, [None, None, None]), [3], "the others have no leader to miss");
+        assert!(stalled_after(61, [Some(2), Some(2), Some(2)]).is_empty());
+    }
+}

@@ -1,0 +1,332 @@
+//! The checks of `exec` before it starts Chronik.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fs,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use chronik_core::launch::{
+    Obstacle,
+    ObstacleKind::{Delayed, Refused},
+};
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::watch;
+
+use super::{
+    admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status},
+    join_wait::JoinWait,
+    topic_store::{self, TopicStore},
+    upgrade_check::{self, DATA_VERSION, DataOrigin},
+    versions::Version,
+};
+use crate::{
+    os::clock::now,
+    servers::{
+        capabilities::{ServerStart, StartGuard, StartStep},
+        driver::PROBE_TIMEOUT,
+        launch::{data_dir::find_dir_setting, wrapped_command::ServerCommandLine},
+        subprocess,
+    },
+};
+
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
+/// Enough for the version, and for any wrapper script.
+const MAX_TEXT_BYTES: usize = 64 << 10;
+/// How long an obstacle stands before it is checked again, which lists the partitions of every voter.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct ChronikStartGuard {
+    api: AdminApi,
+    join_wait: watch::Sender<Option<JoinWait>>,
+    /// The last obstacle, and the time at which it is checked again.
+    obstacle: watch::Sender<Option<(Obstacle, Instant)>>,
+}
+
+/// Another voter's response.
+#[derive(Debug)]
+struct Peer {
+    id: u16,
+    version: Option<Version>,
+    list: PeerList,
+}
+
+#[derive(Debug)]
+enum PeerList {
+    Listed(Status),
+    /// The voter is running, but the request failed, for example because it has another API key.
+    Withheld(String),
+    /// The voter does not answer at its address.
+    Absent(String),
+    /// The start does not depend on it.
+    NotAsked,
+}
+
+impl ChronikStartGuard {
+    pub(super) fn new(api: AdminApi) -> Self {
+        Self { api, join_wait: watch::Sender::default(), obstacle: watch::Sender::default() }
+    }
+
+    async fn check_now(&self, start: &ServerStart<'_>) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+        let dir = data_dir(start.dir, start.outputs, start.set);
+        let installed = installed_version(start.command).await;
+        let origin = data_origin(&dir, start.set)?;
+
+        // A server that stores its own topics restarts whatever the others say.
+        let needs_lists = start.is_joining || origin != DataOrigin::Replicated;
+        let others = self.other_voters(start);
+        let asked = others.iter().filter(|_| !start.is_first);
+        let peers = join_all(asked.map(|(id, api)| ask(*id, api.as_ref(), needs_lists))).await;
+
+        let versions = Vec::from_iter(peers.iter().filter_map(|peer| peer.version));
+        if let Some(installed) = installed
+            && let Some(reason) = upgrade_check::refusal(installed, origin, &versions)
+        {
+            return Err(Refused.because(reason));
+        }
+
+        // A wrapper can hide the version. The data and the other servers then stand in for it.
+        let forgets_topics = match installed.or(versions.first().copied()) {
+            Some(version) => version.behaviour().forgets_topics && origin != DataOrigin::Replicated,
+            None => origin != DataOrigin::Replicated,
+        };
+        if start.is_joining || forgets_topics {
+            require_list(&peers, start.is_joining).map_err(|why| Delayed.because(why))?;
+        }
+        if !forgets_topics {
+            return self.await_failover(start, &peers).map(|()| None);
+        }
+
+        // Its log must not be rearranged while it runs.
+        if self.api.health(PROBE_TIMEOUT).await.is_ok() {
+            return Err(Delayed.because(format!("Chronik already runs at {}", self.api.client.url())));
+        }
+        let lists = peers.into_iter().filter_map(Peer::into_list).collect();
+        let store = TopicStore::open(self.api.clone(), others, dir, start.me, lists)?;
+        Ok(Some(Box::new(StoreTopics { store, dir: start.dir.into(), outputs: start.outputs.to_vec() })))
+    }
+
+    fn other_voters(&self, start: &ServerStart<'_>) -> BTreeMap<u16, Option<AdminApi>> {
+        let others = start.voters.iter().filter(|(id, _)| **id != start.me);
+        others.map(|(id, endpoints)| (*id, self.api.peer_at(endpoints))).collect()
+    }
+
+    /// Holds back an empty server that could become the leader of a partition.
+    fn await_failover(&self, start: &ServerStart<'_>, peers: &[Peer]) -> Result<(), Obstacle> {
+        if !start.is_joining || peers.is_empty() {
+            return Ok(());
+        }
+
+        let following =
+            BTreeMap::from_iter(peers.iter().filter_map(|it| Some((it.id, it.status_with_leader()?))));
+        let mut wait = self.join_wait.send_replace(None).unwrap_or_else(|| JoinWait::new(now()));
+        let reason = match following.values().next() {
+            Some(status) => {
+                let partitions = with_leaders_in_sync(status, &following);
+                wait.obstacle(start.me, &partitions, following.len() == peers.len(), now())
+            }
+            None => {
+                wait.interrupt();
+                Some("the other servers have no leader: start a majority of them".to_owned())
+            }
+        };
+
+        self.join_wait.send_replace(Some(wait));
+        reason.map_or(Ok(()), |reason| Err(Delayed.because(reason)))
+    }
+}
+
+impl StartGuard for ChronikStartGuard {
+    fn check<'a>(
+        &'a self,
+        start: &'a ServerStart<'a>,
+    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, Obstacle>> {
+        Box::pin(async move {
+            let last = self.obstacle.borrow().clone();
+            if let Some((obstacle, due)) = last
+                && now() < due
+            {
+                return Err(obstacle);
+            }
+
+            let began = now();
+            let result = self.check_now(start).await;
+            let pause = RECHECK_INTERVAL.max(now() - began);
+            self.obstacle.send_replace(result.as_ref().err().map(|it| (it.clone(), now() + pause)));
+            result
+        })
+    }
+}
+
+/// Writes the topics of a server that forgets them.
+struct StoreTopics {
+    store: TopicStore,
+    dir: PathBuf,
+    outputs: Vec<PathBuf>,
+}
+
+impl StartStep for StoreTopics {
+    fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
+        let Self { mut store, dir, outputs } = *self;
+
+        // Before a first start, only the file that has just been rendered shows a directory that the user has chosen.
+        store.prepare_start(data_dir(&dir, &outputs, &[]), notes)?;
+        Ok(Box::pin(store.follow_server()))
+    }
+}
+
+impl Peer {
+    fn status_with_leader(&self) -> Option<&Status> {
+        let PeerList::Listed(status) = &self.list else {
+            return None;
+        };
+        status.leader_id.is_some().then_some(status)
+    }
+
+    fn into_list(self) -> Option<(u16, Status)> {
+        let PeerList::Listed(status) = self.list else {
+            return None;
+        };
+        Some((self.id, status))
+    }
+}
+
+/// Returns the partitions in `status`, each with the in-sync replicas that its leader lists, or with none.
+fn with_leaders_in_sync(status: &Status, lists: &BTreeMap<u16, &Status>) -> Vec<Partition> {
+    let mut partitions = status.partitions.clone();
+    for partition in &mut partitions {
+        let row = partition.leader.and_then(|leader| lists.get(&leader)?.led_row(partition));
+        partition.isr = row.map(|row| row.isr.clone()).unwrap_or_default();
+    }
+    partitions
+}
+
+async fn ask(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer {
+    let absent = |error: String| Peer { id, version: None, list: PeerList::Absent(error) };
+    let Some(peer) = peer else {
+        return absent(format!("node {id} has no address"));
+    };
+    let api = match peer.identify(id).await {
+        Ok(api) => api,
+        Err(error) => return absent(error.to_string()),
+    };
+
+    let version = peer.version(PROBE_TIMEOUT).await.ok().and_then(|text| Version::parse(&text));
+    if !needs_list {
+        return Peer { id, version, list: PeerList::NotAsked };
+    }
+    let list = match api.status(STATUS_TIMEOUT).await {
+        Ok(status) => PeerList::Listed(status),
+        Err(error) => PeerList::Withheld(error.to_string()),
+    };
+    Peer { id, version, list }
+}
+
+/// Says why the server must wait for a list of the topics. A new one always needs it. A member waits only while a majority
+/// runs without it, so that the wait cannot keep a cluster down.
+fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
+    let mut withheld = Vec::new();
+    let mut absent = Vec::new();
+    for peer in peers {
+        match &peer.list {
+            PeerList::Listed(_) | PeerList::NotAsked => return Ok(()),
+            PeerList::Withheld(error) => withheld.push(error.as_str()),
+            PeerList::Absent(error) => absent.push(error.as_str()),
+        }
+    }
+
+    let voters = peers.len() + 1;
+    let must_wait = if is_joining { voters > 1 } else { withheld.len() > voters / 2 };
+    if !must_wait {
+        return Ok(());
+    }
+
+    let (errors, fix) = if withheld.is_empty() {
+        (absent, "start a voter, and make its API port reachable from this host")
+    } else {
+        (withheld, "give this host the same admin API key as the running servers")
+    };
+    Err(format!(
+        "the server could lose messages if it started without the topics, and no voter lists them: {fix} ({})",
+        errors.join("; ")
+    ))
+}
+
+/// Returns Chronik's data directory, which may be below the one that `exec` was given.
+fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> PathBuf {
+    let given = find_dir_setting(&[], set, "data_dir").filter(|dir| dir != attested);
+    let configured = outputs.iter().find_map(|file| {
+        let table: toml::Table = fs::read_to_string(file).ok()?.parse().ok()?;
+        Some(PathBuf::from(table.get("data_dir")?.as_str()?))
+    });
+
+    // The file may be from a time when the volume was mounted elsewhere.
+    let configured = configured.filter(|dir| dir.starts_with(attested));
+    given.or(configured).unwrap_or_else(|| attested.to_owned())
+}
+
+fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obstacle> {
+    let has = |name: &str| dir.join(name).exists();
+    if has("catalog-raft") || has("leader-epochs") {
+        return Ok(DataOrigin::Replicated);
+    }
+    if !has("metadata_wal") && !has("wal") {
+        return Ok(DataOrigin::Empty);
+    }
+
+    if let Some((_, text)) = set.iter().find(|(key, _)| key == DATA_VERSION) {
+        let problem = format!("--set {DATA_VERSION}={text:?} is not a version: write one such as 2.16.2");
+        return Version::parse(text).map(DataOrigin::of).ok_or_else(|| Refused.because(problem));
+    }
+    Ok(if topic_store::exists(dir) { DataOrigin::Unreplicated } else { DataOrigin::Unknown })
+}
+
+/// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
+async fn installed_version(command: &[OsString]) -> Option<Version> {
+    let env = std::env::vars_os().collect();
+    let launch = ServerCommandLine { argv: command.to_vec(), env, programs: &["chronik-server"] };
+    if launch.is_in_container() {
+        return None;
+    }
+    let program = launch.executable()?;
+
+    // A script that drops its arguments would start the server.
+    let mut start = Vec::new();
+    fs::File::open(&program).ok()?.take(MAX_TEXT_BYTES as u64).read_to_end(&mut start).ok()?;
+    if !start.starts_with(b"\x7fELF") && !String::from_utf8_lossy(&start).contains("$@") {
+        return None;
+    }
+
+    let mut command = tokio::process::Command::new(program);
+    command.arg("--version").env_remove("NOTIFY_SOCKET");
+    let output = subprocess::run(command, &[], VERSION_TIMEOUT, MAX_TEXT_BYTES).await.ok()?;
+    String::from_utf8_lossy(&output).split_whitespace().find_map(Version::parse)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_waits_for_the_topics_only_while_a_majority_runs() {
+        let listed: fn() -> PeerList =
+            || PeerList::Listed(Status { leader_id: None, partitions: Vec::new() });
+        let withheld: fn() -> PeerList = || PeerList::Withheld(String::new());
+        let absent: fn() -> PeerList = || PeerList::Absent(String::new());
+
+        for (others, member_starts, newcomer_starts) in [
+            ([listed, withheld], true, true),
+            ([withheld, withheld], false, false),
+            ([withheld, absent], true, false),
+            ([absent, absent], true, false),
+        ] {
+            let peers = others.map(|list| Peer { id: 0, version: None, list: list() });
+            let starts = [false, true].map(|is_joining| require_list(&peers, is_joining).is_ok());
+            assert_eq!(starts, [member_starts, newcomer_starts], "{peers:?}");
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! Reads the catalog from Chronik 2.10's metadata log, and encodes the segment that restores it.
+//!
+//! Chronik replays the segments in the order of their numbers, and then appends to a new one. Its own segments hold only what
+//! was requested through that server.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    catalog::{Assignment, Catalog, Layout, Topic},
+    segment::{self, AgentFields, Event, Events},
+};
+
+const SEGMENTS: &str = "metadata_wal/__chronik_metadata/0";
+/// The version of the agent's segment. Version 1 has no [`AgentFields`], and release 0.5.0 added one at every start.
+const FORMAT_VERSION: u32 = 2;
+/// Chronik's default.
+const SEGMENT_BYTES: u64 = 1 << 30;
+/// The events that a later creation of their topic resets.
+const OFFSET_EVENTS: [&str; 2] = ["HighWatermarkUpdated", "LogStartOffsetUpdated"];
+
+/// What the log held before the server started, apart from the catalog.
+#[derive(Debug, Default)]
+pub(super) struct MetadataLog {
+    agent_segments: Vec<PathBuf>,
+    /// What the server's own segments say about each topic.
+    own: BTreeMap<String, OwnTopic>,
+}
+
+#[derive(Debug, Default)]
+struct OwnTopic {
+    /// The settings, if the topic was created through this server.
+    config: Option<Value>,
+    /// The number of partitions that a replay gives it.
+    count: u32,
+    /// The latest event about each offset and archived file, with its position in the log.
+    progress: BTreeMap<String, (usize, Value)>,
+}
+
+/// A change to the topics.
+enum TopicChange<'a> {
+    Created { name: &'a str, count: u32 },
+    Assigned { name: &'a str, partition: u32, assignment: Assignment },
+    Deleted { name: &'a str },
+}
+
+impl MetadataLog {
+    /// Reads the log in the data directory `dir`.
+    pub(super) fn read(dir: &Path, voters: &[u16]) -> io::Result<(Self, Catalog)> {
+        let mut log = Self::default();
+        let mut stored = Vec::new();
+        let mut changes = Vec::new();
+        let mut position = 0;
+
+        for (_, path) in segments(dir)? {
+            let bytes = fs::read(&path)?;
+            let is_agents = is_agent_segment(&bytes);
+            if is_agents {
+                log.agent_segments.push(path);
+            }
+            if Events::new(&bytes).next().is_some_and(|first| first.agent.is_some()) {
+                stored = Events::new(&bytes).collect();
+                continue;
+            }
+
+            for event in Events::new(&bytes) {
+                position += 1;
+                if !is_agents {
+                    log.record_own(&event.payload, position);
+                }
+                if TopicChange::of(&event.payload).is_some() {
+                    changes.push(event);
+                }
+            }
+        }
+
+        let catalog = log.build_catalog(&stored, &changes, voters);
+        Ok((log, catalog))
+    }
+
+    /// Returns the segments that `exec` has written.
+    pub(super) fn agent_segments(&self) -> &[PathBuf] {
+        &self.agent_segments
+    }
+
+    /// Returns true if the server's own segments create this topic.
+    pub(super) fn creates(&self, name: &str) -> bool {
+        self.own.get(name).is_some_and(|topic| topic.count > 0)
+    }
+
+    /// Returns the segment that turns the result of the server's own segments into `catalog`, as of the time `listed_at`.
+    pub(super) fn encode(&self, catalog: &Catalog, listed_at: SystemTime) -> Vec<u8> {
+        let timestamp = humantime::format_rfc3339_nanos(listed_at).to_string();
+        let mut events = Vec::new();
+
+        for (name, topic) in &catalog.topics {
+            let mut fields = AgentFields { version: FORMAT_VERSION, ..AgentFields::default() };
+            let payloads = match topic {
+                Topic::Live { layout, is_shared } => {
+                    fields.is_shared = *is_shared;
+                    self.restore(name, layout)
+                }
+                Topic::Deleted { unaware } => {
+                    fields.unaware = unaware.iter().copied().collect();
+                    vec![deletion(name)]
+                }
+            };
+
+            for payload in payloads {
+                let is_about_topic =
+                    matches!(payload["type"].as_str(), Some("TopicCreated" | "TopicDeleted"));
+                events.push(Event {
+                    agent: is_about_topic.then(|| fields.clone()),
+                    created_by_node: 0,
+                    event_id: uuid::Builder::from_random_bytes(rand::random()).into_uuid(),
+                    payload,
+                    timestamp: timestamp.clone(),
+                    version: 1,
+                });
+            }
+        }
+        segment::encode(&events)
+    }
+
+    /// Returns the events that give a topic this layout.
+    fn restore(&self, name: &str, layout: &Layout) -> Vec<Value> {
+        let own = self.own.get(name);
+        let mut payloads = Vec::new();
+
+        // A creation never lowers the number of partitions.
+        let must_shrink = own.is_some_and(|own| own.count > layout.count);
+        if must_shrink {
+            payloads.push(deletion(name));
+        }
+
+        // Chronik does not report a topic's settings, so only their creator keeps them.
+        let replicas = layout.assignments.values().map(|it| it.replicas.len()).max().unwrap_or(1);
+        let defaults = json!({"replication_factor": replicas, "retention_ms": null, "segment_bytes": SEGMENT_BYTES, "config": {}});
+        let mut config = own.and_then(|own| own.config.clone()).unwrap_or(defaults);
+        config["partition_count"] = layout.count.into();
+        payloads.push(json!({"type": "TopicCreated", "name": name, "config": config}));
+
+        for (partition, Assignment { leader, replicas }) in &layout.assignments {
+            let assignment = json!({
+                "topic": name,
+                "partition": partition,
+                "broker_id": leader,
+                "is_leader": true,
+                "replicas": replicas,
+                "leader_id": leader,
+            });
+            payloads.push(json!({"type": "PartitionAssigned", "assignment": assignment}));
+        }
+
+        // A creation resets the offsets, and a deletion drops the consumers' offsets and the archived files too.
+        let mut progress = Vec::from_iter(own.iter().flat_map(|own| own.progress.values()));
+        progress.sort_by_key(|(position, _)| *position);
+        for (_, payload) in progress {
+            if must_shrink || OFFSET_EVENTS.iter().any(|kind| payload["type"] == *kind) {
+                payloads.push(payload.clone());
+            }
+        }
+        payloads
+    }
+
+    fn record_own(&mut self, payload: &Value, position: usize) {
+        match TopicChange::of(payload) {
+            Some(TopicChange::Created { name, count }) => {
+                let own = self.own.entry(name.to_owned()).or_default();
+                own.config = Some(payload["config"].clone());
+                own.count = own.count.max(count);
+            }
+            Some(TopicChange::Assigned { name, partition, .. }) => {
+                let own = self.own.entry(name.to_owned()).or_default();
+                own.count = own.count.max(partition.saturating_add(1));
+            }
+            Some(TopicChange::Deleted { name }) => {
+                self.own.remove(name);
+            }
+            None => {
+                let subject = payload.get("offset").or(payload.get("metadata")).unwrap_or(payload);
+                let Some(name) = subject["topic"].as_str() else {
+                    return;
+                };
+                let key = json!([
+                    payload["type"],
+                    subject["partition"],
+                    subject["group_id"],
+                    subject["segment_id"]
+                ]);
+                let own = self.own.entry(name.to_owned()).or_default();
+                own.progress.insert(key.to_string(), (position, payload.clone()));
+            }
+        }
+    }
+
+    /// Applies the `changes` in the other segments to the `stored` catalog, unless it already reflects them.
+    fn build_catalog(&self, stored: &[Event], changes: &[Event], voters: &[u16]) -> Catalog {
+        let mut catalog = Catalog::default();
+        for event in stored {
+            let fields = event.agent.clone().unwrap_or_default();
+            apply(&mut catalog, &event.payload, fields.is_shared, &fields.unaware);
+        }
+
+        let time = |event: &Event| humantime::parse_rfc3339(&event.timestamp).ok();
+        let listed_at = stored.first().and_then(time);
+        let covered = BTreeSet::from_iter(catalog.topics.keys().cloned());
+        for event in changes {
+            let Some(change) = TopicChange::of(&event.payload) else {
+                continue;
+            };
+            let is_older = time(event).zip(listed_at).is_some_and(|(at, listed_at)| at < listed_at);
+            if is_older && covered.contains(change.name()) {
+                continue;
+            }
+
+            // Release 0.5.0 copied its topics from the other voters, one of which created it unless this one did.
+            let is_shared = event.created_by_node == 0 && !self.creates(change.name());
+            apply(&mut catalog, &event.payload, is_shared, voters);
+        }
+        catalog
+    }
+}
+
+/// Applies one event as Chronik's replay does.
+fn apply(catalog: &mut Catalog, payload: &Value, is_shared: bool, unaware: &[u16]) {
+    let Some(change) = TopicChange::of(payload) else {
+        return;
+    };
+    let name = change.name().to_owned();
+
+    match (change, catalog.topics.get_mut(&name)) {
+        (TopicChange::Created { count, .. }, Some(Topic::Live { layout, .. })) => {
+            layout.count = layout.count.max(count)
+        }
+        (TopicChange::Created { count, .. }, _) => {
+            catalog
+                .topics
+                .insert(name, Topic::Live { layout: Layout { count, ..Layout::default() }, is_shared });
+        }
+        (TopicChange::Assigned { partition, assignment, .. }, Some(Topic::Live { layout, .. })) => {
+            layout.add(partition, Some(assignment.leader), &assignment.replicas);
+        }
+        (TopicChange::Assigned { .. }, _) => {}
+        (TopicChange::Deleted { .. }, _) => {
+            catalog.topics.insert(name, Topic::Deleted { unaware: unaware.iter().copied().collect() });
+        }
+    }
+}
+
+impl<'a> TopicChange<'a> {
+    fn of(payload: &'a Value) -> Option<Self> {
+        let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
+
+        match payload["type"].as_str()? {
+            "TopicCreated" | "TopicUpdated" => {
+                let count = number(&payload["config"]["partition_count"])?;
+                Some(Self::Created { name: payload["name"].as_str()?, count })
+            }
+            "TopicDeleted" => Some(Self::Deleted { name: payload["name"].as_str()? }),
+            "PartitionAssigned" => {
+                let fields = &payload["assignment"];
+                let assignment = Assignment {
+                    leader: u16::try_from(fields["leader_id"].as_u64()?).ok()?,
+                    replicas: serde_json::from_value(fields["replicas"].clone()).ok()?,
+                };
+                let partition = number(&fields["partition"])?;
+                Some(Self::Assigned { name: fields["topic"].as_str()?, partition, assignment })
+            }
+            _ => None,
+        }
+    }
+
+    fn name(&self) -> &'a str {
+        let (Self::Created { name, .. } | Self::Assigned { name, .. } | Self::Deleted { name }) = self;
+        name
+    }
+}
+
+fn deletion(name: &str) -> Value {
+    json!({"type": "TopicDeleted", "name": name})
+}
+
+/// Chronik puts its node id into every event about a topic, and every segment of `exec` begins with such an event.
+fn is_agent_segment(bytes: &[u8]) -> bool {
+    let begins_with_topic =
+        Events::new(bytes).next().is_some_and(|first| TopicChange::of(&first.payload).is_some());
+    begins_with_topic && Events::new(bytes).all(|event| event.created_by_node == 0)
+}
+
+pub(super) fn has_agent_segment(dir: &Path) -> bool {
+    let segments = segments(dir).unwrap_or_default();
+    segments.iter().rev().any(|(_, path)| fs::read(path).is_ok_and(|bytes| is_agent_segment(&bytes)))
+}
+
+/// Returns the path of a new last segment.
+pub(super) fn next_segment(dir: &Path) -> io::Result<PathBuf> {
+    let next = segments(dir)?.last().map_or(0, |(number, _)| number.saturating_add(1));
+    Ok(dir.join(SEGMENTS).join(format!("wal_0_{next}.log")))
+}
+
+/// Returns the path for a segment that is first written while the server runs. Chronik replays it, and never gives this name
+/// to one of its own.
+pub(super) fn first_segment(dir: &Path) -> PathBuf {
+    dir.join(SEGMENTS).join("wal_0_00.log")
+}
+
+/// Lists the segments with their numbers, in the order of the replay.
+fn segments(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let dir = dir.join(SEGMENTS);
+    if !dir.try_exists()? {
+        return Ok(Vec::new());
+    }
+
+    let mut segments = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let number = name.strip_prefix("wal_0_").and_then(|it| it.strip_suffix(".log")?.parse().ok());
+        if let Some(number) = number {
+            segments.push((number, path));
+        }
+    }
+    segments.sort();
+    Ok(segments)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/state/auxiliary-files");
+    const VOTERS: [u16; 3] = [1, 2, 3];
+
+    #[test]
+    fn segments_of_both_versions_open() {
+        let events = Topic::Live { layout: layout(&[[1, 2, 3], [2, 1, 3], [3, 1, 2]]), is_shared: true };
+        let old = Topic::Deleted { unaware: [3].into() };
+
+        for (fixture, topics) in [
+            ("chronik-segment-1", vec![("events", events.clone())]),
+            ("chronik-segment-2", vec![("events", events), ("old", old)]),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            append(dir.path(), &fs::read(format!("{FIXTURES}/{fixture}/wal_0_0.log")).unwrap());
+
+            let (log, catalog) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+            assert_eq!(log.agent_segments().len(), 1);
+            assert_eq!(catalog.topics, topics.into_iter().map(|(name, it)| (name.to_owned(), it)).collect());
+        }
+    }
+
+    #[test]
+    fn own_events_count_only_if_they_are_newer_than_the_stored_topics() {
+        for (created_at, is_deleted) in [(10, true), (30, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut stored = Catalog::default();
+            stored.topics.insert("events".to_owned(), Topic::Deleted { unaware: BTreeSet::new() });
+            append(dir.path(), &MetadataLog::default().encode(&stored, time(20)));
+            append(dir.path(), &own_segment(created_at, [created("events", 2), created("brief", 1)]));
+
+            let (log, catalog) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+            assert_eq!(log.agent_segments().len(), 1, "the server's segment is never removed");
+            assert_eq!(catalog.is_deleted("events"), is_deleted);
+            assert!(catalog.knows("brief") && !catalog.is_deleted("brief"));
+        }
+    }
+
+    #[test]
+    fn restored_topic_keeps_its_settings_and_offsets() {
+        let watermark = |offset: u64| json!({"type": "HighWatermarkUpdated", "topic": "events", "partition": 0, "new_watermark": offset});
+        let commit = json!({"type": "OffsetCommitted", "offset": {"topic": "events", "partition": 0, "group_id": "g"}});
+        let dir = tempfile::tempdir().unwrap();
+        append(
+            dir.path(),
+            &own_segment(10, [created("events", 2), watermark(4), commit.clone(), watermark(9)]),
+        );
+        let (log, _) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+
+        let restore = |count| log.restore("events", &Layout { count, ..Layout::default() });
+        assert_eq!(restore(3), [created("events", 3), watermark(9)]);
+        assert_eq!(restore(1), [deletion("events"), created("events", 1), commit, watermark(9)]);
+    }
+
+    fn layout(replicas: &[[u16; 3]]) -> Layout {
+        let mut layout = Layout::default();
+        for (partition, replicas) in (0..).zip(replicas) {
+            layout.add(partition, Some(replicas[0]), replicas);
+        }
+        layout
+    }
+
+    fn created(name: &str, count: u32) -> Value {
+        json!({"type": "TopicCreated", "name": name, "config": {"partition_count": count, "retention_ms": 5}})
+    }
+
+    fn time(seconds: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    fn own_segment<const N: usize>(seconds: u64, payloads: [Value; N]) -> Vec<u8> {
+        let timestamp = humantime::format_rfc3339(time(seconds)).to_string();
+        segment::encode(&payloads.map(|payload| Event {
+            agent: None,
+            created_by_node: 1,
+            event_id: uuid::Uuid::nil(),
+            payload,
+            timestamp: timestamp.clone(),
+            version: 1,
+        }))
+    }
+
+    fn append(dir: &Path, segment: &[u8]) {
+        fs::create_dir_all(dir.join(SEGMENTS)).unwrap();
+        fs::write(next_segment(dir).unwrap(), segment).unwrap();
+    }
+}

@@ -1,0 +1,100 @@
+//! Refuses to start a Chronik version on data, or beside servers, that it cannot work with.
+//!
+//! Chronik itself accepts both. A replicating server on the data of 2.10 loses the messages that were not written to the
+//! recorded leader, and 2.10 on newer data deletes the log of every topic.
+
+use super::versions::{RAFT_CATALOG, REPLICATION, Version};
+
+/// The name of the `--set` value by which an operator states the version that wrote the data.
+pub(super) const DATA_VERSION: &str = "data_version";
+
+/// What the files in the data directory show about the version that wrote them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DataOrigin {
+    Empty,
+    /// 2.10 or 2.11.
+    Unreplicated,
+    /// 2.12 or later.
+    Replicated,
+    /// Any version before 2.16.10. Their files look the same.
+    Unknown,
+}
+
+impl DataOrigin {
+    pub(super) fn of(version: Version) -> Self {
+        if version < REPLICATION { Self::Unreplicated } else { Self::Replicated }
+    }
+}
+
+/// Returns why the `installed` version must not start, given the versions of the other voters that answer.
+pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -> Option<String> {
+    let own = DataOrigin::of(installed);
+    let other_kind = peers.iter().find(|peer| DataOrigin::of(**peer) != own);
+
+    match data {
+        DataOrigin::Empty => {
+            let has_same_kind = peers.iter().any(|peer| DataOrigin::of(*peer) == own);
+            if has_same_kind {
+                return None;
+            }
+            let peer = other_kind?;
+            Some(format!(
+                "Chronik {installed} cannot join servers of version {peer}: install {peer} on this host"
+            ))
+        }
+        DataOrigin::Replicated if own == DataOrigin::Unreplicated => Some(format!(
+            "Chronik {installed} would delete the messages that a later version has stored here: install that version again"
+        )),
+        DataOrigin::Unreplicated if own == DataOrigin::Replicated => Some(old_data(installed, "is")),
+        DataOrigin::Unknown if own == DataOrigin::Replicated => {
+            // These versions leave no trace of their own, so the data may well be theirs.
+            let is_between = |version: &Version| (REPLICATION..RAFT_CATALOG).contains(version);
+            let is_plausible = is_between(&installed) || peers.iter().any(is_between);
+            if is_plausible && other_kind.is_none() {
+                return None;
+            }
+            Some(format!(
+                "{}; if 2.12 or later wrote it, name that version with --set {DATA_VERSION}=VERSION",
+                old_data(installed, "may be")
+            ))
+        }
+        DataOrigin::Replicated | DataOrigin::Unreplicated | DataOrigin::Unknown => None,
+    }
+}
+
+fn old_data(installed: Version, verb: &str) -> String {
+    format!(
+        "the data {verb} from Chronik 2.10, which {installed} cannot use without losing messages: install the earlier \
+         version again, and see \"Move to a new cluster\" in chronik-2.10.md"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DataOrigin::*, *};
+
+    #[test]
+    fn no_server_starts_across_the_introduction_of_replication() {
+        for (installed, data, peers, starts) in [
+            ("2.20.7", Empty, &[][..], true),
+            ("2.20.7", Empty, &["2.10.4"], false),
+            ("2.10.4", Empty, &["2.20.7"], false),
+            ("2.20.7", Empty, &["2.10.4", "2.20.4"], true),
+            ("2.20.7", Unreplicated, &["2.20.7"], false),
+            ("2.14.0", Unreplicated, &[], false),
+            ("2.20.7", Unknown, &[], false),
+            ("2.20.7", Unknown, &["2.20.7"], false),
+            ("2.20.7", Unknown, &["2.16.2"], true),
+            ("2.14.0", Unknown, &[], true),
+            ("2.14.0", Unknown, &["2.10.4"], false),
+            ("2.20.7", Replicated, &["2.10.4"], true),
+            ("2.10.4", Replicated, &[], false),
+            ("2.10.4", Unknown, &["2.20.7"], true),
+            ("2.10.4", Unreplicated, &[], true),
+        ] {
+            let versions = Vec::from_iter(peers.iter().filter_map(|it| Version::parse(it)));
+            let refusal = refusal(Version::parse(installed).unwrap(), data, &versions);
+            assert_eq!(refusal.is_none(), starts, "{installed} on {data:?} beside {peers:?}: {refusal:?}");
+        }
+    }
+}
