@@ -335,7 +335,7 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
-        let stop = self.operator.delay_stop(stop);
+        let stop = self.operator.delay_stop(stop, self.handle.clone(), &config);
         let operator = self.operator.start(self.handle.clone(), self.configuration.clone());
         let key_file = config.encrypt_key_file.clone().zip(self.event_loop.keyring().cloned());
         let mut core = self.event_loop;

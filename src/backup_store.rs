@@ -157,7 +157,7 @@ impl BackupStore {
 
     /// Checks that this host has the keys for the recorded cluster's next backup, and for its latest one.
     pub(crate) async fn check_keys(&self, record: &ClusterRecord) -> Result<(), StoreError> {
-        drop(self.encoder(&record.encoding).await?);
+        drop(self.encoder(&record.encoding, "use the current backup key").await?);
         if record.encoding.key().is_some()
             && let Some(backup) = latest(record, &self.list().await?)
         {
@@ -256,7 +256,7 @@ impl BackupStore {
         data: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Backup, StoreError> {
         let objects = self.backup_objects().await?;
-        let (encode, format) = (self.encoder(&encoding).await?, Format::of(&encoding));
+        let (encode, format) = (self.encoder(&encoding, "write a backup").await?, Format::of(&encoding));
         // Before the upload, because leftovers may be what fills the store.
         let mut retained = BTreeMap::new();
         for (key, kind) in retention::leftovers(&objects, &origin) {
@@ -335,9 +335,9 @@ impl BackupStore {
         Ok(())
     }
 
-    async fn encoder(&self, encoding: &Encoding) -> Result<Converter, StoreError> {
+    async fn encoder(&self, encoding: &Encoding, action: &str) -> Result<Converter, StoreError> {
         let found = self.keys.converter(Direction::Encode, Format::of(encoding), encoding.key());
-        self.request("write a backup", found).await
+        self.request(action, found).await
     }
 
     async fn decoder(&self, Backup { id, encoding, .. }: &Backup) -> Result<Converter, StoreError> {

@@ -78,9 +78,19 @@ impl Operator {
     }
 
     /// Returns a future that completes after `stop`, once no feature needs the event loop any more.
-    pub(crate) fn delay_stop<F: Future<Output = ()>>(&self, stop: F) -> impl Future<Output = ()> + use<F> {
+    pub(crate) fn delay_stop<F: Future<Output = ()>>(
+        &self,
+        stop: F,
+        handle: Handle,
+        config: &Config,
+    ) -> impl Future<Output = ()> + use<F> {
         let link = self.state.backup.link.clone();
-        stop.then(|()| backup::task::outlast_launcher(link))
+        let state_dir = config.state_dir.clone();
+        async move {
+            stop.await;
+            Box::pin(repair::ejections::announce(handle, state_dir)).await;
+            backup::task::outlast_launcher(link).await;
+        }
     }
 
     /// Publishes the initial state, which must precede the event loop and the API, and returns the tasks to spawn.
@@ -88,6 +98,7 @@ impl Operator {
         let config = configuration.now().config.clone();
         tls::secrets_watch::publish_unread(&handle, &config);
         turns::task::restore(&handle, &config);
+        repair::ejections::restore(&handle, &config.state_dir);
         let reconciler = match self.server {
             Some(server) => {
                 Reconciler::new(server, configuration.clone(), handle.clone(), self.channels).run().boxed()
@@ -108,6 +119,8 @@ async fn watch(handle: Handle, configuration: LiveConfig, backup: Option<BackupT
         Box::pin(tls::secrets_watch::watch(handle.clone(), config.clone())),
         Box::pin(space::task::watch(handle.clone(), configuration.clone())),
         repair::history_store::watch(handle.clone(), config.state_dir.clone()),
+        Box::pin(repair::ejections::watch(handle.clone(), config.state_dir.clone())),
+        Box::pin(repair::port_watch::watch(handle.clone())),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
         tls::etcd_auth::watch(&handle, &config),
         OptionFuture::from(backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone())))),

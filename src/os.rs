@@ -9,6 +9,7 @@ pub(crate) mod kubernetes;
 pub(crate) mod listening_socket;
 pub mod log;
 pub(crate) mod mounts;
+pub(crate) mod port_check;
 pub(crate) mod private_file;
 pub(crate) mod process_stats;
 pub mod quota;

@@ -2,6 +2,7 @@
 
 pub mod api_token;
 pub(crate) mod cluster_record;
+pub(crate) mod ejected_members;
 pub(crate) mod files;
 pub(crate) mod held_turn;
 pub mod key_file;

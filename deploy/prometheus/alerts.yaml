@@ -127,4 +127,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent at {{ $labels.instance }} is not responding"
-          description: "Its server keeps running, but cannot restart without the agent. Run `systemctl status chronik-agent`."
+          description: "Its server keeps running, but gets no repair or backup, and only an intact etcd voter restarts without the agent. Run `systemctl status chronik-agent`."

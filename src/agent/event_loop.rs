@@ -6,7 +6,6 @@ mod commands;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -45,7 +44,6 @@ use crate::{
     os::{
         clock::now,
         systemd::{ServiceManager, Stage},
-        systemd_unit::EJECTING,
         watchdog::WatchdogHeartbeat,
     },
     retry_join::Update,
@@ -317,9 +315,6 @@ impl EventLoop {
         match wake {
             WakeReason::Stop => {
                 self.leaving.is_moving = false;
-                if Path::new(EJECTING).exists() {
-                    self.machine.set_tag(ReservedTag::Ejected, Some("true"), now);
-                }
                 self.leave(now);
             }
             WakeReason::Refresh => self.publisher.refresh(now),

@@ -24,6 +24,7 @@ pub(crate) struct AllSettings {
     pub(crate) aws_report_unhealthy: bool,
     pub(crate) drain_time: String,
     pub(crate) auto_defrag: bool,
+    pub(crate) no_periodic_comparison: bool,
     pub(crate) replace_voters: bool,
     pub(crate) endpoint_check: Vec<String>,
     #[serde(flatten)]

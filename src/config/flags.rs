@@ -303,6 +303,14 @@ pub const FLAGS: &[Flag] = &[
         show: |draft| to_strings(draft.auto_defrag.then_some(true)),
     },
     Flag {
+        name: "no-periodic-comparison",
+        arity: FlagArity::Switch,
+        help: "Do not compare the data of etcd's members again while they agree; a new member is still compared",
+        default: None,
+        set: |draft, given| given.store_one(&mut draft.no_periodic_comparison, parse_value::parse_bool),
+        show: |draft| to_strings(draft.no_periodic_comparison.then_some(true)),
+    },
+    Flag {
         name: "backup",
         arity: FlagArity::One("URL"),
         help: "Shared directory or bucket (s3://, gs:// or az://) that holds backups and remembers the cluster",
@@ -677,6 +685,7 @@ mod tests {
         ("replace-failed", &["never"]),
         ("drain-time", &["15s"]),
         ("auto-defrag", &["true"]),
+        ("no-periodic-comparison", &["true"]),
         ("backup", &["s3://backups/etcd"]),
         ("backup-interval", &["1m"]),
         ("backup-retention", &["30days"]),

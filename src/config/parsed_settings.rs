@@ -150,6 +150,7 @@ pub(crate) struct ParsedFlags {
     pub(crate) tls: TlsSettings,
     pub(crate) etcd_enable_auth: bool,
     pub(crate) auto_defrag: bool,
+    pub(crate) no_periodic_comparison: bool,
     pub(crate) replace_voters: bool,
     pub(crate) endpoint_checks: Vec<EndpointCheck>,
     pub(crate) backup: BackupSettings,

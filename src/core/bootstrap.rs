@@ -68,7 +68,7 @@ pub use decision::reason::{
     Reason, ReasonEntry,
     wait_cause::{TypedReason, WaitCause},
 };
-pub use decision::recovery::RecoveryRequest;
+pub use decision::recovery::{CancelRefused, RecoveryRequest};
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
     ReplicatedStateResponse,
@@ -295,6 +295,9 @@ impl Bootstrap {
         self.server_attests(report, now);
         self.inputs.set_starting(false);
         let decision = self.outcome.decision.clone();
+        if decision.group().is_some_and(|group| group.recovers) {
+            self.note_recovery_begun();
+        }
         if let Some(id) = decision.group().map(|group| group.cluster_id) {
             let is_claim = !self.paxos.replicated_state().foundings.contains_key(&id);
             self.record_server_started(id, is_claim && matches!(decision, Decision::Join(_)));

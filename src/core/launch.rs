@@ -3,15 +3,18 @@
 //! Each round begins with empty [`Facts`]. The launcher calls [`decide`] and fills in the fact that it asks for, until
 //! it gets another instruction. The table thus also orders the checks, some of which write or are expensive.
 
+mod answer;
 mod host_history;
 #[cfg(test)]
 mod model_check;
 mod obstacle;
 pub mod old_data;
 pub mod resume_guard;
+pub mod successors;
 pub mod volume;
 pub mod without_agent;
 
+pub use answer::Answer;
 pub use host_history::{Disk, HostFacts, HostHistory, LaunchStage, Report};
 pub use obstacle::{Obstacle, ObstacleKind};
 

@@ -606,6 +606,30 @@ impl Machine {
         self.bootstrap.pending_recovery()
     }
 
+    /// Cancels the pending recovery, so that the earlier voters count again.
+    ///
+    /// # Errors
+    /// Fails if there is none, or if the local server has begun the new cluster.
+    #[doc(hidden)]
+    pub fn cancel_recovery(&mut self, cause: &str, now: Instant) -> Result<(), bootstrap::CancelRefused> {
+        self.bootstrap().cancel_recovery(cause, now)?;
+        self.finish_input(now);
+        Ok(())
+    }
+
+    /// Returns the voters whose servers a recovery could leave running: those from before it, if one is pending.
+    #[doc(hidden)]
+    pub fn voters_before_recovery(&self) -> Vec<bootstrap::Voter> {
+        if self.pending_recovery().is_some() {
+            return self.bootstrap.voters_before_recovery();
+        }
+        self.bootstrap.cluster().map(|cluster| cluster.voters.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn is_recovery_held(&self) -> bool {
+        self.bootstrap.is_recovery_held()
+    }
+
     pub(crate) fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
         self.bootstrap.dropped_by_recovery()
     }

@@ -56,6 +56,8 @@ codes! {
         "Renew it";
     ConfigRejected = "config_rejected", "The last reload of the configuration failed",
         "Run `config reload` to see the error";
+    StateUnsaved = "state_unsaved", "The agent cannot store a fact that guards the server's data",
+        "Free space in `--state-dir`, or repair its disk";
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";
     DataDiffers = "data_differs", "The members of an etcd cluster hold different data, or a change waits because they do",

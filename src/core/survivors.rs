@@ -4,15 +4,19 @@
 #[cfg(test)]
 mod model_check;
 mod position;
+mod returning_majority;
+mod unmanaged;
 
 use std::cmp::Reverse;
 
 pub use position::{LocalServer, Outlived, Position};
+pub use returning_majority::MajorityWatch;
+pub use unmanaged::{Ejected, Unmanaged, UnmanagedMajority, addresses_to_check};
 
 use crate::{
     bootstrap::{Cluster, Status},
     machine::Machine,
-    membership::{Member, Membership, ReservedTag},
+    membership::{Member, Membership},
     node::NodeId,
     quorum::Quorum,
 };
@@ -32,13 +36,12 @@ pub enum Support {
 }
 
 /// The reason why `voters recover` is refused.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Refusal<'a> {
     Unsupported,
     Preempted,
     NoCluster,
-    /// See [`EJECTED_MAJORITY`].
-    Ejected,
+    Unmanaged(UnmanagedMajority),
     /// The quorum is not lost.
     HasLeader,
     /// No live voter has usable data, or the named server has none.
@@ -58,12 +61,13 @@ pub enum Refusal<'a> {
 
 /// Returns the server that `voters recover` keeps: `named`, or else the best one.
 ///
-/// Voters whose agents are not in contact are taken to be lost. Only the operator can verify that.
+/// A voter that shows no sign of running may still be behind a partition. Only the operator can verify that it is lost.
 ///
 /// # Errors
 /// Returns the reason why the command is refused.
 pub fn choose<'a>(
     (membership, bootstrap, quorum): (&'a Membership, &Status, &Quorum),
+    unmanaged: &Unmanaged,
     support: Support,
     named: Option<NodeId>,
 ) -> Result<&'a Member, Refusal<'a>> {
@@ -74,8 +78,8 @@ pub fn choose<'a>(
         Support::Ranked => true,
     };
     let cluster = bootstrap.cluster.as_ref().filter(|it| it.established).ok_or(Refusal::NoCluster)?;
-    if is_majority_ejected(membership, bootstrap) {
-        return Err(Refusal::Ejected);
+    if let Some(majority) = unmanaged.majority(&cluster.voters, membership) {
+        return Err(Refusal::Unmanaged(majority));
     }
     let agents = cluster.voters.iter().filter_map(|voter| membership.agent_of(voter));
     let voters: Vec<_> = agents.filter(|agent| agent.status.is_active()).collect();
@@ -83,21 +87,6 @@ pub fn choose<'a>(
         return Err(Refusal::HasLeader);
     }
     compare(&voters, named.and_then(|id| membership.members.get(&id)), is_ranked)
-}
-
-/// The reason why every kind of recovery is refused beside an ejected majority.
-pub const EJECTED_MAJORITY: &str = "most voters are ejected, and would start again as a second cluster: see \"While other hosts have agents\" in eject.md";
-
-/// Returns true if the voters whose starts no agent controls have a quorum among themselves.
-pub(crate) fn is_majority_ejected(membership: &Membership, bootstrap: &Status) -> bool {
-    bootstrap.cluster.as_ref().is_some_and(|cluster| {
-        let agents = cluster.voters.iter().filter_map(|voter| membership.agent_of(voter));
-        agents.filter(|agent| is_ejected(agent)).count() > cluster.voters.len() / 2
-    })
-}
-
-pub(crate) fn is_ejected(agent: &Member) -> bool {
-    ReservedTag::Ejected.of(&agent.tags).is_some()
 }
 
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.

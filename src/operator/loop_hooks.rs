@@ -9,13 +9,13 @@ use chronik_core::{
     membership::{ReservedTag, held_back::HeldBack},
     planner::SharedState,
     status::Status,
-    survivors::Position,
+    survivors::{MajorityWatch, Position},
     wire::EncryptionStatus,
 };
 use tokio::sync::mpsc;
 
 use super::{
-    backup::{state::LauncherQuery, task::host_update::PendingUpdate},
+    backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
     clients::usable_servers::{UsableServers, own_claim},
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
@@ -32,18 +32,19 @@ use crate::{
 pub(crate) struct LoopHooks {
     state: Arc<OperatorState>,
     updates: mpsc::Receiver<PendingUpdate>,
-    queries: mpsc::Receiver<LauncherQuery>,
+    queries: mpsc::Receiver<RecoveryQuery>,
     status: StatusTracker,
     findings: FindingLog,
     maintenance: MaintenanceRelay,
     servers: UsableServers,
     change_events: ChangeEvents,
+    majority: MajorityWatch,
 }
 
 /// A step of a recovery that needs the state machine.
 pub(crate) enum RecoveryInput {
     Update(Box<PendingUpdate>),
-    Query(LauncherQuery),
+    Query(RecoveryQuery),
 }
 
 /// What the operator adds to a snapshot.
@@ -58,7 +59,7 @@ impl LoopHooks {
     pub(super) fn new(
         state: Arc<OperatorState>,
         updates: mpsc::Receiver<PendingUpdate>,
-        queries: mpsc::Receiver<LauncherQuery>,
+        queries: mpsc::Receiver<RecoveryQuery>,
     ) -> Self {
         Self {
             state,
@@ -69,6 +70,7 @@ impl LoopHooks {
             maintenance: MaintenanceRelay::default(),
             servers: UsableServers::default(),
             change_events: ChangeEvents::default(),
+            majority: MajorityWatch::default(),
         }
     }
 
@@ -97,8 +99,11 @@ impl LoopHooks {
         now: Instant,
     ) {
         match input {
-            RecoveryInput::Query(LauncherQuery { launcher, reply }) => {
+            RecoveryInput::Query(RecoveryQuery::Launcher { launcher, reply }) => {
                 reply.send(direct_launcher(machine, &launcher, by, now)).ok();
+            }
+            RecoveryInput::Query(RecoveryQuery::Cancel(reply)) => {
+                reply.send(machine.cancel_recovery("an operator has cancelled it", now)).ok();
             }
             RecoveryInput::Update(update) => {
                 if let Some(event) = update.apply(machine, by, now) {
@@ -136,6 +141,11 @@ impl LoopHooks {
     ) {
         let state = &*self.state;
         self.maintenance.sync(machine, &state.turns, now);
+        state.repair.observe_absent(machine, &mut self.majority, now);
+        let absent = &state.repair.get().absent;
+        let ejection = absent.is_ejecting.then(|| "true".to_owned());
+        let known_ejections = absent.stored.as_ref().and_then(|it| it.acknowledgement(machine.membership()));
+
         let (health, terminations) = (&state.repair.get().server_health, &state.cloud.get().terminations);
         let held =
             HeldBack::of_reasons(machine.founding().decision.reasons()).map(|held| held.code.to_owned());
@@ -151,6 +161,8 @@ impl LoopHooks {
             (ReservedTag::Settings, &health.settings),
             (ReservedTag::Condition, &self.status.condition),
             (ReservedTag::Held, &held),
+            (ReservedTag::Ejected, &ejection),
+            (ReservedTag::KnownEjections, &known_ejections),
             (ReservedTag::Instance, &terminations.instance),
             (ReservedTag::Terminated, &terminations.confirmations),
         ];

@@ -3,8 +3,10 @@
 pub(super) mod change_events;
 pub(super) mod change_request;
 pub mod command;
+pub(crate) mod ejections;
 pub(crate) mod endpoint;
 pub(crate) mod history_store;
+pub(crate) mod port_watch;
 pub(crate) mod reconciler;
 mod serverless;
 pub(super) mod state;

@@ -17,12 +17,20 @@ pub(crate) struct Certificate {
     pub(super) der: Vec<u8>,
     pub(crate) public_key: Vec<u8>,
     pub(crate) subject: String,
+    /// The DNS names and IP addresses for which it is valid.
+    pub(super) names: BTreeSet<String>,
     pub(crate) validity: Validity,
     pub(crate) is_self_signed: bool,
     pub(super) is_ca: bool,
     /// False if a path length constraint limits the CAs below it.
     pub(super) can_delegate: bool,
     pub(super) has_name_constraints: bool,
+}
+
+impl Certificate {
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        self.names.iter().any(|it| it.eq_ignore_ascii_case(name))
+    }
 }
 
 /// Returns the ids of the certificates' keys, without repetitions.

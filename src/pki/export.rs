@@ -1,13 +1,12 @@
 //! Issues the last certificates of a host that leaves automatic TLS, and splits the CA file for use with OpenSSL.
 
-use std::{collections::BTreeSet, net::IpAddr, path::Path, time::SystemTime};
+use std::{path::Path, time::SystemTime};
 
-use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 use zeroize::Zeroizing;
 
 use super::{
     authority::{Authority, Credential, encode, parse_certificates, read_certificates},
-    certificate::{Certificate, HOST_NAME, Request, Usage},
+    certificate::{HOST_NAME, Request, Usage},
     host,
     settings::parse_name,
     x509,
@@ -36,9 +35,10 @@ impl TlsExport {
     ) -> Result<Self, String> {
         let [ca_file, cert_file, _] = host::files(data_dir);
         let mut loaded = read_certificates(&ca_file);
-        let mut names = read_certificates(&cert_file).first().and_then(names).ok_or_else(|| {
-            format!("{} is not a certificate: restart etcd while its agent runs", cert_file.display())
-        })?;
+        let mut names =
+            read_certificates(&cert_file).first().map(|it| it.names.clone()).ok_or_else(|| {
+                format!("{} is not a certificate: restart etcd while its agent runs", cert_file.display())
+            })?;
         if !authority.is_trusted_by(&loaded) {
             let path = ca_file.display();
             return Err(format!(
@@ -63,17 +63,4 @@ impl TlsExport {
             server,
         })
     }
-}
-
-fn names(certificate: &Certificate) -> Option<BTreeSet<String>> {
-    let (_, parsed) = parse_x509_certificate(&certificate.der).ok()?;
-    let text = |name: &GeneralName<'_>| {
-        if let GeneralName::DNSName(name) = *name {
-            return Some(name.to_owned());
-        }
-        let GeneralName::IPAddress(bytes) = *name else { return None };
-        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-        Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
-    };
-    Some(parsed.subject_alternative_name().ok()??.value.general_names.iter().filter_map(text).collect())
 }

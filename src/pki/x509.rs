@@ -1,15 +1,27 @@
 //! Reads, checks and signs certificates with rcgen and x509-parser. Keys are in DER.
 
+use std::net::IpAddr;
+
 use chronik_core::certificate::Validity;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
-use x509_parser::parse_x509_certificate;
+use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 use zeroize::Zeroizing;
 
 use super::certificate::{Certificate, Request, Usage, system_time};
+
+fn name_as_text(name: &GeneralName<'_>) -> Option<String> {
+    if let GeneralName::DNSName(name) = *name {
+        return Some(name.to_owned());
+    }
+
+    let GeneralName::IPAddress(bytes) = *name else { return None };
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+}
 
 pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
     let (_, parsed) =
@@ -17,7 +29,9 @@ pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
     let [not_before, not_after] = [parsed.validity.not_before, parsed.validity.not_after]
         .map(|time| time.timestamp().try_into().unwrap_or(0));
     let constraints = parsed.basic_constraints().ok().flatten();
+    let names = parsed.subject_alternative_name().ok().flatten().map(|it| &it.value.general_names);
     Ok(Certificate {
+        names: names.into_iter().flatten().filter_map(name_as_text).collect(),
         der: der.to_vec(),
         public_key: parsed.public_key().subject_public_key.data.to_vec(),
         subject: parsed.subject.to_string(),

@@ -57,6 +57,9 @@ pub(crate) trait PeerInspection: Debug + Send + Sync {
         server: &'a [OsString],
     ) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
 
+    /// Returns true if the server of `voter` accepts the connection, but no TLS session with `files`.
+    fn rejects_certificate<'a>(&'a self, voter: &'a Endpoints, files: &'a TlsFiles) -> BoxFuture<'a, bool>;
+
     /// Returns the name and endpoints of each member that the stopped server's data lists; none if it is unreadable.
     fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)>;
 
@@ -117,6 +120,8 @@ pub(crate) struct ServerStart<'a> {
     /// The generated configuration files, and the values of `--set`.
     pub(crate) outputs: &'a [PathBuf],
     pub(crate) set: &'a [(String, String)],
+    /// The values of `--env`.
+    pub(crate) env: &'a [(String, String)],
     /// The local server's member number.
     pub(crate) me: u16,
     /// The voters, by member number.

@@ -38,7 +38,8 @@ pub(super) const STORE_RECORD: StateFile = file("cluster-record.json", Pretty(1)
 pub(super) const OUTLIVED: StateFile = file("outlived.json", Pretty(1), Ignore, MoveAside, UseReserve);
 pub(super) const TURN: StateFile = file("turn.json", Compact(1), Ignore, MoveAside, Fail);
 pub(super) const SUCCESSION: StateFile = file("succession.json", Pretty(1), Refuse, MoveAside, Fail);
-const ALL: [StateFile; 14] = [
+pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
+const ALL: [StateFile; 15] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -53,6 +54,7 @@ const ALL: [StateFile; 14] = [
     OUTLIVED,
     TURN,
     SUCCESSION,
+    EJECTED,
 ];
 
 #[derive(Clone, Copy)]

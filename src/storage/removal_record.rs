@@ -1,19 +1,20 @@
 //! Records that the local server was removed from its cluster while it was running. Such a removal is deliberate, so
 //! the server does not rejoin automatically. The record holds `--voters` at that time, or `null`.
 
+use std::io;
+
 use chronik_core::admission::VoterCount;
 
 use super::files::REMOVED;
 use crate::config::Config;
 
-/// Records the removal, and logs the result.
-pub(crate) fn write(config: &Config) {
-    match REMOVED.write(&config.state_dir, &config.voters.map(VoterCount::get)) {
-        Ok(()) => {
-            tracing::info!("the local server was removed while running, and will not rejoin automatically")
-        }
-        Err(error) => tracing::warn!(%error, "cannot record that the local server was removed while running"),
-    }
+/// What the record says, for a report of a failed write.
+pub(crate) const SUBJECT: &str = "whether its server was removed on request";
+
+pub(crate) fn write(config: &Config) -> io::Result<()> {
+    REMOVED.write(&config.state_dir, &config.voters.map(VoterCount::get))?;
+    tracing::info!("the local server was removed while running, and will not rejoin automatically");
+    Ok(())
 }
 
 /// Returns true if a removal is recorded.
@@ -32,10 +33,8 @@ pub(crate) fn is_in_effect(config: &Config) -> bool {
 }
 
 /// Deletes the record, once the server is a member again or its removal turns out to have been automatic.
-pub(crate) fn clear(config: &Config) {
-    if let Err(error) = REMOVED.remove(&config.state_dir) {
-        tracing::debug!(%error, "cannot delete the file that marks the local server as removed from its cluster");
-    }
+pub(crate) fn clear(config: &Config) -> io::Result<()> {
+    REMOVED.remove(&config.state_dir)
 }
 
 #[cfg(test)]

@@ -178,6 +178,7 @@ def test_ejected_majority_blocks_a_recovery_and_keeps_its_data(cluster, package,
     wait_until_healthy(cluster)
     on_each(ejected, lambda host: host.check(f"{EJECT}; systemctl stop etcd"))
     recover = f"chronik-agent {recovery} --i-will-lose-data --yes"
+    kept.check("systemctl restart chronik-agent")
     eventually(lambda: "host-2 is ejected" in kept.run("chronik-agent status").text)
     assert "most voters are ejected" in kept.run(recover).text
 

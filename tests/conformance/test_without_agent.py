@@ -127,6 +127,80 @@ def test_old_majority_waits_after_a_recovery(new_cluster):
         assert_held(host.start("server"), "cannot reach the agent")
 
 
+def recover_from_first(cluster):
+    cluster.agent_flags = "--replace-failed never"
+    survivor, *old = start(cluster)
+    for host in old:
+        host.kill()
+    survivor.request_recovery()
+    cluster.wait_for_voters([survivor])
+    return survivor, old
+
+
+@pytest.mark.parametrize("version", ["system", pytest.param("current", marks=NIGHTLY)])
+def test_old_majority_remembers_the_new_cluster_while_that_is_down(new_cluster, version):
+    survivor, old = recover_from_first(new_cluster("etcd", version))
+    for host in old:
+        host.start("server")
+    eventually(lambda: all("from now on, it needs its agent" in host.log("server") for host in old))
+
+    survivor.kill()
+    consistently(lambda: not any(ALONE in host.log("server") or record(host).exists() for host in old), 8)
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["system", "current"])
+def test_old_majority_that_started_alone_stops_and_keeps_its_writes(new_cluster, version):
+    survivor, old = recover_from_first(new_cluster("etcd", version))
+    survivor.kill()
+    for host in old:
+        host.start("server")
+    eventually(lambda: all(ALONE in host.log("server") for host in old))
+    eventually(lambda: old[0].cluster.kind.write(old[0], 7))
+
+    survivor.start()
+    eventually(lambda: all(f"stopping the server, because {survivor}" in host.log("server") for host in old))
+    for host in old:
+        host.start()
+        eventually(lambda host=host: ".chronik-ejected" in host.run("chronik-agent status").text)
+        assert not host.old_data()
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["system", "current"])
+def test_no_recovery_begins_beside_a_majority_without_agents(new_cluster, version):
+    kept, *others = start(new_cluster("etcd", version))
+    kept.stop("server")
+    for host in others:
+        host.kill("agent")
+
+    recover = f"chronik-agent voters recover --keep {kept} --yes --i-will-lose-data --timeout 1s"
+    eventually(lambda: "start the agents of" in kept.run(recover).text)
+    assert "voters recover" not in kept.run("chronik-agent status").text
+
+
+@pytest.mark.parametrize("how", ["return", pytest.param("command", marks=NIGHTLY)])
+def test_pending_recovery_is_cancelled(new_cluster, how):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--replace-failed never"
+    survivor, *old = start(cluster)
+    survivor.stop("server")
+    eventually(lambda: cluster.kind.write(old[0], 7))
+    for host in old:
+        host.kill()
+    survivor.request_recovery()
+
+    if how == "command":
+        assert survivor.check("chronik-agent backup cancel") == "the recovery is cancelled\n"
+        assert "no recovery is pending" in survivor.run("chronik-agent backup cancel").text
+    for host in old:
+        host.start()
+    eventually(lambda: cluster.kind.write(old[0], 8))
+    survivor.start()
+    cluster.wait_for_voters()
+    eventually(lambda: {7, 8} <= set(cluster.kind.read(survivor)))
+
+
 @NIGHTLY
 @pytest.mark.parametrize(("version", "secure"), [("system", False), ("current", False), ("current", True)])
 @pytest.mark.parametrize("mistake", ["key", "cluster"])

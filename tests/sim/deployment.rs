@@ -16,6 +16,7 @@ pub(crate) mod space;
 mod status;
 pub(crate) mod store;
 pub(crate) mod turns;
+mod unmanaged;
 mod without_store;
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
@@ -121,6 +122,7 @@ struct Host {
     restart_at: Duration,
     reconciler: Reconciler,
     launcher: Launcher,
+    alone: unmanaged::WithoutAgent,
     space: space::Space,
     recovery: HostRecovery,
     turn: chronik_core::turn::HostTurn,
@@ -354,6 +356,7 @@ impl Deployment {
             {
                 self.start_agent(host);
             }
+            self.run_without_agent(host);
             if self.has_agent(host) {
                 self.run_launcher(host);
                 self.watch_removal(host);

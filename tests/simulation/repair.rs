@@ -16,6 +16,7 @@ mod scenarios;
 mod sizes;
 mod space;
 mod turns;
+mod two_clusters;
 mod versions;
 mod without_store;
 

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     Bootstrap,
-    cluster::{Cluster, initial_config::ClusterId, server_id::ServerId},
+    cluster::{Cluster, Voter, initial_config::ClusterId, server_id::ServerId},
     config::{Config, ServerJoinMethod},
     decision::{
         DecisionOutcome,
@@ -17,7 +17,7 @@ use super::{
         inputs::EmptyDataCheckStatus,
         instruction::Decision,
         reason::{Reason, wait_cause::WaitCause},
-        recovery::{self, PendingRecovery, RecoveryRequest},
+        recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
         reused_endpoint::known_agents,
         snapshot_restore,
     },
@@ -377,6 +377,34 @@ impl Bootstrap {
         Some((pending.request.report_number, pending.held_until.is_some() || self.inputs.fault().is_some()))
     }
 
+    /// Notes that the local data is about to become the new cluster, so that it is too late to cancel.
+    pub(crate) fn note_recovery_begun(&mut self) {
+        if let Some(pending) = self.inputs.recovery() {
+            self.inputs.set_recovery(Some(PendingRecovery { has_begun: true, ..pending }));
+        }
+    }
+
+    /// Returns true while a recovery from before the agent's restart is held back.
+    pub(crate) fn is_recovery_held(&self) -> bool {
+        self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some())
+    }
+
+    /// Returns the voters that the pending recovery gives up.
+    pub(crate) fn voters_before_recovery(&self) -> Vec<Voter> {
+        self.pending_recovery().map(|request| request.former_voters(self.paxos.record())).unwrap_or_default()
+    }
+
+    pub(crate) fn cancel_recovery(&mut self, cause: &str, now: Instant) -> Result<(), CancelRefused> {
+        let pending = self.inputs.recovery().ok_or(CancelRefused::NotPending)?;
+        if pending.has_begun {
+            return Err(CancelRefused::HasBegun);
+        }
+
+        self.withdraw_recovery(pending.request, cause);
+        self.finish_input(now);
+        Ok(())
+    }
+
     /// Returns the cluster that a server's data names.
     pub(crate) fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
         ClusterId::of_server_data(&self.config().cluster_name, server)
@@ -394,12 +422,12 @@ impl Bootstrap {
             return;
         }
         if has_expired {
-            self.cancel_recovery(request, "the request has expired");
+            self.withdraw_recovery(request, "the request has expired");
         } else {
             tracing::info!(cluster = %request.cluster_id, "continuing the recovery from quorum loss that was requested \
                  before the restart");
             let held_until = Some(now + self.inputs.config().timing.patience);
-            self.inputs.set_recovery(Some(PendingRecovery { request, held_until }));
+            self.inputs.set_recovery(Some(PendingRecovery { request, held_until, has_begun: false }));
         }
         self.finish_input(now);
     }
@@ -414,30 +442,32 @@ impl Bootstrap {
             report_number: record.knowledge.last_report_number(record.node_id()),
             reported_index: recovery::reported_index(record, cluster_id),
         };
-        self.inputs.set_recovery(Some(PendingRecovery { request, held_until: None }));
+        self.inputs.set_recovery(Some(PendingRecovery { request, held_until: None, has_begun: false }));
     }
 
     /// Ends the pending recovery if it no longer applies, and releases the server when its hold has passed.
     fn review_recovery(&mut self, now: Instant) {
-        let Some(PendingRecovery { request, held_until }) = self.inputs.recovery() else { return };
+        let Some(PendingRecovery { request, held_until, has_begun }) = self.inputs.recovery() else { return };
         let record = self.paxos.record();
         let is_superseded =
             record.authority().newest_generation(request.cluster_id).number > request.generation;
         if is_superseded || !request.is_current(record) {
             self.inputs.set_recovery(None);
         } else if request.has_majority_returned(record) {
-            self.cancel_recovery(request, "another voter has seen a leader since the recovery was requested");
+            self.withdraw_recovery(
+                request,
+                "another voter has seen a leader since the recovery was requested",
+            );
         } else {
             let held_until = held_until.filter(|until| now < *until);
             self.timers.wake_at(held_until);
-            self.inputs.set_recovery(Some(PendingRecovery { request, held_until }));
+            self.inputs.set_recovery(Some(PendingRecovery { request, held_until, has_begun }));
         }
     }
 
     /// Replaces a decision that would start the server with `wait`, while a restored recovery is held back.
     fn hold_recovery(&mut self) {
-        let is_held = self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some());
-        if is_held && self.outcome.decision.group().is_some() {
+        if self.is_recovery_held() && self.outcome.decision.group().is_some() {
             let reason = WaitCause::RECOVERY_ON_HOLD.reason(
                 "",
                 "nothing to do, the other agents are being asked whether the cluster has a leader",
@@ -448,7 +478,7 @@ impl Bootstrap {
     }
 
     /// Withdraws the request's voter list, so that the other servers no longer count as removed.
-    fn cancel_recovery(&mut self, request: RecoveryRequest, cause: &str) {
+    fn withdraw_recovery(&mut self, request: RecoveryRequest, cause: &str) {
         tracing::warn!(
             cluster = %request.cluster_id, cause, requested_at_index = request.reported_index,
             index = recovery::reported_index(self.paxos.record(), request.cluster_id),

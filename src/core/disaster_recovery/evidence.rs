@@ -172,6 +172,8 @@ pub(super) struct Evidence {
     pub(super) contacts: BTreeSet<NodeId>,
     /// The current generation's voters according to gossip; empty if no agent remembers them.
     pub(super) voters: Vec<RecordedMember>,
+    /// The voters that a recovery could not stop, if they are a majority.
+    pub(super) unmanaged: Option<crate::survivors::UnmanagedMajority>,
     pub(super) backups: Vec<StoredBackup>,
     pub(super) census: Census,
     pub(super) unix_ms: u64,

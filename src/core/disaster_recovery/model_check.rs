@@ -202,6 +202,7 @@ impl Model {
             voters: if knows_voters { record.members.clone() } else { Vec::new() },
             record,
             is_copy: false,
+            unmanaged: None,
             deployment: deployment(),
             record_age: Duration::ZERO,
             me: node(at),

@@ -49,12 +49,20 @@ impl Evidence {
         self.record.order.is_some() || !self.is_served() && !proof::is_majority_intact(self)
     }
 
-    /// Returns true if the recovery that has begun is refuted by a leader or, if it is automatic, by an intact majority.
+    /// Returns true if the recovery that has begun is refuted by a leader, by a majority that runs without agents or, if
+    /// it is automatic, by an intact majority.
     ///
     /// Only agents that have shown a sign of life since then count, because a lone survivor lists failed ones as alive for
     /// half a minute. The others still block the commit.
     pub(super) fn is_refuted(&self) -> bool {
         let Some(order) = &self.record.order else { return false };
+        // A host that gossip does not reach would take servers that are about to stop for unmanaged ones.
+        let is_involved =
+            order.holders.contains_key(&self.me) || order.request.is_none_or(|it| it.node == self.me);
+        if self.unmanaged.is_some() && is_involved {
+            return true;
+        }
+
         let mut fresh = self.clone();
         fresh.peers.retain(|node, peer| {
             *node == self.me || self.heard.contains(node) || peer.report.token == Some(self.record.token)
@@ -68,6 +76,7 @@ impl Evidence {
         let step = match &self.record.order {
             _ if !self.may_need_recovery() => Ok(Step::Idle),
             _ if self.is_refuted() => Ok(Step::End(self.record.with_order(None))),
+            _ if let Some(majority) = &self.unmanaged => Err(majority.to_string()),
             Some(order) => self.continue_recovery(order, staged),
             None if self.is_copy => {
                 Err("the store has backups, but no record that was written for it".to_owned())

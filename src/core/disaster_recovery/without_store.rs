@@ -50,7 +50,10 @@ pub fn direct_launcher(
     };
     let order = FIRST_LOCAL_ORDER + number;
     match staged.filter(|it| it.restoration.order == order) {
-        Some(staged) if !is_held && !is_running => Some(Task::Install(staged.cluster_id)),
+        Some(staged) if !is_held && !is_running => {
+            machine.bootstrap().note_recovery_begun();
+            Some(Task::Install(staged.cluster_id))
+        }
         Some(staged) => Some(Task::Stage(staged.restoration.clone())),
         None => {
             let generations = 1 + u32::from(machine.founding().replaced_data().is_some());

@@ -6,7 +6,11 @@
 #[cfg(test)]
 mod model_check;
 
-use super::obstacle::{Obstacle, ObstacleKind};
+use super::{
+    Answer,
+    obstacle::{Obstacle, ObstacleKind},
+    successors::{VoterAnswer, is_majority_with_local},
+};
 use crate::bootstrap::WaitCause;
 
 /// The reasons that count against the data even if the agent has no usable state.
@@ -84,8 +88,27 @@ impl Assessment {
 }
 
 impl Findings {
+    /// Interprets the answers of all other voters.
+    pub fn of_voters(answers: &[VoterAnswer]) -> Self {
+        let count = |wanted: Answer| answers.iter().filter(|it| it.answer == wanted).count();
+        let reachable = answers.len() - count(Answer::Silent);
+
+        Self {
+            is_replaced: count(Answer::Successor) + count(Answer::Unrelated) > 0,
+            is_removed: count(Answer::OmitsServer) > 0 && count(Answer::ListsServer) == 0,
+            is_isolated: !is_majority_with_local(reachable, answers.len()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if the record must be deleted, because the voters that have revealed a removal may be down next time.
+    /// A newer cluster revokes it too, through [`super::successors::Successors`].
+    pub fn revokes_record(self) -> bool {
+        self.is_removed
+    }
+
     /// Returns the reason why the server must not start without the agent's decision.
-    pub(super) fn obstacle(self) -> Option<Obstacle> {
+    pub fn obstacle(self) -> Option<Obstacle> {
         let evidence = [
             (self.is_other_data, "its data is missing, unreadable or a copy"),
             (self.is_other_host, "its data was last used on another machine or address"),

@@ -42,6 +42,8 @@ reserved_tags! {
     Host = "chronik.host",
     /// The agent's cloud instance, as `PROVIDER:ID`.
     Instance = "chronik.instance",
+    /// The ids of the agents that are being ejected, once this agent has stored that.
+    KnownEjections = "chronik.known_ejections",
     /// The maintenance window, as `VERSION:SECONDS`.
     Maintenance = "chronik.maintenance",
     /// How far the server's data has advanced.

@@ -67,6 +67,8 @@ pub(super) struct Round<'a> {
     pub(super) members: BTreeMap<&'a ServerId, Subject>,
     /// True if the local server has applied an entry that was proposed in this round.
     pub(super) commits: bool,
+    /// False if members that agree are not compared again.
+    pub(super) is_periodic: bool,
     /// The result of the pass, if that ended before this round.
     pub(super) hashes: Option<&'a Hashes>,
     pub(super) now: Instant,
@@ -181,10 +183,17 @@ impl Comparator {
     fn is_due(&self, round: &Round<'_>) -> bool {
         let (Some(result), None) = (&self.result, &self.suspect) else { return true };
         let differs = result.among(|id| round.members.contains_key(id)).len() > 1;
-        round.unix_ms.abs_diff(result.unix_ms) >= millis(if differs { RECHECK_INTERVAL } else { INTERVAL })
-            || round.members.iter().any(|(id, it)| {
-                it.is_ready && (!result.covers(id) || it.is_voter && result.learners.contains(id))
-            })
+        let age = round.unix_ms.abs_diff(result.unix_ms);
+        let is_outdated = if differs {
+            age >= millis(RECHECK_INTERVAL)
+        } else {
+            round.is_periodic && age >= millis(INTERVAL)
+        };
+
+        let has_new_member = round.members.iter().any(|(id, it)| {
+            it.is_ready && (!result.covers(id) || it.is_voter && result.learners.contains(id))
+        });
+        is_outdated || has_new_member
     }
 
     fn evaluate(&mut self, hashes: &Hashes, caught_up: &BTreeSet<ServerId>, round: &Round<'_>) {

@@ -44,6 +44,7 @@ pub(super) fn round(Observer { inputs, evidence, progress }: Observer<'_>) -> Ro
         me: &inputs.server.me,
         members: BTreeMap::from_iter(members),
         commits: evidence.writes == WriteCheck::Committed,
+        is_periodic: !inputs.desired.skips_periodic_comparison,
         hashes: evidence.hashes.as_ref(),
         now: inputs.now,
         unix_ms: inputs.unix_ms,

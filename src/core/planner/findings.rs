@@ -199,7 +199,7 @@ impl Findings<'_> {
             MemberState::Unverified | MemberState::Unknown => (
                 &Code::VoterUnverified,
                 format!("cannot confirm that the server of {name} replicates"),
-                format!("if this persists, run `chronik-agent status` on {name}"),
+                format!("if this persists, read the logs of the agent and the server on {name}"),
             ),
         };
         Some(Finding { degrades: member.is_voter, ..Finding::problem(code, Some(name), message, Some(&fix)) })
@@ -281,26 +281,11 @@ impl Findings<'_> {
             .map(VoterCount::get)
             .or_else(|| Some(intent::recorded_size(inputs)?.checked_sub(1)? | 1))?;
         if voters < desired {
-            let joiners = self.joiners();
-            let fix = match self.second_voter() {
-                Some(name) => &format!(
-                    "run `chronik-agent voters add {name}`; writes pause until its server has started"
-                ),
-                None if voters + joiners.len() >= desired => {
-                    let name = joiners[0];
-                    &format!(
-                        "enough hosts are joining; if this persists, run `chronik-agent status` on {name}"
-                    )
-                }
-                None => {
-                    "start another host with an agent and a server, or set --voters to the size that you want"
-                }
-            };
             return Some(Finding::problem(
                 &Code::BelowTarget,
                 None,
                 format!("the cluster has {voters} of its {desired} voters"),
-                Some(fix),
+                Some(&self.growth_advice(desired - voters)),
             ));
         }
         let servers = self
@@ -319,6 +304,31 @@ impl Findings<'_> {
                 Some("set --voters 3 on every agent, unless one voter is intended"),
             )
         })
+    }
+
+    /// Every host shows this advice, so it must make sense on the host that it names.
+    fn growth_advice(&self, missing: usize) -> String {
+        if let Some(name) = self.second_voter() {
+            return format!(
+                "run `chronik-agent voters add {name}`; writes pause until its server has started"
+            );
+        }
+
+        let (_, holds) = self.decider.waits(None, self.observation, self.observer.inputs.now);
+        let held =
+            holds.iter().find_map(|(node, hold)| Some((&self.observation.agents.get(node)?.name, hold)));
+        if let Some((name, hold)) = held {
+            return format!("{name} is waiting to join, because {hold}");
+        }
+
+        let joiners = self.joiners();
+        if joiners.len() >= missing {
+            return format!(
+                "enough hosts are joining; if this persists, read the server's log on {}",
+                joiners[0]
+            );
+        }
+        "start another host with an agent and a server, or set --voters to the size that you want".to_owned()
     }
 
     /// Returns the name of a server that waits for an operator to add it to a single voter without learners.

@@ -57,6 +57,8 @@ pub struct Desired {
     pub is_timeout_explicit: bool,
     /// True if a gossip encryption key is configured.
     pub has_gossip_key: bool,
+    /// `--no-periodic-comparison`.
+    pub skips_periodic_comparison: bool,
 }
 
 /// The cluster according to the local server.

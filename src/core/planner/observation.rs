@@ -99,7 +99,13 @@ impl Observer<'_> {
             .agents
             .iter()
             .filter(|(_, it)| matches!(it.server, AgentServerState::Waiting | AgentServerState::Lost));
-        let unfit = empty_servers.filter_map(|(node, _)| {
+        let turn = self.turn_holder(observation);
+        let unfit = empty_servers.filter_map(|(node, agent)| {
+            // The holder could not be promoted during its turn, and would keep the others from the learner's place.
+            if turn == Some(*node) && observation.member_of(*node).is_none() {
+                return Some((*node, Hold::MaintenanceTurn(agent.name.clone())));
+            }
+
             let backs_off = failed_joins.get(node).is_some_and(|it| it.backs_off);
             Some((*node, self.lack_of_space(*node).or(backs_off.then_some(Hold::BackingOff))?))
         });
@@ -130,7 +136,7 @@ impl Observer<'_> {
                 })
                 .collect(),
             failure_domains: [by_agent(&|it| host_of(agents, it.id)), zones, datacenters],
-            turn: self.turn_holder(observation),
+            turn,
             handover: intent::handover(self.inputs),
         }
     }

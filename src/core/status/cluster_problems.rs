@@ -56,6 +56,15 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
 
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
+    if let Some(majority) = situation.facts.unmanaged_majority()
+        && majority.running.len() >= quorum.required
+    {
+        let message = "most voters run without an agent in contact, so this host cannot tell whether they accept writes";
+        let steps = majority.running.iter().map(|name| Task::StartAgent.on(name));
+        let steps: Vec<Advice> = steps.collect();
+        return Problem::new(Code::QuorumUnknown, None, message).with(Advice::merge(steps.iter()));
+    }
+
     let problem = if quorum.stale {
         let message = "this agent has no contact with a majority of the voters";
         silent_seeds(situation, Code::NoContact)
@@ -125,7 +134,7 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     if situation.voters.iter().any(|it| it.has_agent() && !it.is_in_contact) {
         return None;
     }
-    if survivors::is_majority_ejected(situation.facts.membership, situation.facts.bootstrap) {
+    if situation.facts.unmanaged_majority().is_some() {
         return None;
     }
     if situation.facts.store().is_some_and(|store| store.can_restore) && situation.facts.has_key() {
@@ -138,7 +147,8 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     let support = facts.server.as_ref().map_or(Support::None, |server| server.recovery);
     let is_damaged = |id| situation.voters.iter().any(|it| it.id == Some(id) && it.may_be_damaged());
     let has_sound_copy = situation.voters.iter().any(|it| it.is_in_contact && it.has_usable_data());
-    match survivors::choose((facts.membership, facts.bootstrap, facts.quorum), support, None) {
+    let unmanaged = facts.server.as_ref().map(|server| server.unmanaged.clone()).unwrap_or_default();
+    match survivors::choose((facts.membership, facts.bootstrap, facts.quorum), &unmanaged, support, None) {
         Ok(keep) | Err(Refusal::Running { keep, .. } | Refusal::Uncompared(keep)) if is_damaged(keep.id) => {
             Some(if has_sound_copy { LastResort::GiveUp(keep.name.to_string()) } else { LastResort::Manual })
         }
@@ -148,7 +158,7 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
         Err(Refusal::NoData | Refusal::Uncompared(_) | Refusal::Unchecked(_)) => Some(LastResort::Manual),
         Err(
             Refusal::Preempted
-            | Refusal::Ejected
+            | Refusal::Unmanaged(_)
             | Refusal::NoCluster
             | Refusal::HasLeader
             | Refusal::Behind(_),

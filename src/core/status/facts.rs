@@ -16,7 +16,7 @@ use crate::{
     quorum::Quorum,
     shared_state::verdict::Verdict,
     succession,
-    survivors::Support,
+    survivors::{Support, Unmanaged, UnmanagedMajority},
     wire::{EncryptionStatus, ForeignSender},
 };
 
@@ -80,6 +80,8 @@ pub struct LocalServer {
     pub replication_pending: Option<String>,
     /// The servers that wait for a membership change: name, code and message. Only the leader's agent knows them.
     pub waits: Vec<(String, &'static str, String)>,
+    /// What is known of the other servers without their agents.
+    pub unmanaged: Unmanaged,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -123,6 +125,12 @@ impl Facts<'_> {
     /// Returns true if the local server names a leader, or has only just stopped answering in time.
     pub(super) fn may_follow_leader(&self) -> bool {
         self.server.as_ref().is_some_and(|it| it.has_leader || it.probe == Probe::Slow)
+    }
+
+    /// Returns the voters that a recovery could not stop, if they are a majority.
+    pub(super) fn unmanaged_majority(&self) -> Option<UnmanagedMajority> {
+        let voters = &self.bootstrap.cluster.as_ref()?.voters;
+        self.server.as_ref()?.unmanaged.majority(voters, self.membership)
     }
 
     pub(super) fn store(&self) -> Option<&ControllerState> {

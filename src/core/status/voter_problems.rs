@@ -58,6 +58,8 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
     situation.voters.iter().find(|voter| Some(&voter.name) == finding.node.as_ref()).is_some_and(|voter| {
         SYMPTOMS.contains(code)
             || DATA_HOLDS.contains(code) && is_down(voter)
+            // A successor that waits for its start needs no replacement itself.
+            || *code == Code::DataReassigned && voter.has_condition(&[Code::StartDelayed])
             || *code == Code::LeaderAgentDown && voter.server == ServerStatus::Up && !voter.has_agent()
     })
 }
@@ -68,8 +70,11 @@ fn finding(situation: &Situation<'_>, voter: &VoterState, codes: &[Code]) -> Opt
     found.map(|(_, finding)| finding.into())
 }
 
-fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
-    situation.facts.membership.members.get(&voter.id?).filter(|agent| crate::survivors::is_ejected(agent))?;
+fn ejected(voter: &VoterState) -> Option<Problem> {
+    if !voter.is_ejected {
+        return None;
+    }
+
     let (code, state) = if voter.is_available {
         (Code::AgentDown, "runs without an agent")
     } else {
@@ -82,11 +87,12 @@ fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
 
 fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
     let (name, next) = (&voter.name, situation.next_step_for(&voter.name));
+    let is_local = voter.id == Some(situation.facts.me);
     if let Some(condition) = voter.condition.as_ref().filter(|it| it.code == Code::Defragmenting) {
         let degrades = is_down(voter) || voter.progress != Some(Progress::Current);
-        return Some(Problem { degrades, ..condition.describe(name, false) });
+        return Some(Problem { degrades, ..condition.describe(name, is_local) });
     }
-    if let Some(problem) = ejected(situation, voter) {
+    if let Some(problem) = ejected(voter) {
         return Some(Problem { next, ..problem });
     }
     if voter.has_other_key {
@@ -115,7 +121,7 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
     }
     if !is_down(voter) {
         if let Some(slow) = voter.condition.as_ref().filter(|it| it.code == Code::ServerSlow) {
-            return Some(Problem { next, ..slow.describe(name, false) });
+            return Some(Problem { next, ..slow.describe(name, is_local) });
         }
         // Without a quorum, nothing replicates.
         let is_telling =
@@ -240,6 +246,10 @@ fn otherwise(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
         (situation.facts.settings.platform == Platform::Pod, situation.next_step_for(name).is_some());
     let needs_successor = !is_pod && !is_planned && (!voter.is_in_contact || voter.may_be_damaged());
     situation.replacement(name).or_else(|| match (voter.is_in_contact, situation.successor()) {
+        (_, Some(successor)) if needs_successor && successor == situation.own_name => Some(Advice::Text(
+            "otherwise this host is waiting to take its place, and `chronik-agent bootstrap` says why it cannot yet"
+                .to_owned(),
+        )),
         (_, Some(successor)) if needs_successor => Some(Advice::AwaitSuccessor(successor)),
         (false, _) if is_pod || needs_successor => Some(Advice::AddHost(name.clone())),
         (true, _) if needs_successor => Some(Advice::AddSuccessor),

@@ -38,6 +38,7 @@ pub struct VoterState {
     pub(super) condition: Option<Condition>,
     /// True if its host sends gossip with another key.
     pub(super) has_other_key: bool,
+    pub(super) is_ejected: bool,
     pub(super) endpoints: Endpoints,
     /// The recorded and the announced peer address, if they differ and the server cannot adopt the new one by itself.
     pub(super) moved: Option<(String, String)>,
@@ -163,6 +164,9 @@ impl Facts<'_> {
         let conclusive =
             assessed.filter(|it| it.state != MemberState::Unknown && it.state_now(membership) == it.state);
         let is_up = conclusive.map(|it| it.state != MemberState::Down).or(listed.and_then(|it| it.is_up));
+        let unmanaged = self.server.as_ref().map(|server| &server.unmanaged);
+        let is_listening = unmanaged.is_some_and(|it| it.is_running(voter, membership));
+        let is_up = is_up.or(is_listening.then_some(true));
         // The last report of an agent that is gone or out of contact says nothing about its server now.
         let is_silent = missing.is_some_and(|it| quorum.stale || it.status == Some(MemberStatus::Suspect));
         let reporter = agent.filter(|agent| agent.id == self.me || agent.status.is_active() && !is_silent);
@@ -203,6 +207,7 @@ impl Facts<'_> {
             is_in_contact: reporter.is_some(),
             is_ranked: reporter.and_then(Position::of).and_then(Position::index).is_some(),
             has_other_key: reporter.is_none() && self.has_other_key(voter),
+            is_ejected: unmanaged.is_some_and(|it| it.is_ejected(voter, membership)),
             responds_locally: reported == Some(true),
             condition,
             endpoints: agent.map_or(&voter.endpoints, |agent| &agent.endpoints).clone(),

@@ -131,6 +131,7 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         },
         drain_time: humantime::format_duration(config.draft.drain_time()).to_string(),
         auto_defrag: config.draft.auto_defrag,
+        no_periodic_comparison: config.draft.no_periodic_comparison,
         replace_voters: config.draft.replace_voters,
         endpoint_check: config.draft.endpoint_checks.iter().map(ToString::to_string).collect(),
         datacenter: config.draft.datacenter.clone(),

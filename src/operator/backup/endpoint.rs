@@ -9,12 +9,13 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use chronik_core::{
+    bootstrap::CancelRefused,
     disaster_recovery::{Instruction, Launcher, Request, Restoration, Task, Wanted, imported_cluster},
     survivors::Support,
 };
 use tokio::sync::oneshot;
 
-use super::state::{BackupCommand, BackupLink, LauncherQuery, Responder};
+use super::state::{BackupCommand, BackupLink, RecoveryQuery, Responder};
 use crate::{
     api::backup::{BackupEntry, BackupList, RestoreRequest},
     backup_state::{LauncherReport, RecoveryPlan},
@@ -31,7 +32,7 @@ use crate::{
         },
         state::Api,
     },
-    operator::repair::survivor,
+    operator::repair::{port_watch, survivor},
     servers::{launch::data_dir::unix_ms, snapshots::Login},
 };
 
@@ -75,6 +76,7 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
     if let Some(obstacle) = api.shared.configuration.now().config.draft.recovery_obstacle() {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
+    Box::pin(port_watch::refresh(&api.handle)).await;
     Ok(ask(api, |reply| BackupCommand::Restore(request, reply)).await?.into())
 }
 
@@ -132,8 +134,33 @@ pub(crate) async fn export(
 }
 
 pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> {
-    ask(&api, BackupCommand::Cancel).await?;
+    match cancel_without_store(&api).await? {
+        Ok(()) => {}
+        Err(CancelRefused::HasBegun) => {
+            return Err(Problem::conflict(
+                &"the server has begun the new cluster, which may have accepted writes: see \"Cancel a recovery\" in recovery.md",
+            ));
+        }
+        Err(CancelRefused::NotPending) if api.handle.operator.backup.link.is_some() => {
+            ask(&api, BackupCommand::Cancel).await?;
+        }
+        Err(CancelRefused::NotPending) => {
+            return Err(Problem::conflict(
+                &"no recovery is pending on this host: cancel `voters recover` on the host that it keeps",
+            ));
+        }
+    }
     Ok(ok_response(json(&api.handle.status(&api.handle.snapshot()))))
+}
+
+async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, Stopped> {
+    let Some(queries) = &api.handle.operator.backup.launcher else {
+        return Ok(Err(CancelRefused::NotPending));
+    };
+
+    let (reply, result) = oneshot::channel();
+    queries.send(RecoveryQuery::Cancel(reply)).await.map_err(|_| Stopped)?;
+    result.await.map_err(|_| Stopped)
 }
 
 /// Takes the launcher's report, and returns its task.
@@ -157,7 +184,7 @@ pub(crate) async fn report(
     if let (None, Some(queries)) = (&instruction.task, &api.handle.operator.backup.launcher)
         && survivor::support(&api.handle) == Support::Ranked
     {
-        queries.send(LauncherQuery { launcher, reply }).await.map_err(|_| Stopped)?;
+        queries.send(RecoveryQuery::Launcher { launcher, reply }).await.map_err(|_| Stopped)?;
         instruction.task = task.await.map_err(|_| Stopped)?;
     }
     Ok(ok_response(json(&instruction)))

@@ -5,8 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use chronik_core::disaster_recovery::{
-    ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task,
+use chronik_core::{
+    bootstrap::CancelRefused,
+    disaster_recovery::{ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task},
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -24,7 +25,7 @@ pub(crate) struct Backups {
     /// `None` without `--backup`.
     pub(crate) link: Option<BackupLink>,
     /// The channel to the event loop, for a recovery without the store.
-    pub(crate) launcher: Option<mpsc::Sender<LauncherQuery>>,
+    pub(crate) launcher: Option<mpsc::Sender<RecoveryQuery>>,
 }
 
 #[derive(Debug, Clone)]
@@ -52,11 +53,15 @@ pub(crate) enum BackupCommand {
     Cancel(Responder<()>),
 }
 
-/// A report of `exec` for the event loop, which responds with its task in a recovery without the store.
+/// A request to the event loop about a recovery without the store.
 #[derive(Debug)]
-pub(crate) struct LauncherQuery {
-    pub(crate) launcher: Box<Launcher>,
-    pub(crate) reply: oneshot::Sender<Option<Task>>,
+pub(crate) enum RecoveryQuery {
+    /// A report of `exec`, which gets its task.
+    Launcher {
+        launcher: Box<Launcher>,
+        reply: oneshot::Sender<Option<Task>>,
+    },
+    Cancel(oneshot::Sender<Result<(), CancelRefused>>),
 }
 
 impl BackupLink {

@@ -22,7 +22,7 @@ use crate::{
     },
     operator::repair::{
         endpoint::{build_voters_response, describe_unknown_state},
-        survivor,
+        port_watch, survivor,
     },
     servers::PolledServerStatus,
     snapshot::Snapshot,
@@ -38,6 +38,7 @@ pub(crate) async fn post(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
+    Box::pin(port_watch::refresh(&api.handle)).await;
     let snapshot = api.handle.snapshot();
     let cluster_id = check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
     if is_store_usable(&api, &snapshot) {
@@ -84,7 +85,8 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
     // This comes first, because a learner keeps naming a leader that has failed.
     snapshot.server.iter().try_for_each(|seen| check_not_learner(api, snapshot, seen))?;
     let view = (&*snapshot.membership, &*snapshot.founding, &*snapshot.quorum);
-    survivors::choose(view, survivor::support(&api.handle), Some(me.id))
+    let repair = api.handle.operator.repair.get();
+    survivors::choose(view, &repair.absent.unmanaged, survivor::support(&api.handle), Some(me.id))
         .map_err(|refusal| describe_refusal(api, snapshot, refusal))?;
     if let Some(cluster) = &snapshot.founding.cluster
         && request.i_will_lose_data
@@ -102,7 +104,7 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
     match refusal {
         Refusal::Unsupported => "this agent cannot recover its server as a single-node cluster: use the server's own tool".to_owned(),
         Refusal::Preempted => "a recovery through the backup store has begun: see \"A recovery that cannot finish\" in runbook.md".to_owned(),
-        Refusal::Ejected => survivors::EJECTED_MAJORITY.to_owned(),
+        Refusal::Unmanaged(majority) => majority.to_string(),
         Refusal::NoCluster => "this agent knows no cluster that has formed: see `chronik-agent bootstrap`".to_owned(),
         Refusal::HasLeader => {
             let leader = seen.and_then(|seen| seen.leader.as_ref()?.name.as_ref());

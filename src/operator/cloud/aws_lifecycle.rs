@@ -147,7 +147,8 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
         return is_needed.then(|| "waiting for the leader's agent".to_owned()).or_else(unique_data);
     };
     if verdict == ChangeResultKind::Made {
-        removal_record::write(config);
+        let written = removal_record::write(config);
+        handle.operator.repair.record_write(removal_record::SUBJECT, &written);
     }
     (verdict != ChangeResultKind::Done).then_some(text).or_else(unique_data)
 }

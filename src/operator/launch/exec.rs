@@ -6,6 +6,7 @@ mod decision;
 mod disk_report;
 mod launcher;
 mod local_server;
+mod lookout;
 mod old_data;
 mod preconditions;
 mod recovery;
@@ -16,6 +17,7 @@ mod space;
 mod supervisor;
 mod symptoms;
 mod tls;
+mod voter_check;
 mod without_agent;
 
 use std::{ffi::OsString, os::unix::process::CommandExt, path::PathBuf, time::Duration};

@@ -110,7 +110,8 @@ async fn forward_change_request(
         response.map_err(|error| describe_forward_error(api, seen, error))?;
     // After `leave --for-good`, the agent may stop before it sees the new voter list.
     if removes_local_server && verdict == ChangeResultKind::Made {
-        removal_record::write(&api.shared.configuration.now().config);
+        let written = removal_record::write(&api.shared.configuration.now().config);
+        api.handle.operator.repair.record_write(removal_record::SUBJECT, &written);
     }
     let verdict = match verdict {
         ChangeResultKind::Done => VoterChangeStatus::Done,

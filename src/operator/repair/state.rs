@@ -1,11 +1,17 @@
 //! Holds what is known about the server's cluster, and about the local copy of its data.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Instant,
+};
 
 use chronik_core::{
     admission::RepairCause,
+    machine::Machine,
     planner::SharedState,
-    survivors::{Outlived, Support},
+    survivors::{self, Ejected, MajorityWatch, Outlived, Support, Unmanaged},
 };
 
 use crate::{
@@ -51,6 +57,41 @@ impl Repair {
         self.state.update(|state| state.copy.committed = Some(index));
     }
 
+    /// Reports a failed write of `subject` in the status, until one succeeds.
+    pub(crate) fn record_write(&self, subject: &'static str, result: &io::Result<()>) {
+        let was_failing = self.get().unsaved.contains_key(subject);
+        match result {
+            Ok(()) if was_failing => {
+                self.state.update(|state| _ = state.unsaved.remove(subject));
+            }
+            Ok(()) => {}
+            Err(error) => {
+                if !was_failing {
+                    tracing::warn!(%error, "the agent cannot store {subject}");
+                }
+                self.state.update(|state| _ = state.unsaved.insert(subject, error.to_string()));
+            }
+        }
+    }
+
+    /// Follows the voters whose agents are missing, and cancels a pending recovery that their return refutes.
+    pub(crate) fn observe_absent(&self, machine: &mut Machine, watch: &mut MajorityWatch, now: Instant) {
+        let last = self.get();
+        watch.review(machine, &last.absent.unmanaged, now);
+
+        let addresses =
+            survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
+        let mut ejected = last.absent.unmanaged.ejected.clone();
+        ejected.observe(machine.me().id, machine.membership(), machine.founding());
+
+        if addresses != last.absent.addresses || ejected != last.absent.unmanaged.ejected {
+            self.state.update(|state| {
+                state.absent.addresses = addresses;
+                state.absent.unmanaged.ejected = ejected;
+            });
+        }
+    }
+
     #[cfg(test)]
     pub(crate) fn update(&self, change: impl FnOnce(&mut RepairState)) {
         self.state.update(change);
@@ -68,6 +109,21 @@ pub(crate) struct RepairState {
     /// The number of automatic repairs that this agent has made, by cause.
     pub(crate) repairs: BTreeMap<RepairCause, u64>,
     pub(crate) copy: LocalCopy,
+    pub(crate) absent: AbsentAgents,
+    /// The facts that cannot be stored, each with the error.
+    pub(crate) unsaved: BTreeMap<&'static str, String>,
+}
+
+/// What is known about the servers whose agents are missing.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct AbsentAgents {
+    pub(crate) unmanaged: Unmanaged,
+    /// The addresses whose ports must be checked.
+    pub(crate) addresses: BTreeSet<String>,
+    /// The ejections that are on disk, unless the file is outdated.
+    pub(crate) stored: Option<Ejected>,
+    /// True once `eject` is stopping this agent.
+    pub(crate) is_ejecting: bool,
 }
 
 /// What is known about the local copy of the data.

@@ -23,10 +23,7 @@ use crate::{
     os::{clock::now, kubernetes},
     pki::finding::Finding,
     server_list::claimed_leader,
-    servers::{
-        Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, ServerHealth,
-        launch::data_dir::unix_ms,
-    },
+    servers::{Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms},
     snapshot::{ProviderReport, Snapshot},
 };
 
@@ -70,7 +67,7 @@ impl Sources<'_> {
             committed_at: self.repair.shared.committed_at(),
             claimed_leader: claimed_leader(&snapshot.membership),
             data_lost: self.repair.data_loss.voters(snapshot),
-            server: snapshot.server.as_deref().map(|seen| local_server(seen, &self.repair.server_health)),
+            server: snapshot.server.as_deref().map(|seen| local_server(seen, self.repair)),
             obstacle: state.launch.host().obstacle(now()),
             backups: store.as_ref().map(|state| Backups {
                 state,
@@ -105,8 +102,13 @@ impl Sources<'_> {
                 .with_fix("to end it sooner, run `chronik-agent maintenance off`")
         });
         let recovered = self.last_recovery().map(|it| Problem::note(Code::Recovered, None, it.message));
+        let unsaved = self.repair.unsaved.iter().map(|(subject, error)| {
+            Problem::new(Code::StateUnsaved, Some(&me), format!("{me} cannot store {subject}: {error}"))
+                .with_fix("free space in its --state-dir or repair that disk, before the agent restarts")
+        });
         let providers = snapshot.discovery.providers.iter().filter_map(provider_problem);
         providers
+            .chain(unsaved)
             .chain(state.status.get().notes.clone())
             .chain(state.tls.get().tls.problems.clone())
             .chain(state.tls.get().secret_notes.clone())
@@ -275,7 +277,8 @@ impl Sources<'_> {
     }
 }
 
-fn local_server(seen: &PolledServerStatus, health: &ServerHealth) -> LocalServer {
+fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer {
+    let health = &repair.server_health;
     let kind = seen.server.parse::<ServerFlag>().ok().map(|server| server.kind());
     let (recovery, kind) = (kind.map(Kind::recovery_support).unwrap_or_default(), kind.map(Kind::facts));
     let members = seen.members.iter().map(|it| ProbedMember {
@@ -306,6 +309,7 @@ fn local_server(seen: &PolledServerStatus, health: &ServerHealth) -> LocalServer
         errors: seen.troubles.clone(),
         replication_pending: health.replication_pending.clone(),
         waits: seen.waits.iter().map(|it| (it.name.clone(), it.code, it.message.clone())).collect(),
+        unmanaged: repair.absent.unmanaged.clone(),
     }
 }
 

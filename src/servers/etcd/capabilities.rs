@@ -37,6 +37,10 @@ impl PeerInspection for EtcdAccess {
         })
     }
 
+    fn rejects_certificate<'a>(&'a self, voter: &'a Endpoints, files: &'a TlsFiles) -> BoxFuture<'a, bool> {
+        Box::pin(peer_scheme::rejects_certificate(voter, files))
+    }
+
     fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)> {
         stored_members::read(dirs)
     }

@@ -23,6 +23,7 @@ use crate::servers::{
     capabilities::{PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{CHANGE_TIMEOUT, ServerMember, ServerRequestError},
+    error::Fault,
 };
 
 impl StartingMember<'_> {
@@ -109,6 +110,21 @@ pub(super) async fn members_at(voter: &Endpoints, files: &TlsFiles) -> Option<(S
     let url = Url { is_secure: files.cert.is_some(), ..Url::of_port(address).ok()? };
     let peers = EtcdPeerClient::new(Client::new(url, files.clone()));
     Box::pin(peers.local(address, READ_TIMEOUT)).await.ok()
+}
+
+/// Returns true if the peer port of `voter` fails a request for another reason than being down or slow.
+pub(super) async fn rejects_certificate(voter: &Endpoints, files: &TlsFiles) -> bool {
+    let Some((_, address)) = PEER.of(voter) else {
+        return false;
+    };
+    let Ok(url) = Url::of_port(address) else {
+        return false;
+    };
+
+    let peers = EtcdPeerClient::new(Client::new(Url { is_secure: true, ..url }, files.clone()));
+    let result = Box::pin(peers.local(address, READ_TIMEOUT)).await;
+    // With TLS 1.3, the rejection follows the handshake, and may show only as a broken connection.
+    result.is_err_and(|error| matches!(error.fault, Fault::Tls(_) | Fault::Broken(_)))
 }
 
 fn has_tls(urls: &[String]) -> bool {

@@ -39,10 +39,14 @@ const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 pub(crate) const ARCHIVE_DIR: &str = ".chronik-old-data";
 /// The file from which a voter can restart without its agent.
 pub(crate) const RESUME_FILE: &str = ".chronik-resume.json";
-/// Marks data that a server has used without its agent since `eject`. It may have writes that no agent knows of.
+/// The voters that `exec` has seen in a newer cluster than this data's.
+pub(crate) const SUCCESSORS_FILE: &str = ".chronik-successors.json";
+/// Marks data that may have writes that no agent knows of: its server has run after `eject`, or beside a newer cluster.
 pub(crate) const EJECTED_FILE: &str = ".chronik-ejected";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
-const IGNORED_ENTRIES: [&str; 10] = [
+const IGNORED_ENTRIES: [&str; 12] = [
+    SUCCESSORS_FILE,
+    ".chronik-successors.json.chronik-agent",
     EJECTED_FILE,
     ".chronik-ejected.chronik-agent",
     RESUME_FILE,

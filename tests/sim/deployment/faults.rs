@@ -35,6 +35,12 @@ pub(crate) enum FaultKind {
     SpotNotice,
     /// The agent is down, while its server keeps running.
     AgentCrash,
+    /// The same, and `exec` restarts the server alone.
+    BrokenAgent,
+    /// The agent is gone, and the service manager starts the server unchecked.
+    Ejected,
+    /// The host has missed a rotation, so the others and the store reject it.
+    OldSecrets,
     AgentPause,
     /// The server and its launcher are stopped.
     ServerStop,
@@ -140,7 +146,9 @@ impl Deployment {
             | FaultKind::BrokenServer
             | FaultKind::Version(_)
             | FaultKind::FullDisk => {}
-            FaultKind::AgentCrash => return self.kill_agent(host),
+            FaultKind::AgentCrash | FaultKind::BrokenAgent | FaultKind::Ejected => {
+                return self.kill_agent(host);
+            }
             FaultKind::AgentPause if self.has_agent(host) => return self.world.pause(host),
             FaultKind::SpotNotice => return self.submit(ChangeOperation::Remove, host, true),
             FaultKind::Request(operation) => return self.submit(operation, host, false),
@@ -179,7 +187,7 @@ impl Deployment {
             || self.active_faults.iter().any(|it| it.kind == FaultKind::NoSpaceAlarm);
         for host in 0..self.hosts.len() {
             for other in (0..self.world.hosts.len()).filter(|other| *other != host) {
-                let is_cut = self.is_cut(host, other);
+                let is_cut = self.is_cut(host, other) || self.has_other_secrets(host, other);
                 if is_cut || self.suffers(host, &[FaultKind::GossipBlocked]) {
                     self.world.cut(&[host], &[other]);
                 }
@@ -221,7 +229,8 @@ impl Deployment {
     }
 
     pub(super) fn may_run_agent(&self, host: HostIndex) -> bool {
-        !self.suffers(host, &[FaultKind::PowerCut, FaultKind::Shutdown, FaultKind::AgentCrash])
+        let is_off = self.suffers(host, &[FaultKind::PowerCut, FaultKind::Shutdown]);
+        !is_off && !self.suffers(host, &[FaultKind::AgentCrash, FaultKind::BrokenAgent, FaultKind::Ejected])
     }
 
     pub(super) fn kill_agent(&mut self, host: HostIndex) {

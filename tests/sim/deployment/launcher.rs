@@ -63,7 +63,7 @@ impl Deployment {
                     return;
                 }
                 Instruction::AwaitDecision | Instruction::Fail => return,
-                Instruction::StartFromRecord => unreachable!("this launcher keeps no resume record"),
+                Instruction::StartFromRecord => unreachable!("the agent is usable"),
                 Instruction::Start => return self.start_server(host),
                 Instruction::MoveAside(_) => {
                     self.note(format_args!("n{host} moves its data aside"));
@@ -96,8 +96,8 @@ impl Deployment {
             Check::Sync => facts.sync = Some(Ok(())),
             Check::PackageData => facts.package_data = Some(Ok(())),
             Check::Founders => facts.founders = Some(Ok(())),
-            Check::Record => unreachable!("this launcher keeps no resume record"),
-            Check::Peers => facts.peers = Some(Ok(())),
+            Check::Record => unreachable!("the agent is usable"),
+            Check::Peers => facts.peers = Some(self.check_successors(host)),
         }
     }
 
@@ -182,6 +182,7 @@ impl Deployment {
                 self.raft.join(host);
             }
             self.renew_launcher(host);
+            self.hosts[host].alone.start_server();
             self.raft.start(host);
         }
         self.hosts[host].launcher.due = self.now + RETRY_DELAY;
@@ -247,6 +248,7 @@ impl Deployment {
     pub(super) fn clear_data_dir(&mut self, host: HostIndex) {
         self.raft.servers[host].data = None;
         self.hosts[host].recovery.staged = None;
+        self.hosts[host].alone.clear_data_dir();
         let launcher = &mut self.hosts[host].launcher;
         *launcher = Launcher {
             generation: launcher.generation + 1,

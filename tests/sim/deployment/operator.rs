@@ -45,6 +45,16 @@ pub(crate) enum Mutant {
     EqualPositions,
     UnsupervisedServers,
     NoBranches,
+    /// A voter whose agent is missing counts as down.
+    NoPortChecks,
+    UnstoredEjections,
+    /// A newer cluster holds a server back only while it answers.
+    ForgottenSuccessors,
+    /// A running server is not checked again.
+    NoLookout,
+    /// A server that rejects the certificate counts as no answer.
+    RejectionIsSilence,
+    NoCancellation,
 }
 
 impl Deployment {
@@ -217,9 +227,11 @@ impl Deployment {
         if !self.has_agent(host) {
             return Err("its agent is down".to_owned());
         }
+        self.watch_absent_voters(host);
         let machine = self.world.machine(host);
         survivors::choose(
             (machine.membership(), machine.founding(), machine.quorum()),
+            &self.hosts[host].alone.unmanaged,
             Support::Ranked,
             Some(machine.me().id),
         )

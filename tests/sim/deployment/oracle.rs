@@ -23,11 +23,17 @@ const NON_MEMBER_DETECTION_DELAY: Duration = Duration::from_secs(130);
 /// A membership change takes into account every fault that is older than this.
 pub(crate) const EVIDENCE_DELAY: Duration = Duration::from_secs(15);
 
+/// The time within which an old cluster must notice a newer one that has come within reach.
+const SPLIT_DELAY: Duration = Duration::from_secs(30);
+
 /// What must hold in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
     /// One cluster is bootstrapped, and none is writable after a recovery has replaced it.
     SingleCluster,
+    /// Two clusters that reach each other's ports do not both accept writes. This holds even if an operator has recovered
+    /// beside a majority that was only out of sight.
+    OneReachableCluster,
     /// A promoted learner replicates, and so does a majority of the voters after each change.
     SafeChange,
     /// A voter that is removed for a fault does not replicate.
@@ -70,6 +76,8 @@ pub(crate) struct Oracle {
     pub(crate) longest_delay: Duration,
     /// The last time at which a fault began or ended, or the working voters changed.
     pub(super) changed_at: Duration,
+    /// The time since which two clusters within reach of each other have both had a leader.
+    split_since: Option<Duration>,
     /// The last time at which each fact held.
     held_at: BTreeMap<Fact, Duration>,
     /// The leader and the working voters, as last logged.
@@ -116,6 +124,7 @@ impl Deployment {
         if self.raft.has_second_cluster {
             self.violate(Property::SingleCluster, "a replaced cluster is writable");
         }
+        self.check_reachable_clusters();
         let is_restored =
             |id| self.inherited.keys().any(|it| derived_id(raft::first_member(*it)) == Some(id));
         if self.world.invariants.clusters.iter().filter(|id| !is_restored(**id)).count() > 1 {
@@ -123,6 +132,22 @@ impl Deployment {
         }
         if self.now.subsec_nanos() == 0 {
             (0..self.world.hosts.len()).for_each(|host| self.check_status(host));
+        }
+    }
+
+    fn check_reachable_clusters(&mut self) {
+        let leaders = self.raft.leader.zip(self.raft.replaced_leader);
+        if !leaders.is_some_and(|(new, old)| self.hosts_connect(new, old)) {
+            self.oracle.split_since = None;
+            return;
+        }
+
+        let since = *self.oracle.split_since.get_or_insert(self.now);
+        if self.now >= since + SPLIT_DELAY {
+            self.violate(
+                Property::OneReachableCluster,
+                "two clusters within reach of each other accept writes",
+            );
         }
     }
 

@@ -97,6 +97,8 @@ pub(super) struct Raft {
     pub(super) cluster: ClusterNumber,
     /// True if the leader of a replaced cluster has reached a majority.
     pub(super) has_second_cluster: bool,
+    /// The leader of a replaced cluster that reached a majority in the last tick.
+    pub(super) replaced_leader: Option<HostIndex>,
     /// The server that reached a majority in the last tick.
     pub(super) leader: Option<HostIndex>,
     term: u32,
@@ -134,6 +136,7 @@ impl Raft {
             has_diverged: false,
             cluster,
             has_second_cluster: false,
+            replaced_leader: None,
             leader: None,
             term: 0,
             now: Duration::ZERO,
@@ -207,6 +210,7 @@ impl Raft {
     /// Advances by one tick, in which a client writes once if `is_writing`.
     pub(super) fn tick(&mut self, is_writing: bool) {
         self.now += TICK;
+        self.replaced_leader = None;
         self.leader = None;
         let count = self.servers.len();
         // The rotation stands for randomised election timeouts.
@@ -280,6 +284,7 @@ impl Raft {
         let Some(length) = length else { return };
         if cluster_of(self.data(host).member) != self.cluster {
             self.has_second_cluster = true;
+            self.replaced_leader = Some(host);
             return;
         }
         self.leader = Some(host);

@@ -89,6 +89,7 @@ impl Deployment {
     pub(super) fn start_agent(&mut self, host: HostIndex) {
         self.world.start(host);
         self.restart_defragmenter(host);
+        self.hosts[host].alone.restart_agent();
         self.hosts[host].launcher.history = Default::default();
         self.restore_turn(host);
         let planner = self.setup.mutant.map_or_else(Planner::default, Planner::without);
@@ -391,6 +392,7 @@ impl Deployment {
                 replace_failed: self.setup.repairs.then_some(LONG_TIMEOUT),
                 is_timeout_explicit: false,
                 has_gossip_key: true,
+                skips_periodic_comparison: false,
             },
             server,
             cluster: machine.founding().cluster.as_ref().unwrap(),

@@ -77,6 +77,7 @@ impl Deployment {
     pub(crate) fn request_restore(&mut self, host: HostIndex, request: Request) {
         self.note(format_args!("n{host} is asked to restore {:?}", request.wanted));
         self.hosts[host].recovery.response = None;
+        self.watch_absent_voters(host);
         self.control(host, vec![Event::RestoreRequested(0, Request { is_confirmed: true, ..request })]);
     }
 
@@ -135,6 +136,7 @@ impl Deployment {
             server: Some(self.server_facts(host)),
             is_writable,
             is_in_maintenance: self.suffers(host, &[FaultKind::Maintenance]),
+            unmanaged: self.hosts[host].alone.unmanaged.clone(),
             odd_voters: self.site.odd_voters.iter().map(|it| self.node_id(*it)).collect(),
         };
         events.into_iter().for_each(|event| controller.handle(event, &view));
@@ -337,6 +339,7 @@ impl Deployment {
             (Some(Task::Install(_)), Some((staged, cluster))) => {
                 self.note(format_args!("n{host} installs the restored data"));
                 self.raft.install(cluster, host);
+                self.hosts[host].alone.clear_data_dir();
                 self.hosts[host].recovery.staged = Some((Staged { is_installed: true, ..staged }, cluster));
             }
             (Some(Task::MoveAside), _) => {

@@ -76,15 +76,13 @@ impl Deployment {
 
     fn reported_obstacle(&self, host: HostIndex) -> Option<Obstacle> {
         let obstacle = self.obstacle(host)?;
-        match self.operator.mutant {
-            Some(Mutant::HiddenObstacles) => None,
-            Some(Mutant::ObstaclesAsDamage) => {
-                Some(Obstacle { kind: ObstacleKind::DataUnreadable, ..obstacle })
-            }
-            Some(Mutant::EqualPositions | Mutant::NoBranches | Mutant::UnsupervisedServers) | None => {
-                Some(obstacle)
-            }
+        if self.operator.mutant == Some(Mutant::HiddenObstacles) {
+            return None;
         }
+        if self.operator.mutant == Some(Mutant::ObstaclesAsDamage) {
+            return Some(Obstacle { kind: ObstacleKind::DataUnreadable, ..obstacle });
+        }
+        Some(obstacle)
     }
 
     fn local_server(&self, host: HostIndex) -> LocalServer {
@@ -97,6 +95,7 @@ impl Deployment {
             responds,
             has_leader: responds && self.raft.process(host).leader.is_some(),
             leader: self.raft.leader_of(host).map(|leader| self.node_id(leader)),
+            unmanaged: self.hosts[host].alone.unmanaged.clone(),
             ..LocalServer::default()
         }
     }

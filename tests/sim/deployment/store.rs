@@ -387,7 +387,7 @@ impl Deployment {
 
     /// A partition leaves the store within reach of both sides, so that either could recover.
     pub(super) fn reach_store(&self, host: HostIndex) -> Result<(), String> {
-        if self.suffers(host, &[FaultKind::StoreOutage]) {
+        if self.suffers(host, &[FaultKind::StoreOutage, FaultKind::OldSecrets]) {
             Err("the store is down".to_owned())
         } else {
             Ok(())

@@ -46,6 +46,7 @@ impl Deployment {
                 self.note(format_args!("n{host} installs its own data as a new cluster"));
                 self.raft.replace_cluster(cluster, host);
                 self.raft.install(cluster, host);
+                self.hosts[host].alone.clear_data_dir();
                 self.hosts[host].recovery.staged = Some((Staged { is_installed: true, ..staged }, cluster));
             }
             _ => {}

@@ -1,7 +1,5 @@
 //! Runs `voters recover` where no store can arbitrate, beside an old majority and through crashes.
 
-use chronik_core::{disaster_recovery::Request, membership::ReservedTag, survivors::EJECTED_MAJORITY};
-
 use super::scenarios::{FOREVER, SECOND};
 use crate::sim::deployment::{Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant};
 
@@ -58,28 +56,5 @@ fn agent_that_is_killed_at_any_step_finishes_with_all_of_its_writes() {
         run.run_for(60 * SECOND);
         assert!(run.contents_on(0).writes > writes && run.restored_writes() >= writes, "{}", run.describe());
         assert!(run.oracle.violations.is_empty(), "{}", run.log);
-    }
-}
-
-/// The mutant's agents leave without saying that they are ejected.
-#[test]
-fn no_recovery_makes_a_second_cluster_beside_an_ejected_majority() {
-    for (recovery, is_mutant) in
-        [(Recovery::Automatic, false), (Recovery::WithoutStore, false), (Recovery::WithoutStore, true)]
-    {
-        let mut run = deploy(recovery);
-        for host in 1..3 {
-            run.set_tag(host, ReservedTag::Ejected, (!is_mutant).then(|| "true".to_owned()));
-            run.run_for(SECOND);
-            run.inject(FaultKind::AgentCrash, host, FOREVER);
-        }
-        run.inject(FaultKind::Isolation, 0, FOREVER);
-        run.run_for(60 * SECOND);
-        if matches!(recovery, Recovery::Automatic) {
-            assert_eq!(run.restore(0, Request::default()).unwrap_err(), EJECTED_MAJORITY);
-        }
-        assert_eq!(run.recover(0).is_ok(), is_mutant);
-        run.run_for(30 * SECOND);
-        assert_eq!(run.replaced_servers().is_empty(), !is_mutant, "{}", run.describe());
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! The request is bound to the voter list that it published. It ends when the server reports its cluster, which
 //! replaces that list, so a stale copy of the request cannot force a new cluster again. It is cancelled, and the list
-//! withdrawn, if another voter reports that the old cluster has had a leader since.
+//! withdrawn, if another voter reports that the old cluster has had a leader since. An operator or a returning majority
+//! can cancel it too, until the local server has begun the new cluster.
 
 use std::time::Instant;
 
@@ -41,6 +42,17 @@ pub(crate) struct PendingRecovery {
     /// After a restart, the time until which the server is held back, so that peers can tell this agent if a majority
     /// of the voters is running again.
     pub(crate) held_until: Option<Instant>,
+    /// True once the launcher has been told to turn the local data into the new cluster.
+    pub(crate) has_begun: bool,
+}
+
+/// The reason why a recovery cannot be cancelled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum CancelRefused {
+    NotPending,
+    /// The local server has begun the new cluster, which may have accepted writes.
+    HasBegun,
 }
 
 impl RecoveryRequest {
@@ -52,6 +64,15 @@ impl RecoveryRequest {
         let mut heard = groups.iter().filter_map(|group| group.heard);
         reported_index(record, self.cluster_id) > self.reported_index
             || heard.any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
+    }
+
+    /// Returns the latest voters that another server has reported, which this request has given up.
+    pub(crate) fn former_voters(self, record: &BootstrapRecord) -> Vec<Voter> {
+        let mut groups = cluster_reports(record, self.cluster_id);
+        groups.retain(|group| group.generation.number < self.generation);
+
+        let latest = groups.into_iter().max_by_key(|group| (group.generation.number, group.index.value));
+        latest.map(|group| group.voters.clone()).unwrap_or_default()
     }
 
     /// Returns true if the voter list that this node currently gossips is still the one that the recovery request

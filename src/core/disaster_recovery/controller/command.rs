@@ -19,7 +19,6 @@ use crate::{
         ownership,
         request::{Accepted, Plan, Request, Wanted},
     },
-    survivors,
 };
 
 /// The time for which a recovery is not replaced, because a second request is more likely a colleague's than a correction.
@@ -191,8 +190,8 @@ impl Command {
             records.write(evidence.record.with_order(None), self.token, view, out);
             return Ok(Phase::Writing(None));
         };
-        if survivors::is_majority_ejected(view.membership, view.bootstrap) {
-            return Err(survivors::EJECTED_MAJORITY.to_owned());
+        if let Some(majority) = view.unmanaged_majority(&evidence.record) {
+            return Err(majority.to_string());
         }
         request.anticipate_import(&mut evidence);
         let Accepted { closed, source, plan } =

@@ -340,6 +340,7 @@ impl Records {
         let is_current = view.cluster_id().is_some_and(|id| record.is_current(id));
         let heard = view.membership.active().filter(|member| member.last_heard > Some(self.since));
         Evidence {
+            unmanaged: view.unmanaged_majority(&record),
             record,
             is_copy: self.is_copy(),
             deployment: view.settings.deployment.clone(),

@@ -84,7 +84,11 @@ impl Recovery {
             return records.write(evidence.record.with_order(None), out.token(), view, out);
         }
         let staged = launcher.and_then(|it| it.staged.clone());
-        if let Some(result) = self.survey.as_ref().and_then(Survey::result) {
+        if let Some(mut result) = self.survey.as_ref().and_then(Survey::result) {
+            // The ports may have opened since the survey began.
+            if let Ok(surveyed) = &mut result {
+                surveyed.unmanaged.clone_from(&evidence.unmanaged);
+            }
             let (surveyed, step) = match &result {
                 Ok(surveyed) => (surveyed, surveyed.next_step(staged.as_ref())),
                 Err(error) => (&evidence, Step::Wait(error.clone())),

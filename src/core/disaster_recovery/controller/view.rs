@@ -9,11 +9,12 @@ use crate::{
     bootstrap::{Attestation, ClusterId, DirectiveAction, DirectiveSummary, Status},
     disaster_recovery::{
         evidence::{HostReport, Peer},
-        record::{Deployment, RecordedMember},
+        record::{ClusterRecord, Deployment, RecordedMember},
     },
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{ClusterName, NodeId},
     quorum::Quorum,
+    survivors::{Unmanaged, UnmanagedMajority},
 };
 
 /// The name under which a recovery abandons the old cluster in gossip.
@@ -68,6 +69,7 @@ pub struct View<'a> {
     /// The agents whose voters hold other data than the majority. They take no scheduled backups.
     pub odd_voters: BTreeSet<NodeId>,
     pub is_in_maintenance: bool,
+    pub unmanaged: Unmanaged,
 }
 
 /// Returns the live agents that show any sign of a server. `decode` reads the value of [`ReservedTag::Recovery`].
@@ -108,6 +110,14 @@ impl View<'_> {
 
     pub(super) fn is_voter(&self) -> bool {
         self.bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(self.me))
+    }
+
+    /// Returns the voters that a recovery could not stop, if they are a majority.
+    pub(super) fn unmanaged_majority(&self, record: &ClusterRecord) -> Option<UnmanagedMajority> {
+        if let Some(cluster) = &self.bootstrap.cluster {
+            return self.unmanaged.majority(&cluster.voters, self.membership);
+        }
+        self.unmanaged.majority_of_seeds(record.members.iter().filter(|member| member.votes).count())
     }
 
     /// Returns the voters according to gossip.

@@ -44,7 +44,7 @@ struct Host {
     peers: Peers,
     has_record: bool,
     has_waited: bool,
-    /// True once a working agent has objected.
+    /// True once a working agent has objected, or the other voters have shown a removal.
     was_told: bool,
 }
 
@@ -53,6 +53,7 @@ enum Mutant {
     Ignores(fn(&mut Findings)),
     Assesses(Assessment),
     KeepsRecord,
+    ForgetsRemoval,
 }
 
 const UNSAFE: &str = "starts against evidence";
@@ -75,6 +76,7 @@ fn every_mutant_is_caught() {
         (Mutant::Ignores(|it| it.is_isolated = false), EARLY),
         (Mutant::Ignores(|it| it.is_due = true), EARLY),
         (Mutant::KeepsRecord, UNSAFE),
+        (Mutant::ForgetsRemoval, UNSAFE),
         (Mutant::Assesses(Assessment::Unknown), UNSAFE),
         (Mutant::Assesses(Assessment::Rejected), DOWN),
     ];
@@ -118,7 +120,7 @@ impl Host {
             let Some(causes) = self.causes() else { return Ok(Self { has_record: true, ..self }) };
             let assessment = match mutant {
                 Mutant::Assesses(assessment) => assessment,
-                Mutant::Ignores(_) | Mutant::KeepsRecord => {
+                Mutant::Ignores(_) | Mutant::KeepsRecord | Mutant::ForgetsRemoval => {
                     Assessment::of_wait(causes, self.agent != Agent::LostState)
                 }
             };
@@ -133,6 +135,8 @@ impl Host {
             if let Mutant::Ignores(mutate) = mutant {
                 mutate(findings);
             }
+            self.was_told |= self.fate == Fate::Removed && self.peers == Peers::Running;
+            self.has_record &= !findings.revokes_record() || matches!(mutant, Mutant::ForgetsRemoval);
         }
         let is_time = self.has_waited && self.peers != Peers::Unreachable;
         match decide(&facts) == Instruction::StartFromRecord {

@@ -124,7 +124,8 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
         }
         let elapsed = Duration::from_secs(1800 * number);
         let (now, unix_ms, result) = (start + elapsed, millis(elapsed), hashes.take());
-        let round = Round { me: &ids[0], members, commits, hashes: result.as_ref(), now, unix_ms };
+        let round =
+            Round { me: &ids[0], members, commits, is_periodic: true, hashes: result.as_ref(), now, unix_ms };
         hashes = comparator.advance(&round).map(|request| world.pass(&request));
         passes += u64::from(hashes.is_some() && number >= FAULTY_ROUNDS + CALM_ROUNDS - 12);
         let groups = comparator.result.as_ref().map_or(&[][..], |it| &it.groups);
@@ -178,8 +179,15 @@ fn health_is_unconfirmed_until_the_first_result_or_failure() {
             let subject = Subject { is_voter: true, is_ready: true, applied: Some(number) };
             let (members, result) = (ids.iter().map(|id| (id, subject)).collect(), hashes.take());
             let now = start + Duration::from_secs(number);
-            let round =
-                Round { me: &ids[0], members, commits: true, hashes: result.as_ref(), now, unix_ms: 0 };
+            let round = Round {
+                me: &ids[0],
+                members,
+                commits: true,
+                is_periodic: true,
+                hashes: result.as_ref(),
+                now,
+                unix_ms: 0,
+            };
             hashes =
                 comparator.advance(&round).map(|it| if fails { Hashes::default() } else { world.pass(&it) });
             let is_open = if fails { number == 0 } else { comparator.result.is_none() };

@@ -84,6 +84,7 @@ impl Observer {
                 .flat_map(|(it, _)| it.odd_voters())
                 .collect(),
             is_in_maintenance: handle.operator.turns.window().until(now()).is_some(),
+            unmanaged: handle.operator.repair.get().absent.unmanaged.clone(),
         }
     }
 

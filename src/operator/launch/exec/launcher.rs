@@ -38,7 +38,7 @@ use crate::{
     servers::{
         capabilities::StartStep,
         launch::{
-            data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE},
+            data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE, SUCCESSORS_FILE},
             error::ExecError,
         },
         snapshots::Snapshots,
@@ -187,6 +187,12 @@ impl Launcher<'_, '_, '_> {
             Some(it) => {
                 let found = self.waiting.report_during(Box::pin(it.examine())).await;
                 *findings = self.countdown.complete(found, self.waiting.elapsed());
+                if ResumeRecord::read(self.dir).is_none()
+                    && let Some(obstacle) = findings.obstacle()
+                {
+                    self.waiting
+                        .note(&format!("warning: {}; from now on, it needs its agent", obstacle.detail));
+                }
             }
             None => findings.is_other_data = true,
         }
@@ -196,7 +202,7 @@ impl Launcher<'_, '_, '_> {
     async fn start_from_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
         let Some(recorded) = round.recorded.take() else { return Ok(Next::Round) };
         let RecordedServer { server, decision, .. } = &recorded;
-        let step = match preconditions::peers(server, &server.data.inspect()?, decision).await {
+        let step = match preconditions::peers(None, server, &server.data.inspect()?, decision).await {
             Ok(step) => step,
             Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
         };
@@ -367,7 +373,7 @@ impl Launcher<'_, '_, '_> {
                 facts.package_data = Some(result);
             }
             (Check::Peers, Some(found), Some(decision)) => {
-                match preconditions::peers(server, found, decision).await {
+                match preconditions::peers(Some(client), server, found, decision).await {
                     Ok(step) => {
                         round.start_step = step;
                         facts.peers = Some(Ok(()));
@@ -492,11 +498,14 @@ impl Launcher<'_, '_, '_> {
         }
         // The agent has accepted this data, and watches it from here on.
         std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
+        std::fs::remove_file(server.dirs.dir.join(SUCCESSORS_FILE)).ok();
         let has_store = verdict.has_recovery_tasks().then_some(verdict.can_recover);
         let mut restorer = has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
         restorer.iter_mut().for_each(|it| it.is_in_place = last.response.recover);
-        let recorder =
-            self.agent_timeout.applies_to(server)?.then(|| Recorder::new(server.clone(), has_store, true));
+        let recorder = self
+            .agent_timeout
+            .applies_to(server)?
+            .then(|| Recorder::new(server.clone(), &last, has_store, true));
         let supervised = Supervised { server: server.clone(), restorer, tls, recorder, companion };
         let supervised = (supervised.has_work() || verdict.can_defragment).then_some(supervised);
         Ok(Next::End(End::Start(prepared.command, supervised)))

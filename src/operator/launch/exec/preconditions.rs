@@ -1,28 +1,33 @@
 //! The checks that may still hold back a start which the bootstrap decision allows.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
     launch::{
         Obstacle,
         ObstacleKind::{Delayed, Refused},
     },
+    membership::MemberStatus,
     node::Endpoints,
 };
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::{
     decision::{Decision, Node},
     local_server::LocalServer,
+    running_settings, voter_check,
 };
 use crate::{
-    api::bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
+    api::{
+        self,
+        bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
+    },
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::{
         ServerDataDirs,
         capabilities::{ServerStart, StartStep},
         launch::{
-            data_dir::{self, DataDir, DataDirInspection},
+            data_dir::{self, DataDir, DataDirInspection, SUCCESSORS_FILE},
             error::ExecError,
         },
     },
@@ -31,8 +36,6 @@ use crate::{
 /// How long `exec` may delay the server's start after the agent has started, so that the agent can learn of membership
 /// changes made while it was down. Learning them takes two seconds on a busy host.
 const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
-/// How long a voter that is down may delay the start.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits for an agent that started only seconds ago. It may not know yet that this server was removed, or that peer
 /// addresses have changed. The delay is bounded even if the wall clock jumps.
@@ -121,7 +124,10 @@ pub(super) fn package_data(
 }
 
 /// Asks the driver whether the other servers are ready for this one. Returns what must be done just before the start.
+///
+/// There is no `client` for a start without the agent.
 pub(super) async fn peers(
+    client: Option<&Client>,
     server: &LocalServer,
     found: &DataDirInspection,
     decision: &Decision,
@@ -138,7 +144,7 @@ pub(super) async fn peers(
         return Err(Delayed.because(why));
     }
     if may_have_run {
-        check_restart(server, decision).await?;
+        check_restart(client, server, decision).await?;
     }
 
     let Some(guard) = &server.start_guard else {
@@ -149,6 +155,7 @@ pub(super) async fn peers(
         command: &server.command,
         outputs: server.configuration.outputs(),
         set: server.configuration.set(),
+        env: server.configuration.env(),
         me: response.me.and_then(|me| me.ordinal).unwrap_or_default(),
         voters: decision.numbered_voters(),
         is_first: !may_have_run && !is_joining,
@@ -179,43 +186,67 @@ pub(super) fn finish(
     })
 }
 
-async fn check_restart(server: &LocalServer, decision: &Decision) -> Result<(), Obstacle> {
-    if let Some(name) = Box::pin(recovered_voter(server, decision)).await {
-        return Err(Refused.because(format!(
-            "{name} runs another etcd cluster, as after a recovery, so this server could cause a split brain: give this agent \
-             the gossip key and --cluster of {name}, and check port 7946; to keep this cluster instead, stop that server"
-        )));
-    }
+async fn check_restart(
+    client: Option<&Client>,
+    server: &LocalServer,
+    decision: &Decision,
+) -> Result<(), Obstacle> {
+    Box::pin(check_successors(client, server, decision)).await?;
 
     let blocker = server.data.restart_blocker(&server.command, &decision.voter_endpoints()).await;
     blocker.map_or(Ok(()), |why| Err(Delayed.because(why)))
 }
 
-/// Returns a voter whose server belongs to another cluster. An agent that cannot gossip with it would not know.
-///
-/// The name must match too, because an unrelated deployment may have taken over the address.
-async fn recovered_voter(server: &LocalServer, decision: &Decision) -> Option<String> {
-    let (me, peers) = (server.data.identity()?, server.peer_inspection()?);
-    let voters = decision.response.voters.iter().flatten();
-    let mut others =
-        Vec::from_iter(voters.filter_map(|it| Some((it.name.as_ref()?.to_string(), it.endpoints.clone()))));
-    // Without a reported voter list, as under a wrong --cluster, the agent knows only the voters that it can reach.
-    if decision.response.config_index == 0 && !decision.response.recover {
-        others.extend(peers.stored_members(&server.dirs));
-    }
-    others.retain(|(name, _)| name != server.info.config.node_name.as_str());
-    let check = async |(name, endpoints): (String, Endpoints)| {
-        let (cluster, members) =
-            tokio::time::timeout(PEER_TIMEOUT, peers.members_at(&endpoints, &server.command))
-                .await
-                .ok()??;
-        let lists = |name: &String| members.iter().any(|it| it.name == *name);
-        // An adopted server keeps its own name, which need not be its agent's.
-        let lists_stored_name = || {
-            let is_here = |at: &Endpoints| at.values().any(|it| endpoints.values().any(|own| own == it));
-            peers.stored_members(&server.dirs).iter().any(|(name, at)| is_here(at) && lists(name))
-        };
-        (cluster != me.group && (lists(&name) || lists_stored_name())).then_some(name)
+/// Refuses to start once a voter has been seen in another cluster. An agent that cannot gossip with it would not know.
+async fn check_successors(
+    client: Option<&Client>,
+    server: &LocalServer,
+    decision: &Decision,
+) -> Result<(), Obstacle> {
+    let (Some(me), Some(_)) = (server.data.identity(), server.peer_inspection()) else {
+        return Ok(());
     };
-    join_all(others.into_iter().map(check)).await.into_iter().flatten().next()
+    let dir = &server.dirs.dir;
+    let file = dir.join(SUCCESSORS_FILE);
+
+    let answers = voter_check::ask(server, Some(&me), &voter_check::other_voters(server, decision)).await;
+    let agreeing = match client {
+        Some(client) if file.exists() => settled_agents(client).await,
+        Some(_) | None => BTreeSet::new(),
+    };
+    let successors = voter_check::remember(dir, &me.group, &answers, &agreeing).map_err(|error| {
+        Refused.because(format!(
+            "cannot use {}, which records that a voter runs another cluster ({error}): repair the volume, or delete \
+             the file if no recovery has replaced this cluster",
+            file.display()
+        ))
+    })?;
+
+    let Some(name) = successors.first() else {
+        return Ok(());
+    };
+    Err(Refused.because(format!(
+        "{name} runs another etcd cluster or has newer certificates, as after a recovery or a rotation, so this server \
+         could cause a split brain: give this agent the gossip key, secrets and --cluster of {name}, and check port \
+         7946; to keep this cluster instead, stop that server and delete {}",
+        file.display()
+    )))
+}
+
+/// Returns the names of the servers' agents that have been in contact for long enough to have reported a recovery.
+async fn settled_agents(client: &Client) -> BTreeSet<String> {
+    let Ok(servers) = client.get_json::<api::Members>(running_settings::SERVERS_PATH).await else {
+        return BTreeSet::new();
+    };
+
+    let mut names = BTreeSet::new();
+    for member in servers.members {
+        let since_ms = u64::try_from(member.since.0.as_millisecond()).unwrap_or_default();
+        let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(since_ms));
+        if member.status == MemberStatus::Alive && member.last_heard_s.is_some() && age >= STARTUP_SYNC_WINDOW
+        {
+            names.insert(member.name.to_string());
+        }
+    }
+    names
 }

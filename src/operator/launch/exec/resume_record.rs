@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, Write as _},
-    net::UdpSocket,
+    net::ToSocketAddrs as _,
     os::unix::fs::MetadataExt as _,
     path::Path,
     sync::Arc,
@@ -13,12 +13,14 @@ use std::{
 use chronik_core::{launch::without_agent::Assessment, node::Endpoints};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::{
     decision::{Decision, Node},
     local_server::LocalServer,
+    lookout::{self, AgentView},
     running_settings,
+    voter_check::other_voters,
 };
 use crate::{
     api,
@@ -101,8 +103,11 @@ impl HostIdentity {
     }
 }
 
+/// A successful bind would prove nothing: with `ip_nonlocal_bind`, a clone can bind its original's address.
 fn is_local(endpoint: &str) -> bool {
-    endpoint.rsplit_once(':').is_some_and(|(host, _)| UdpSocket::bind(format!("{host}:0")).is_ok())
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let mut addresses = endpoint.to_socket_addrs().into_iter().flatten().map(|address| address.ip());
+    addresses.any(|ip| ip.is_loopback() || interfaces.iter().any(|interface| interface.ip() == ip))
 }
 
 impl ResumeRecord {
@@ -127,21 +132,54 @@ pub(super) struct Recorder {
     /// The decision and the agent's settings in the stored record.
     stored: Option<(Decision, Value)>,
     has_warned: bool,
+    agent: watch::Sender<AgentView>,
 }
 
 impl Recorder {
-    pub(super) fn new(server: Arc<LocalServer>, has_store: Option<bool>, is_confirmed: bool) -> Box<Self> {
-        Box::new(Self { server, has_store, is_confirmed, stored: None, has_warned: false })
+    pub(super) fn new(
+        server: Arc<LocalServer>,
+        decision: &Decision,
+        has_store: Option<bool>,
+        is_confirmed: bool,
+    ) -> Box<Self> {
+        let agent = watch::Sender::new(AgentView { voters: other_voters(&server, decision), is_confirmed });
+        Box::new(Self { server, has_store, is_confirmed, stored: None, has_warned: false, agent })
     }
 
-    /// Returns only if the server must stop, with the agent's reason.
+    /// Returns only if the server must stop, with the reason.
     pub(super) async fn run(&mut self, api: &ApiFlags) -> String {
+        let lookout = Box::pin(lookout::watch(self.server.clone(), self.agent.subscribe()));
+        tokio::select! {
+            why = Box::pin(self.follow_agent(api)) => why,
+            why = lookout => why,
+        }
+    }
+
+    fn inform_lookout(&self, decision: Option<&Decision>) {
+        let allowing = decision.filter(|it| it.allows_start());
+        let listing = allowing.filter(|it| it.response.config_index > 0);
+        let voters = listing.map(|it| other_voters(&self.server, it));
+
+        self.agent.send_modify(|view| {
+            view.is_confirmed = allowing.is_some();
+            if let Some(voters) = voters {
+                view.voters = voters;
+            }
+        });
+    }
+
+    async fn follow_agent(&mut self, api: &ApiFlags) -> String {
         let mut index = None;
         loop {
             // A new client reads the API token again, which may have been rotated.
-            if let Ok(client) = api.client()
-                && let Some(decision) = next_decision(&client, index.take()).await
-            {
+            let client = api.client().ok();
+            let decision = match &client {
+                Some(client) => next_decision(client, index.take()).await,
+                None => None,
+            };
+            self.inform_lookout(decision.as_ref());
+
+            if let (Some(client), Some(decision)) = (client, decision) {
                 let (assessment, dir) = (decision.assessment(), self.server.dirs.dir.clone());
                 index = Some(decision.response.index);
                 if assessment.revokes_record() {

@@ -110,6 +110,10 @@ impl ServerConfigArgs {
     }
 
     /// Returns the template variables given with `--set`.
+    pub(crate) fn env(&self) -> &[(String, String)] {
+        &self.env
+    }
+
     pub(crate) fn set(&self) -> &[(String, String)] {
         &self.set
     }

@@ -14,18 +14,19 @@ use tokio::{
 use super::{
     decision::Decision,
     local_server::{LocalServer, now},
+    voter_check::OtherVoter,
 };
 use crate::{
     api::bootstrap::DecisionName,
     cli::{api_flags::ApiFlags, output::Output},
     pki::{
         authority::{find_anchor, read_certificates},
-        certificate::{Certificate, key_ids},
+        certificate::{Certificate, HOST_NAME, key_ids},
         finding::{Finding, TlsReport},
         host::{HostCertificate, server_names},
     },
     servers::{
-        Kind,
+        Kind, TlsFiles,
         capabilities::StartingMember,
         launch::{error::ExecError, setting_origin::config_error},
         presented_chain,
@@ -191,6 +192,45 @@ async fn still_needed(last: &[Certificate], server: &LocalServer, decision: &Dec
         .filter(|it| rejected.iter().any(|chain| find_anchor(last, chain) == Some(it)))
         .cloned()
         .collect()
+}
+
+/// Returns true if the voter serves clients under a CA from a rotation that this host has missed, and rejects this host.
+///
+/// Its cluster cannot be read then. That it serves at all shows that it has found a quorum without this host, because etcd
+/// completes no handshake on its client port before that.
+pub(super) async fn serves_under_newer_ca(server: &LocalServer, voter: &OtherVoter) -> bool {
+    let (Some(own), Some(peers)) = (host_certificate(server, &Endpoints::new()), server.peer_inspection())
+    else {
+        return false;
+    };
+    let [ca, cert, key] = own.files();
+    let mut trusted = server.settings.tls.ca_file.as_deref().map(read_certificates).unwrap_or_default();
+    trusted.extend(read_certificates(&ca));
+    let Some(newest) = trusted.iter().map(|it| it.validity.not_before).max() else {
+        return false;
+    };
+
+    let own_name = server.info.config.node_name.as_str();
+    let is_named_after_host = read_certificates(&cert).first().is_some_and(|it| it.has_name(own_name));
+    let files = TlsFiles { ca: Some(ca), cert: Some(cert), key: Some(key), secret: None };
+
+    let Some((_, address)) = voter.endpoints.iter().find(|(name, _)| name.as_str().ends_with("client"))
+    else {
+        return false;
+    };
+    let chain = presented_chain(address, &files, false).await.unwrap_or_default();
+    let Some((leaf, issuers)) = chain.split_first() else {
+        return false;
+    };
+
+    // A rotated CA is always in the chain, signed by its predecessor.
+    let is_newer =
+        leaf.subject.contains(HOST_NAME) && issuers.iter().any(|it| it.validity.not_before > newest);
+    // An unrelated deployment that has taken over the address has another host name.
+    let is_same_host = !is_named_after_host || leaf.has_name(&voter.name);
+
+    // In the middle of a rotation, the voter still accepts this host.
+    is_newer && is_same_host && peers.rejects_certificate(&voter.endpoints, &files).await
 }
 
 async fn reload(script: &str, pid: u32) -> Result<(), String> {

@@ -1,11 +1,9 @@
 //! Checks a voter against its resume record, and prepares its start, while the agent gives no decision.
 
-use std::{ffi::OsString, io, path::Path, str::FromStr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ffi::OsString, path::Path, str::FromStr, sync::Arc, time::Duration};
 
-use chronik_core::{launch::without_agent::Findings, node::Endpoints};
-use futures_util::future::join_all;
+use chronik_core::launch::without_agent::Findings;
 use serde::Deserialize as _;
-use tokio::{net::TcpStream, time::timeout};
 
 use super::{
     decision::{Decision, Node, Prepared},
@@ -15,16 +13,17 @@ use super::{
     server_config::ServerConfigArgs,
     supervisor::Supervised,
     tls::{self, ServerTls},
+    voter_check,
 };
 use crate::{
     api,
     cli::{error::CliError, output::wait_progress::WaitProgress},
+    os::port_check,
     servers::launch::{error::ExecError, setting_origin::config_error},
 };
 
 /// As long as returning agents look for a recovered cluster.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value of `--agent-timeout`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,30 +133,30 @@ impl RecordedServer {
         Ok(is_same.then_some(Self { server, decision, node, record }))
     }
 
+    /// Checks this host and asks the other voters. It revokes the record if they show a removal or a newer cluster.
     pub(super) async fn examine(&self) -> Findings {
         if !self.record.host.is_this_host() {
             return Findings { is_other_host: true, ..Findings::default() };
         }
-        let (own, voters) = (&self.node.endpoints, self.decision.voter_endpoints());
-        let (own_port, ports) = tokio::join!(probe(own), join_all(voters.iter().map(probe)));
-        let running = voters.iter().zip(&ports).filter(|(_, port)| **port == Port::Open);
+
         tls::ensure_certificate(&self.server);
-        let peers = self.server.peer_inspection();
-        let lists = join_all(
-            running.filter_map(|(voter, _)| Some(peers.as_ref()?.members_at(voter, &self.server.command))),
-        )
-        .await;
-        let (lists, me) = (Vec::from_iter(lists.iter().flatten()), self.server.data.identity());
-        Findings {
-            is_running: own_port == Port::Open,
-            is_replaced: me.as_ref().is_some_and(|me| lists.iter().any(|(cluster, _)| *cluster != me.group)),
-            is_removed: !lists.is_empty()
-                && me.is_some_and(|me| {
-                    lists.iter().all(|(_, members)| members.iter().all(|it| it.member != me.member))
-                }),
-            is_isolated: ports.iter().filter(|it| **it != Port::Silent).count() <= voters.len() / 2,
-            ..Findings::default()
+        let me = self.server.data.identity();
+        let voters = voter_check::other_voters(&self.server, &self.decision);
+        let (own_port, answers) = tokio::join!(
+            port_check::check(self.node.endpoints.values()),
+            voter_check::ask(&self.server, me.as_ref(), &voters)
+        );
+        let mut findings = Findings { is_running: own_port.is_listening(), ..Findings::of_voters(&answers) };
+
+        let dir = &self.server.dirs.dir;
+        if findings.revokes_record() {
+            ResumeRecord::revoke(dir);
         }
+        if let Some(me) = me {
+            let successors = voter_check::remember(dir, &me.group, &answers, &BTreeSet::new());
+            findings.is_replaced |= successors.is_ok_and(|it| it.first().is_some());
+        }
+        findings
     }
 
     pub(super) async fn prepare(
@@ -170,24 +169,7 @@ impl RecordedServer {
         let (args, local) = ((&server.configuration, &*server.command), (node, record.node, record.running));
         let prepared = decision.render(args, local, variables, Some(&server.data), waiting)?;
         let restorer = record.has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
-        let recorder = Some(Recorder::new(server.clone(), record.has_store, false));
+        let recorder = Some(Recorder::new(server.clone(), &decision, record.has_store, false));
         Ok((prepared, Supervised { server, restorer, tls, recorder, companion: None }))
     }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Port {
-    Silent,
-    /// The host is up, or has no endpoint to check.
-    Closed,
-    Open,
-}
-
-async fn probe(endpoints: &Endpoints) -> Port {
-    let connect = async |address: &String| match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Port::Open,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Port::Closed,
-        Ok(Err(_)) | Err(_) => Port::Silent,
-    };
-    join_all(endpoints.values().map(connect)).await.into_iter().max().unwrap_or(Port::Closed)
 }

@@ -22,6 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the removal record up to date for as long as the agent runs.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
     let mut intent = RemovalIntent::default();
+    // A change of the record is repeated until it succeeds.
+    let mut unsaved = None;
     let config = configuration.now().config.clone();
     let Some(kind) = config.server.as_ref().map(ServerFlag::kind) else {
         return std::future::pending().await;
@@ -48,10 +50,18 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             serves,
             replace_failed: config.replace_failed.0,
         };
-        match intent.observe(facts, || removal_record::exists(config), now) {
+        if let Some(change) = intent.observe(facts, || removal_record::exists(config), now) {
+            unsaved = Some(change);
+        }
+
+        let written = match unsaved {
             Some(RecordChange::Write) => removal_record::write(config),
             Some(RecordChange::Clear) => removal_record::clear(config),
-            None => {}
+            None => continue,
+        };
+        handle.operator.repair.record_write(removal_record::SUBJECT, &written);
+        if written.is_ok() {
+            unsaved = None;
         }
     }
 }
@@ -64,13 +74,18 @@ async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlive
     {
         handle.operator.repair.state.update(|it| it.copy.outlived.observe(me, cluster, &snapshot.membership));
     }
-    let (outlived, dir) = (handle.operator.repair.get().copy.outlived.clone(), state_dir.to_owned());
+
+    let outlived = handle.operator.repair.get().copy.outlived.clone();
+    let mut written = Ok(());
     if outlived != *stored {
-        match tokio::task::spawn_blocking(move || outlived_voters::save(&dir, &outlived).map(|()| outlived))
-            .await
-        {
-            Ok(Ok(saved)) => *stored = saved,
-            error => tracing::debug!(?error, "cannot store the outlived voters"),
-        }
+        let dir = state_dir.to_owned();
+        let copy = outlived.clone();
+        let write = tokio::task::spawn_blocking(move || outlived_voters::save(&dir, &copy));
+        written = write.await.unwrap_or_else(|error| Err(error.into()));
+    }
+
+    handle.operator.repair.record_write("which voters its server has outlived", &written);
+    if written.is_ok() {
+        *stored = outlived;
     }
 }

@@ -155,10 +155,16 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
         }
         None => Some(format!("Then run on every host: {RESTART}")),
     };
+    // The files from the previous step still trust the old CA, and so any server with a leaked certificate.
+    let is_retired = rotation::next_step(file).is_none() && scope.contains(&Secret::Ca);
+    let for_clients = is_retired.then(|| {
+        format!("Give every client new files again, so that it stops trusting the old CA: chronik-agent tls issue NAME --ca-file {path}")
+    });
     let steps = [
         Some("Save the file outside the cluster.".to_owned()),
         Some(format!("Copy it to every host, and run there: chronik-agent setup --secrets {path}")),
         for_ca.filter(|_| scope.contains(&Secret::Ca)),
+        for_clients,
         Some(format!("Run here: chronik-agent secrets continue {path} --saved COPY")),
     ];
     Vec::from_iter(steps.into_iter().flatten().zip(1..).map(|(step, number)| format!("{number}. {step}")))

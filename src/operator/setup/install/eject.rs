@@ -17,7 +17,11 @@ use self::{
     process::EtcdProcess,
     unit_files::{DIR, GROUP},
 };
-use super::{apply::Scratch, host::run, layout::AGENT};
+use super::{
+    apply::Scratch,
+    host::run,
+    layout::{AGENT, STATE},
+};
 use crate::{
     os::{
         atomic_file,
@@ -30,6 +34,7 @@ use crate::{
         export::TlsExport,
     },
     servers::{PlainSettings, launch::data_dir::EJECTED_FILE},
+    storage::ejected_members,
 };
 
 const AGENT_DROP_IN: &str = "/etc/systemd/system/chronik-agent.service.d/ejected.conf";
@@ -67,10 +72,13 @@ impl Ejection {
         self.plan.as_ref().map(|plan| &plan.summary[..])
     }
 
-    /// Returns the last line for the user.
-    pub(crate) fn apply(&self) -> Result<&'static str, String> {
+    /// Returns the last line for the user. `warn` gets a message if other agents may not know of the ejection.
+    pub(crate) fn apply(&self, warn: &mut dyn FnMut(String)) -> Result<&'static str, String> {
         if let Some(plan) = &self.plan {
-            plan.switch()?;
+            let had_agent = plan.switch()?;
+            if let Some(warning) = describe_unaware_hosts(had_agent) {
+                warn(warning);
+            }
         }
         run("systemctl", &["daemon-reload"])?;
         stop_agent()?;
@@ -149,7 +157,8 @@ impl Plan {
         self.summary.push(format!("The new certificates expire with the CA, at {end}."));
         if tls.has_retired_ca {
             self.summary.push(
-                "Warning: etcd will go on trusting a retired CA, unless you finish the rotation first."
+                "Warning: etcd will go on trusting a retired CA, because a voter that was running at its last start still \
+                 used it. To prevent that, restart etcd here first, once every host has the current secrets."
                     .into(),
             );
         } else if authority.certificates().len() > 1 {
@@ -178,7 +187,8 @@ impl Plan {
         Ok(())
     }
 
-    fn switch(&self) -> Result<(), String> {
+    /// Returns true if the agent was running.
+    fn switch(&self) -> Result<bool, String> {
         run("groupadd", &["--system", "--force", GROUP])?;
         // New files inherit the group, including those of a renewal.
         run("install", &["-d", "-m", "2750", "-g", GROUP, DIR])?;
@@ -201,8 +211,21 @@ impl Plan {
         if switched.is_err() && was_active {
             run("systemctl", &["start", "--no-block", AGENT]).ok();
         }
-        switched
+        switched.map(|()| was_active)
     }
+}
+
+/// Reads what the agent has recorded as it stopped.
+fn describe_unaware_hosts(had_agent: bool) -> Option<String> {
+    let recorded = ejected_members::load(Path::new(STATE)).unaware_hosts;
+    let who = match recorded {
+        Some(hosts) if had_agent && hosts.is_empty() => return None,
+        Some(hosts) if had_agent => format!("the agents of {} have not stored", hosts.join(", ")),
+        Some(_) | None => "the other agents may not know of".to_owned(),
+    };
+    Some(format!(
+        "{who} this ejection, so before any recovery there, run `systemctl disable --now etcd` on this host"
+    ))
 }
 
 /// Keeps `setup` from reporting changes that would have no effect.

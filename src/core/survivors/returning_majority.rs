@@ -1,0 +1,57 @@
+//! Cancels a pending `voters recover` once the majority that it gave up is back.
+//!
+//! The returning voters cannot show that by electing a leader, because the pending recovery holds their servers back.
+
+use std::time::Instant;
+
+use super::{Position, Unmanaged};
+use crate::{
+    bootstrap::{Attestation, RecoveryRequest, Voter},
+    machine::Machine,
+};
+
+/// Follows the pending recovery from one snapshot to the next.
+#[derive(Debug, Default)]
+pub struct MajorityWatch {
+    /// The request during which the majority has been missing. An operator may also recover beside an intact majority,
+    /// as to change its addresses, and that must go ahead.
+    lacked_majority: Option<RecoveryRequest>,
+}
+
+impl MajorityWatch {
+    pub fn review(&mut self, machine: &mut Machine, unmanaged: &Unmanaged, now: Instant) {
+        let Some(request) = machine.pending_recovery() else {
+            return;
+        };
+        let voters = machine.voters_before_recovery();
+
+        let intact = voters.iter().filter(|voter| is_intact(voter, machine)).count();
+        let has_majority = intact > voters.len() / 2;
+        if !has_majority {
+            self.lacked_majority = Some(request);
+        }
+
+        let cause = if unmanaged.majority(&voters, machine.membership()).is_some() {
+            "most voters run without an agent"
+        } else if has_majority && self.lacked_majority == Some(request) {
+            "a majority of the voters is back with its data"
+        } else {
+            return;
+        };
+        // It is too late for that once the server has begun the new cluster.
+        machine.cancel_recovery(cause, now).ok();
+    }
+}
+
+fn is_intact(voter: &Voter, machine: &Machine) -> bool {
+    let Some(agent) = machine.membership().agent_of(voter) else {
+        return false;
+    };
+    // After a restart, the agent has yet to hear whether the launcher has replaced the local data.
+    if agent.id == machine.me().id && machine.is_recovery_held() {
+        return false;
+    }
+
+    let is_usable = !matches!(Position::of(agent), Some(Position::NoData | Position::Unmounted));
+    agent.status.is_active() && agent.founding.attestation == Attestation::HoldsData && is_usable
+}

@@ -1,0 +1,191 @@
+//! Answers one question: may a voter that no agent in contact controls still be running?
+//!
+//! A missing agent says nothing about its server, which restarts without it. The evidence is the server's own ports, and
+//! the stored ejections. A recovery cannot stop such a server, so none begins beside a majority of them.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    bootstrap::{Attestation, DirectiveAction, Status, Voter},
+    membership::{Member, MemberStatus, Membership, ReservedTag},
+    node::NodeId,
+};
+
+/// What an agent knows about the servers whose agents are not in contact.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Unmanaged {
+    pub ejected: Ejected,
+    /// The addresses that accepted a connection at the last check.
+    pub listening: BTreeSet<String>,
+}
+
+/// The members that `eject` has taken from their agents. Their servers start unchecked, so the set must survive restarts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ejected(BTreeSet<NodeId>);
+
+/// Voters that have a quorum among themselves, and that no agent could stop.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UnmanagedMajority {
+    pub ejected: Vec<String>,
+    /// The others, whose ports accept connections.
+    pub running: Vec<String>,
+}
+
+impl Unmanaged {
+    /// Returns true if the voter's server accepts connections without an agent.
+    pub fn is_running(&self, voter: &Voter, membership: &Membership) -> bool {
+        unmanaged_addresses(voter, membership).iter().any(|address| self.listening.contains(address))
+    }
+
+    pub fn is_ejected(&self, voter: &Voter, membership: &Membership) -> bool {
+        let agent = membership.agent_of(voter);
+        if agent.is_some_and(announces_ejection) {
+            return true;
+        }
+
+        let id = agent.map(|agent| agent.id).or(voter.id);
+        id.is_some_and(|id| self.ejected.0.contains(&id))
+    }
+
+    /// Returns the voters beside which a recovery would make a second cluster.
+    pub fn majority(&self, voters: &[Voter], membership: &Membership) -> Option<UnmanagedMajority> {
+        let mut majority = UnmanagedMajority::default();
+        for voter in voters {
+            let name = membership.agent_of(voter).map_or_else(|| voter.to_string(), |it| it.name.to_string());
+            if self.is_ejected(voter, membership) {
+                majority.ejected.push(name);
+            } else if self.is_running(voter, membership) {
+                majority.running.push(name);
+            }
+        }
+
+        majority.ejected.sort();
+        majority.running.sort();
+        let count = majority.ejected.len() + majority.running.len();
+        (count > voters.len() / 2).then_some(majority)
+    }
+
+    /// The same for an agent that knows only the number of voters, and so has checked its seeds instead.
+    pub(crate) fn majority_of_seeds(&self, voters: usize) -> Option<UnmanagedMajority> {
+        if voters == 0 || self.listening.len() <= voters / 2 {
+            return None;
+        }
+        Some(UnmanagedMajority { ejected: Vec::new(), running: self.listening.iter().cloned().collect() })
+    }
+}
+
+/// Returns the addresses to check for [`Unmanaged::listening`]. There are none while most voters have an agent.
+pub fn addresses_to_check(voters: &[Voter], membership: &Membership) -> BTreeSet<String> {
+    let without_agent = voters.iter().filter(|voter| !has_live_agent(voter, membership));
+    if without_agent.count() <= voters.len() / 2 {
+        return BTreeSet::new();
+    }
+    voters.iter().flat_map(|voter| unmanaged_addresses(voter, membership)).collect()
+}
+
+fn has_live_agent(voter: &Voter, membership: &Membership) -> bool {
+    membership.agent_of(voter).is_some_and(|agent| agent.status.is_active())
+}
+
+/// Returns the addresses of a voter's server, except those for which a live agent answers.
+fn unmanaged_addresses(voter: &Voter, membership: &Membership) -> BTreeSet<String> {
+    if has_live_agent(voter, membership) {
+        return BTreeSet::new();
+    }
+
+    let mut addresses: BTreeSet<String> = voter.endpoints.values().cloned().collect();
+    if let Some(agent) = membership.agent_of(voter) {
+        addresses.extend(agent.endpoints.values().cloned());
+    }
+    // A new host may have taken over the address.
+    for address in membership.active_servers().flat_map(|member| member.endpoints.values()) {
+        addresses.remove(address);
+    }
+    addresses
+}
+
+fn announces_ejection(agent: &Member) -> bool {
+    ReservedTag::Ejected.of(&agent.tags).is_some()
+}
+
+impl Ejected {
+    /// Adds the announced ejections, and drops the members that have returned to their agents or are gone for good.
+    pub fn observe(&mut self, me: NodeId, membership: &Membership, status: &Status) {
+        self.0.retain(|id| is_still_ejected(*id, membership, status));
+
+        for member in membership.members.values() {
+            if member.id != me && announces_ejection(member) {
+                self.0.insert(member.id);
+            }
+        }
+    }
+
+    /// Returns the tag that tells the agents which are being ejected that this set, which is on disk, includes them.
+    pub fn acknowledgement(&self, membership: &Membership) -> Option<String> {
+        let is_waiting = |id: &&NodeId| membership.members.get(id).is_some_and(|it| it.status.is_active());
+        let waiting: Vec<String> = self.0.iter().filter(is_waiting).map(ToString::to_string).collect();
+        (!waiting.is_empty()).then(|| waiting.join(","))
+    }
+
+    /// Returns the names of the hosts that could begin a recovery, and have not stored the ejection of `me`.
+    pub fn unaware_hosts(&self, me: NodeId, membership: &Membership, voters: &[Voter]) -> Vec<String> {
+        let own_id = me.to_string();
+        let mut unaware = BTreeSet::new();
+
+        for member in membership.active_servers() {
+            let stored = ReservedTag::KnownEjections.of(&member.tags).unwrap_or_default();
+            let is_aware = stored.split(',').any(|id| id == own_id);
+            let has_server = !member.endpoints.is_empty();
+            if member.id != me && has_server && !is_aware && !announces_ejection(member) {
+                unaware.insert(member.name.to_string());
+            }
+        }
+        for voter in voters {
+            let is_ejected = voter.id.is_some_and(|id| id == me || self.0.contains(&id));
+            if !is_ejected && !has_live_agent(voter, membership) {
+                unaware.insert(voter.to_string());
+            }
+        }
+        unaware.into_iter().collect()
+    }
+}
+
+fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
+    if let Some(member) = membership.members.get(&id) {
+        let has_agent_again =
+            member.status == MemberStatus::Alive && member.founding.attestation != Attestation::Silent;
+        return announces_ejection(member) || !has_agent_again;
+    }
+
+    let mut directives = status.words.iter().map(|directive| &directive.said);
+    let is_forgotten = directives.any(|it| matches!(it, DirectiveAction::Forgotten(node) if node.id == id));
+    let may_vote = status.cluster.as_ref().is_none_or(|cluster| cluster.has_voter(id));
+    may_vote && !is_forgotten
+}
+
+/// The reason why every kind of recovery is refused, with the fix.
+impl fmt::Display for UnmanagedMajority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let running = self.running.join(", ");
+        let ejected = self.ejected.join(", ");
+        let see_manual = "see \"While other hosts have agents\" in eject.md";
+
+        if running.is_empty() {
+            return write!(
+                f,
+                "most voters are ejected ({ejected}), and would start again as a second cluster: {see_manual}"
+            );
+        }
+        write!(
+            f,
+            "most voters run without an agent that could stop them, so a recovery would make a second cluster: start \
+             the agents of {running}, or stop their servers and keep them stopped"
+        )?;
+        if !ejected.is_empty() {
+            write!(f, "; for {ejected}, {see_manual}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! Asks the other voters' servers which cluster they serve, and stores what [`Successors`] must remember.
+
+use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
+
+use chronik_core::{
+    launch::{
+        Answer,
+        successors::{Successors, VoterAnswer},
+    },
+    node::Endpoints,
+};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{decision::Decision, local_server::LocalServer, resume_record::ResumeRecord, tls};
+use crate::{
+    os::{atomic_file, port_check},
+    servers::{Identity, launch::data_dir::SUCCESSORS_FILE},
+};
+
+/// How long a voter that accepts the connection may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const VERSION: u32 = 1;
+const MODE: u32 = 0o600;
+
+#[derive(Debug, Clone)]
+pub(super) struct OtherVoter {
+    pub(super) name: String,
+    pub(super) endpoints: Endpoints,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    /// The cluster of the data to which the evidence applies.
+    cluster: String,
+    voters: Successors,
+}
+
+/// Returns the voters other than the local server.
+pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<OtherVoter> {
+    let response = &decision.response;
+    let mut voters = Vec::new();
+    for voter in response.voters.iter().flatten() {
+        let name = voter.name.as_ref().map(ToString::to_string);
+        if voter.id != Some(server.info.id)
+            && let Some(name) = name.or_else(|| voter.endpoints.values().next().cloned())
+        {
+            voters.push(OtherVoter { name, endpoints: voter.endpoints.clone() });
+        }
+    }
+
+    // Without a reported voter list, as under a wrong --cluster, the agent knows only the voters that it can reach.
+    if response.config_index == 0
+        && !response.recover
+        && let Some(peers) = server.peer_inspection()
+    {
+        let listed: Vec<&Endpoints> = response.voters.iter().flatten().map(|it| &it.endpoints).collect();
+        for (name, endpoints) in peers.stored_members(&server.dirs) {
+            if !listed.iter().any(|it| share_address(it, &endpoints)) {
+                voters.push(OtherVoter { name, endpoints });
+            }
+        }
+    }
+    voters.retain(|voter| voter.name != server.info.config.node_name.as_str());
+    voters
+}
+
+/// Asks all `voters` at once. `me` is the identity in the local data, if the driver can read one.
+pub(super) async fn ask(
+    server: &LocalServer,
+    me: Option<&Identity>,
+    voters: &[OtherVoter],
+) -> Vec<VoterAnswer> {
+    let answers = join_all(voters.iter().map(|voter| Box::pin(ask_voter(server, me, voter)))).await;
+    let named = voters.iter().zip(answers);
+    named.map(|(voter, answer)| VoterAnswer { name: voter.name.clone(), answer }).collect()
+}
+
+async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
+    let port = port_check::check(voter.endpoints.values()).await;
+    if !port.is_listening() {
+        return port;
+    }
+    let (Some(me), Some(peers)) = (me, server.peer_inspection()) else {
+        return port;
+    };
+
+    let listed = timeout(ANSWER_TIMEOUT, peers.members_at(&voter.endpoints, &server.command)).await;
+    let Ok(Some((cluster, members))) = listed else {
+        let has_newer_ca = tls::serves_under_newer_ca(server, voter).await;
+        return if has_newer_ca { Answer::Successor } else { port };
+    };
+    if cluster == me.group {
+        let lists_server = members.iter().any(|it| it.member == me.member);
+        return if lists_server { Answer::ListsServer } else { Answer::OmitsServer };
+    }
+
+    // The name must match too, because an unrelated deployment may have taken over the address. An adopted server
+    // keeps its own name, which need not be its agent's.
+    let mut names = vec![voter.name.clone()];
+    for (name, endpoints) in peers.stored_members(&server.dirs) {
+        if share_address(&endpoints, &voter.endpoints) {
+            names.push(name);
+        }
+    }
+    let is_same_voter = members.iter().any(|it| names.contains(&it.name));
+    if is_same_voter { Answer::Successor } else { Answer::Unrelated }
+}
+
+pub(super) fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
+    one.values().any(|address| other.values().any(|it| it == address))
+}
+
+/// Returns the stored successors of `cluster`.
+pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
+    let bytes = match fs::read(dir.join(SUCCESSORS_FILE)) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Successors::default()),
+        Err(error) => return Err(error),
+    };
+
+    let stored: Stored = serde_json::from_slice(&bytes)?;
+    if stored.version != VERSION {
+        return Err(io::Error::other(format!("it has the unknown version {}", stored.version)));
+    }
+    Ok(if stored.cluster == cluster { stored.voters } else { Successors::default() })
+}
+
+/// Adds `answers` to the stored successors, and returns the result. Any successor revokes the resume record.
+pub(super) fn remember(
+    dir: &Path,
+    cluster: &str,
+    answers: &[VoterAnswer],
+    agreeing: &BTreeSet<String>,
+) -> io::Result<Successors> {
+    let stored = load(dir, cluster)?;
+    let mut voters = stored.clone();
+    voters.observe(answers, agreeing);
+
+    // This comes first, because it needs no free space.
+    if voters.first().is_some() {
+        ResumeRecord::revoke(dir);
+    }
+    if voters != stored {
+        let record = Stored { version: VERSION, cluster: cluster.to_owned(), voters: voters.clone() };
+        atomic_file::replace(&dir.join(SUCCESSORS_FILE), &serde_json::to_vec(&record)?, MODE)?;
+    }
+    Ok(voters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_of_version_1_applies_only_to_its_cluster() {
+        let dir =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/successors-1");
+
+        assert_eq!(load(&dir, "cdf818194e3a8c32").unwrap().first(), Some("h3"));
+        assert_eq!(load(&dir, "1f").unwrap().first(), None);
+    }
+}

@@ -1,0 +1,89 @@
+//! Stores the ejections of other members, and makes this agent's own known before it stops.
+
+use std::{
+    convert::Infallible,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use chronik_core::survivors::Ejected;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use crate::{
+    handle::Handle,
+    os::{clock::now, systemd, systemd_unit::EJECTING},
+    storage::ejected_members,
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an agent that is being ejected waits for the others to store that.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Publishes the stored ejections. It must precede the event loop.
+pub(crate) fn restore(handle: &Handle, state_dir: &Path) {
+    let stored = ejected_members::load(state_dir);
+    handle.operator.repair.state.update(|it| {
+        it.absent.unmanaged.ejected = stored.members.clone();
+        // The result of an earlier `eject` on this host must be overwritten, or the next one might print it.
+        it.absent.stored = stored.unaware_hosts.is_none().then_some(stored.members);
+    });
+}
+
+/// Writes the ejections whenever the event loop changes them.
+pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
+    let repair = &handle.operator.repair;
+    let mut changes = repair.state.subscribe();
+    loop {
+        let is_unsaved =
+            changes.wait_for(|it| it.absent.stored.as_ref() != Some(&it.absent.unmanaged.ejected));
+        drop(is_unsaved.await);
+
+        let ejected = repair.get().absent.unmanaged.ejected.clone();
+        if save(&handle, &state_dir, ejected.clone(), None).await {
+            repair.state.update(|it| it.absent.stored = Some(ejected));
+        } else {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// If `eject` is stopping this agent, waits until the other agents have stored that, and records those that have not.
+pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
+    if !Path::new(EJECTING).exists() {
+        return;
+    }
+    let repair = &handle.operator.repair;
+    repair.state.update(|it| it.absent.is_ejecting = true);
+    systemd::ask_for_time("telling the other agents of the ejection", 2 * ANNOUNCEMENT_TIMEOUT);
+
+    let deadline = now() + ANNOUNCEMENT_TIMEOUT;
+    let mut unaware = unaware_hosts(&handle);
+    while !unaware.is_empty() && now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        unaware = unaware_hosts(&handle);
+    }
+
+    if !unaware.is_empty() {
+        tracing::warn!(hosts = unaware.join(", "), "not every agent has stored this host's ejection");
+    }
+    let ejected = repair.get().absent.unmanaged.ejected.clone();
+    save(&handle, &state_dir, ejected, Some(unaware)).await;
+}
+
+fn unaware_hosts(handle: &Handle) -> Vec<String> {
+    let snapshot = handle.snapshot();
+    let voters = snapshot.founding.cluster.as_ref().map_or(&[][..], |cluster| &cluster.voters);
+    let repair = handle.operator.repair.get();
+    repair.absent.unmanaged.ejected.unaware_hosts(snapshot.about.id, &snapshot.membership, voters)
+}
+
+/// Returns true if the file was written. A failure appears in the status.
+async fn save(handle: &Handle, state_dir: &Path, ejected: Ejected, unaware: Option<Vec<String>>) -> bool {
+    let dir = state_dir.to_owned();
+    let written = spawn_blocking(move || ejected_members::save(&dir, ejected, unaware)).await;
+    let result = written.unwrap_or_else(|error| Err(error.into()));
+
+    handle.operator.repair.record_write("which members are ejected", &result);
+    result.is_ok()
+}

@@ -1,0 +1,215 @@
+//! Combines recoveries with servers that run without an agent, ejections, rotated secrets and restarts of the survivor.
+//! `RECOVERY_SEEDS=0..2000` runs more of the random cases.
+
+use std::time::Duration;
+
+use chronik_core::disaster_recovery::Request;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::scenarios::{FOREVER, SECOND};
+use crate::{
+    sim::deployment::{Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant, oracle::Property},
+    support::{environment, seed_count},
+};
+
+const SEEDS: u64 = 8;
+const OLD: [usize; 2] = [1, 2];
+/// The time after which the other agents count as failed.
+const DETECTION: Duration = Duration::from_secs(45);
+
+fn deploy(seed: u64, recovery: Recovery, mutant: Option<Mutant>) -> Deployment {
+    let mut run = Deployment::new(seed, &Setup { recovery, ..Setup::etcd(3, 0) });
+    run.operator.mutant = mutant;
+    run
+}
+
+fn inject_on_old(run: &mut Deployment, kind: FaultKind, lasts: Duration) {
+    for host in OLD {
+        run.inject(kind, host, lasts);
+    }
+}
+
+fn is_split(run: &Deployment) -> bool {
+    run.oracle.violations.contains_key(&Property::OneReachableCluster)
+}
+
+/// Asserts that `scenario` ends with two clusters under `mutant`, and only then.
+fn check_needs(mutant: Mutant, recovery: Recovery, scenario: impl Fn(&mut Deployment)) {
+    for mutant in [None, Some(mutant)] {
+        let mut run = deploy(1, recovery, mutant);
+        scenario(&mut run);
+        assert_eq!(is_split(&run), mutant.is_some(), "{mutant:?}\n{}", run.describe());
+    }
+}
+
+/// Cuts the power of the majority, which stays off for 30 s after the recovery.
+fn lose_majority_and_recover(run: &mut Deployment) {
+    inject_on_old(run, FaultKind::PowerCut, DETECTION + 30 * SECOND);
+    run.run_for(DETECTION);
+    run.recover(0).unwrap();
+    run.run_for(25 * SECOND);
+}
+
+#[test]
+fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
+    for mutant in [None, Some(Mutant::ForgottenSuccessors)] {
+        let mut run = deploy(1, Recovery::WithoutStore, mutant);
+        lose_majority_and_recover(&mut run);
+        inject_on_old(&mut run, FaultKind::BrokenAgent, FOREVER);
+        run.run_for(40 * SECOND);
+
+        run.inject(FaultKind::ServerStop, 0, 30 * SECOND);
+        run.run_for(25 * SECOND);
+        assert_eq!(run.replaced_servers().is_empty(), mutant.is_none(), "{}", run.describe());
+    }
+}
+
+#[test]
+fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
+    check_needs(Mutant::NoLookout, Recovery::WithoutStore, |run| {
+        lose_majority_and_recover(run);
+        run.inject(FaultKind::ServerStop, 0, 50 * SECOND);
+        inject_on_old(run, FaultKind::BrokenAgent, FOREVER);
+        run.run_for(90 * SECOND);
+    });
+}
+
+#[test]
+fn old_majority_does_not_start_beside_a_cluster_with_newer_secrets() {
+    check_needs(Mutant::RejectionIsSilence, Recovery::WithoutStore, |run| {
+        lose_majority_and_recover(run);
+        inject_on_old(run, FaultKind::OldSecrets, FOREVER);
+        run.run_for(90 * SECOND);
+    });
+}
+
+#[test]
+fn ejection_outlasts_a_restart_of_the_last_agent() {
+    for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
+        check_needs(Mutant::UnstoredEjections, recovery, |run| {
+            for host in OLD {
+                assert_eq!(run.eject(host), run.operator.mutant.is_none(), "{}", run.describe());
+            }
+            inject_on_old(run, FaultKind::PowerCut, 150 * SECOND);
+            run.inject(FaultKind::PowerCut, 0, SECOND);
+            run.run_for(DETECTION);
+
+            let result = request_recovery(run, recovery);
+            assert_eq!(result.is_ok(), run.operator.mutant.is_some(), "{result:?}\n{}", run.describe());
+            run.run_for(150 * SECOND);
+        });
+    }
+}
+
+#[test]
+fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
+    for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
+        for mutant in [None, Some(Mutant::NoPortChecks)] {
+            let mut run = deploy(1, recovery, mutant);
+            inject_on_old(&mut run, FaultKind::BrokenAgent, FOREVER);
+            run.inject(FaultKind::ServerStop, 0, DETECTION);
+            run.inject(FaultKind::PeerPortBlocked, 0, FOREVER);
+            run.run_for(DETECTION + 10 * SECOND);
+
+            let result = request_recovery(&mut run, recovery);
+            assert_eq!(result.is_ok(), mutant.is_some(), "{result:?}\n{}", run.describe());
+        }
+    }
+}
+
+#[test]
+fn returning_majority_cancels_a_pending_recovery() {
+    for mutant in [None, Some(Mutant::NoCancellation)] {
+        let mut run = deploy(1, Recovery::WithoutStore, mutant);
+        inject_on_old(&mut run, FaultKind::PowerCut, DETECTION + 10 * SECOND);
+        run.run_for(DETECTION);
+        run.recover(0).unwrap();
+        run.inject(FaultKind::ServerStop, 0, 60 * SECOND);
+        run.run_for(55 * SECOND);
+        assert_eq!(run.working_voters() == OLD, mutant.is_none(), "{}", run.describe());
+
+        run.run_for(60 * SECOND);
+        assert_eq!(run.log.contains("as a new cluster"), mutant.is_some(), "{}", run.describe());
+    }
+}
+
+#[test]
+fn intact_cluster_restarts_with_every_agent_broken() {
+    let mut run = deploy(1, Recovery::Automatic, None);
+    for host in 0..3 {
+        run.inject(FaultKind::BrokenAgent, host, FOREVER);
+        run.inject(FaultKind::PowerCut, host, 5 * SECOND);
+    }
+
+    run.run_for(40 * SECOND);
+    assert_eq!(run.working_voters(), [0, 1, 2], "{}", run.describe());
+}
+
+#[test]
+fn two_clusters_that_reach_each_other_never_both_write() {
+    let mut failed = Vec::new();
+    for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS)) {
+        let mut run = random_run(seed);
+        println!("seed {seed}: recovered: {}", run.log.contains("installs"));
+        if is_split(&run) {
+            eprintln!("seed {seed} fails\n{}", run.describe());
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+fn request_recovery(run: &mut Deployment, recovery: Recovery) -> Result<(), String> {
+    if recovery == Recovery::WithoutStore {
+        run.recover(0)
+    } else {
+        run.restore(0, Request::default()).map(drop)
+    }
+}
+
+/// Takes the majority out of the survivor's sight, requests a recovery, and lets the majority return among faults.
+fn random_run(seed: u64) -> Deployment {
+    let rng = &mut StdRng::seed_from_u64(!seed);
+    let recovery = *[Recovery::WithoutStore, Recovery::OnRequest, Recovery::Automatic].choose(rng).unwrap();
+    let mut run = deploy(seed, recovery, None);
+
+    for host in OLD {
+        match rng.random_range(0..6) {
+            0 => assert!(run.eject(host) || host == OLD[1], "{}", run.describe()),
+            1..=3 => run.inject(FaultKind::BrokenAgent, host, SECOND * rng.random_range(60..400)),
+            _ => {}
+        }
+    }
+    let outage = *[FaultKind::PowerCut, FaultKind::PowerCut, FaultKind::ServerStop, FaultKind::Isolation]
+        .choose(rng)
+        .unwrap();
+    let lasts = SECOND * rng.random_range(20..130);
+    for host in OLD {
+        run.inject(outage, host, lasts + SECOND * rng.random_range(0..15));
+    }
+    if rng.random_bool(0.3) {
+        run.inject(FaultKind::PowerCut, 0, SECOND);
+    }
+    run.run_for(DETECTION);
+
+    let is_accepted = request_recovery(&mut run, recovery).is_ok();
+    run.run_for(SECOND * rng.random_range(0..30));
+    // Secrets are rotated on a cluster that runs, and leave out the hosts that are off.
+    let is_rotated = is_accepted && run.working_voters() == [0] && OLD.iter().all(|it| !run.has_server(*it));
+    if is_rotated && rng.random() {
+        inject_on_old(&mut run, FaultKind::OldSecrets, FOREVER);
+    }
+
+    for _ in 0..4 {
+        let (host, kind) = match rng.random_range(0..5) {
+            0 | 1 => (0, FaultKind::ServerStop),
+            2 => (rng.random_range(0..3), FaultKind::PowerCut),
+            3 => (rng.random_range(0..3), FaultKind::BrokenAgent),
+            _ => (rng.random_range(0..3), FaultKind::Isolation),
+        };
+        run.inject(kind, host, SECOND * *[2, 10, 40].choose(rng).unwrap());
+        run.run_for(SECOND * rng.random_range(5..40));
+    }
+    run.run_for(60 * SECOND);
+    run
+}
