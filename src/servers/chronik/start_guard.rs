@@ -33,6 +33,8 @@ use crate::{
     },
 };
 
+const UNCHECKED_VERSION: &str = "warning: cannot tell which Chronik this command starts, and 2.12 or later would lose \
+                                 messages on this data: name `chronik-server` itself in the command";
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Enough for the version, and for any wrapper script.
 const MAX_TEXT_BYTES: usize = 64 << 10;
@@ -73,7 +75,7 @@ impl ChronikStartGuard {
 
     async fn check_now(&self, start: &ServerStart<'_>) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
         let dir = data_dir(start.dir, start.outputs, start.set);
-        let installed = installed_version(start.command).await;
+        let installed = installed_version(start.command, start.env).await;
         let origin = data_origin(&dir, start.set)?;
 
         // A server that stores its own topics restarts whatever the others say.
@@ -103,11 +105,19 @@ impl ChronikStartGuard {
 
         // Its log must not be rearranged while it runs.
         if self.api.health(PROBE_TIMEOUT).await.is_ok() {
-            return Err(Delayed.because(format!("Chronik already runs at {}", self.api.client.url())));
+            return Err(Delayed.because(format!(
+                "Chronik already runs at {}: stop that process; a wrapper script must start it with the shell's `exec`",
+                self.api.client.url()
+            )));
         }
         let lists = peers.into_iter().filter_map(Peer::into_list).collect();
         let store = TopicStore::open(self.api.clone(), others, dir, start.me, lists)?;
-        Ok(Some(Box::new(StoreTopics { store, dir: start.dir.into(), outputs: start.outputs.to_vec() })))
+        Ok(Some(Box::new(StoreTopics {
+            store,
+            dir: start.dir.into(),
+            outputs: start.outputs.to_vec(),
+            is_unchecked: installed.is_none() && origin == DataOrigin::Unreplicated,
+        })))
     }
 
     fn other_voters(&self, start: &ServerStart<'_>) -> BTreeMap<u16, Option<AdminApi>> {
@@ -167,11 +177,16 @@ struct StoreTopics {
     store: TopicStore,
     dir: PathBuf,
     outputs: Vec<PathBuf>,
+    /// True if the data is from 2.10, and the command hides which version will open it.
+    is_unchecked: bool,
 }
 
 impl StartStep for StoreTopics {
     fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
-        let Self { mut store, dir, outputs } = *self;
+        let Self { mut store, dir, outputs, is_unchecked } = *self;
+        if is_unchecked {
+            notes.push(UNCHECKED_VERSION.to_owned());
+        }
 
         // Before a first start, only the file that has just been rendered shows a directory that the user has chosen.
         store.prepare_start(data_dir(&dir, &outputs, &[]), notes)?;
@@ -248,7 +263,10 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
     let (errors, fix) = if withheld.is_empty() {
         (absent, "start a voter, and make its API port reachable from this host")
     } else {
-        (withheld, "give this host the same admin API key as the running servers")
+        (
+            withheld,
+            "give this host the same admin API key as the running servers, or see in their logs why they fail",
+        )
     };
     Err(format!(
         "the server could lose messages if it started without the topics, and no voter lists them: {fix} ({})",
@@ -286,9 +304,15 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
 }
 
 /// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
-async fn installed_version(command: &[OsString]) -> Option<Version> {
-    let env = std::env::vars_os().collect();
-    let launch = ServerCommandLine { argv: command.to_vec(), env, programs: &["chronik-server"] };
+async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {
+    let given = given.iter().map(|(name, value)| (name.into(), value.into()));
+    let env = std::env::vars_os().chain(given).collect();
+    let mut launch = ServerCommandLine { argv: command.to_vec(), env, programs: &["chronik-server*"] };
+    for word in launch.wrapper() {
+        if let Some((name, value)) = word.split_once('=').filter(|(name, _)| !name.starts_with('-')) {
+            launch.env.insert(name.into(), value.into());
+        }
+    }
     if launch.is_in_container() {
         return None;
     }
@@ -297,12 +321,14 @@ async fn installed_version(command: &[OsString]) -> Option<Version> {
     // A script that drops its arguments would start the server.
     let mut start = Vec::new();
     fs::File::open(&program).ok()?.take(MAX_TEXT_BYTES as u64).read_to_end(&mut start).ok()?;
-    if !start.starts_with(b"\x7fELF") && !String::from_utf8_lossy(&start).contains("$@") {
+    let script = String::from_utf8_lossy(&start);
+    let forwards_arguments = ["$@", "${@}", "$*", "${*}"].iter().any(|it| script.contains(it));
+    if !start.starts_with(b"\x7fELF") && !forwards_arguments {
         return None;
     }
 
     let mut command = tokio::process::Command::new(program);
-    command.arg("--version").env_remove("NOTIFY_SOCKET");
+    command.arg("--version").envs(launch.env).env_remove("NOTIFY_SOCKET");
     let output = subprocess::run(command, &[], VERSION_TIMEOUT, MAX_TEXT_BYTES).await.ok()?;
     String::from_utf8_lossy(&output).split_whitespace().find_map(Version::parse)
 }

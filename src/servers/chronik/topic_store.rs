@@ -92,19 +92,26 @@ impl TopicStore {
             ObstacleKind::Refused.because(format!("cannot read the topics in {}: {error}", dir.display()))
         };
         let voters = Vec::from_iter(peers.keys().copied().chain([me]));
-        let (log, mut catalog) = MetadataLog::read(&dir, &voters).map_err(unreadable)?;
+        let (log, mut catalog) = MetadataLog::read(&dir, me, &voters).map_err(unreadable)?;
+
+        // A topic that was created again just before the server stopped is as unknown as any new one.
+        let stored = stored_topics(&dir).map_err(unreadable)?;
+        for (name, written_at) in &stored {
+            if catalog.is_deleted(name) && log.is_created_again(name, *written_at) {
+                catalog.topics.remove(name);
+            }
+        }
 
         let answers = lists.iter().map(|(id, status)| (*id, topic_list(status))).collect();
         let lists = Lists { me, voters, answers };
         catalog.update(&lists);
 
-        let stored = stored_topics(&dir).map_err(unreadable)?;
-        let unknown = Vec::from_iter(stored.iter().filter(|name| !catalog.knows(name)));
+        let unknown = Vec::from_iter(stored.keys().filter(|name| !catalog.knows(name)));
         if !unknown.is_empty() {
             return Err(unknown_topics(&dir, &unknown));
         }
 
-        catalog.prune(&lists, |name| log.creates(name) || stored.iter().any(|it| it == name));
+        catalog.prune(&lists, |name| log.creates(name) || stored.contains_key(name));
         Ok(Self { local, peers, me, segment: metadata_log::first_segment(&dir), dir, log, catalog })
     }
 
@@ -150,6 +157,7 @@ impl TopicStore {
 
             match result {
                 Ok(()) => {
+                    self.warn_of_missed_deletions(&saved);
                     saved.clone_from(&self.catalog);
                     last_problem = None;
                 }
@@ -165,6 +173,20 @@ impl TopicStore {
                 }
             }
             sleep(pause.max(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Names the topics that the local server still serves, although they have been deleted since `before`.
+    fn warn_of_missed_deletions(&self, before: &Catalog) {
+        for name in &self.catalog.served {
+            if self.catalog.is_deleted(name) && !before.is_deleted(name) {
+                writeln!(
+                    io::stderr(),
+                    "chronik-agent: warning: this server has missed the deletion of the topic {name:?}, and still \
+                     serves it: delete it again, or restart this server"
+                )
+                .ok();
+            }
         }
     }
 
@@ -214,7 +236,7 @@ impl TopicStore {
         let archive = self.dir.join(ARCHIVE_DIR).join(DELETED_TOPICS).join(time);
 
         let mut notes = Vec::new();
-        for name in stored_topics(&self.dir)? {
+        for name in stored_topics(&self.dir)?.into_keys() {
             if !self.catalog.is_deleted(&name) {
                 continue;
             }
@@ -238,37 +260,39 @@ fn topic_list(status: &Status) -> TopicList {
     topics
 }
 
-/// Returns the topics that have messages in the log directory.
-fn stored_topics(dir: &Path) -> io::Result<Vec<String>> {
+/// Returns the topics that have messages in the log directory, each with the time of its last write.
+fn stored_topics(dir: &Path) -> io::Result<BTreeMap<String, SystemTime>> {
     let logs = dir.join(MESSAGE_LOGS);
     if !logs.try_exists()? {
-        return Ok(Vec::new());
+        return Ok(BTreeMap::new());
     }
 
-    let mut names = Vec::new();
+    let mut topics = BTreeMap::new();
     for entry in fs::read_dir(logs)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if path.is_dir() && !name.starts_with(INTERNAL_PREFIX) && has_bytes(&path)? {
-            names.push(name);
+        if path.is_dir()
+            && !name.starts_with(INTERNAL_PREFIX)
+            && let Some(written_at) = last_write(&path)?
+        {
+            topics.insert(name, written_at);
         }
     }
-    names.sort();
-    Ok(names)
+    Ok(topics)
 }
 
-fn has_bytes(path: &Path) -> io::Result<bool> {
+/// Returns the latest change to a file below `path` that is not empty.
+fn last_write(path: &Path) -> io::Result<Option<SystemTime>> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_dir() {
-        return Ok(metadata.len() > 0);
+        return if metadata.len() > 0 { metadata.modified().map(Some) } else { Ok(None) };
     }
 
+    let mut times = Vec::new();
     for entry in fs::read_dir(path)? {
-        if has_bytes(&entry?.path())? {
-            return Ok(true);
-        }
+        times.extend(last_write(&entry?.path())?);
     }
-    Ok(false)
+    Ok(times.into_iter().max())
 }
 
 fn unknown_topics(dir: &Path, names: &[&String]) -> Obstacle {
@@ -278,7 +302,8 @@ fn unknown_topics(dir: &Path, names: &[&String]) -> Obstacle {
     }
     ObstacleKind::Refused.because(format!(
         "Chronik would delete its messages of the topics {list}, which neither this host nor a running voter knows: start \
-         the other servers; or, to accept their loss, move those topics' directories out of {}",
+         the other servers; or, to accept their loss, move those topics' directories out of {}. If every server waits, see \
+         \"A server waits for a topic\" in chronik-2.10.md",
         dir.join(MESSAGE_LOGS).display()
     ))
 }

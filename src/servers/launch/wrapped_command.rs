@@ -28,7 +28,7 @@ const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
 pub(crate) struct ServerCommandLine {
     pub(crate) argv: Vec<OsString>,
     pub(crate) env: BTreeMap<OsString, OsString>,
-    /// The names of the server's executable.
+    /// The names of the server's executable. A final `*` stands for any suffix.
     pub(crate) programs: &'static [&'static str],
 }
 
@@ -199,7 +199,12 @@ impl ServerCommandLine {
     }
 
     fn is_program(&self, word: &str) -> bool {
-        self.programs.contains(&file_name(word)) && !word.contains('=')
+        let name = file_name(word);
+        let is_named = |program: &&str| match program.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == *program,
+        };
+        self.programs.iter().any(is_named) && !word.contains('=')
     }
 
     /// Returns the index of the server's executable in `words`. Skips users and directories with the same name, as in

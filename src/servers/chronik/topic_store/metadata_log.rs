@@ -31,6 +31,8 @@ pub(super) struct MetadataLog {
     agent_segments: Vec<PathBuf>,
     /// What the server's own segments say about each topic.
     own: BTreeMap<String, OwnTopic>,
+    /// For each deleted topic, a time at which the local server was without it.
+    absent_at: BTreeMap<String, SystemTime>,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +54,7 @@ enum TopicChange<'a> {
 
 impl MetadataLog {
     /// Reads the log in the data directory `dir`.
-    pub(super) fn read(dir: &Path, voters: &[u16]) -> io::Result<(Self, Catalog)> {
+    pub(super) fn read(dir: &Path, me: u16, voters: &[u16]) -> io::Result<(Self, Catalog)> {
         let mut log = Self::default();
         let mut stored = Vec::new();
         let mut changes = Vec::new();
@@ -80,7 +82,7 @@ impl MetadataLog {
             }
         }
 
-        let catalog = log.build_catalog(&stored, &changes, voters);
+        let catalog = log.build_catalog(&stored, &changes, me, voters);
         Ok((log, catalog))
     }
 
@@ -92,6 +94,11 @@ impl MetadataLog {
     /// Returns true if the server's own segments create this topic.
     pub(super) fn creates(&self, name: &str) -> bool {
         self.own.get(name).is_some_and(|topic| topic.count > 0)
+    }
+
+    /// Returns true if a log that was last written at `written_at` belongs to a later topic than the deleted one.
+    pub(super) fn is_created_again(&self, name: &str, written_at: SystemTime) -> bool {
+        self.absent_at.get(name).is_some_and(|absent_at| written_at > *absent_at)
     }
 
     /// Returns the segment that turns the result of the server's own segments into `catalog`, as of the time `listed_at`.
@@ -201,7 +208,7 @@ impl MetadataLog {
     }
 
     /// Applies the `changes` in the other segments to the `stored` catalog, unless it already reflects them.
-    fn build_catalog(&self, stored: &[Event], changes: &[Event], voters: &[u16]) -> Catalog {
+    fn build_catalog(&mut self, stored: &[Event], changes: &[Event], me: u16, voters: &[u16]) -> Catalog {
         let mut catalog = Catalog::default();
         for event in stored {
             let fields = event.agent.clone().unwrap_or_default();
@@ -210,6 +217,14 @@ impl MetadataLog {
 
         let time = |event: &Event| humantime::parse_rfc3339(&event.timestamp).ok();
         let listed_at = stored.first().and_then(time);
+        for (name, topic) in &catalog.topics {
+            if matches!(topic, Topic::Deleted { unaware } if !unaware.contains(&me))
+                && let Some(at) = listed_at
+            {
+                self.absent_at.insert(name.clone(), at);
+            }
+        }
+
         let covered = BTreeSet::from_iter(catalog.topics.keys().cloned());
         for event in changes {
             let Some(change) = TopicChange::of(&event.payload) else {
@@ -218,6 +233,10 @@ impl MetadataLog {
             let is_older = time(event).zip(listed_at).is_some_and(|(at, listed_at)| at < listed_at);
             if is_older && covered.contains(change.name()) {
                 continue;
+            }
+
+            if let (TopicChange::Deleted { name }, Some(at)) = (&change, time(event)) {
+                self.absent_at.insert((*name).to_owned(), at);
             }
 
             // Release 0.5.0 copied its topics from the other voters, one of which created it unless this one did.
@@ -352,7 +371,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             append(dir.path(), &fs::read(format!("{FIXTURES}/{fixture}/wal_0_0.log")).unwrap());
 
-            let (log, catalog) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+            let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(log.agent_segments().len(), 1);
             assert_eq!(catalog.topics, topics.into_iter().map(|(name, it)| (name.to_owned(), it)).collect());
         }
@@ -367,10 +386,23 @@ mod tests {
             append(dir.path(), &MetadataLog::default().encode(&stored, time(20)));
             append(dir.path(), &own_segment(created_at, [created("events", 2), created("brief", 1)]));
 
-            let (log, catalog) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+            let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(log.agent_segments().len(), 1, "the server's segment is never removed");
             assert_eq!(catalog.is_deleted("events"), is_deleted);
             assert!(catalog.knows("brief") && !catalog.is_deleted("brief"));
+        }
+    }
+
+    #[test]
+    fn messages_after_a_deletion_are_a_new_topic_unless_the_server_missed_it() {
+        for (unaware, written_at, is_new) in [(3, 30, true), (3, 10, false), (1, 30, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut stored = Catalog::default();
+            stored.topics.insert("events".to_owned(), Topic::Deleted { unaware: [unaware].into() });
+            append(dir.path(), &MetadataLog::default().encode(&stored, time(20)));
+
+            let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
+            assert_eq!(log.is_created_again("events", time(written_at)), is_new, "{unaware}, {written_at}");
         }
     }
 
@@ -383,7 +415,7 @@ mod tests {
             dir.path(),
             &own_segment(10, [created("events", 2), watermark(4), commit.clone(), watermark(9)]),
         );
-        let (log, _) = MetadataLog::read(dir.path(), &VOTERS).unwrap();
+        let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
 
         let restore = |count| log.restore("events", &Layout { count, ..Layout::default() });
         assert_eq!(restore(3), [created("events", 3), watermark(9)]);

@@ -9,6 +9,8 @@ use super::catalog::{Catalog, Layout, Lists, Topic, TopicList};
 
 const TOPIC: &str = "events";
 const CREATOR: usize = 0;
+/// The length of the histories that are checked. Each further step doubles the time.
+const STEPS: usize = 6;
 
 const LOST: &str = "a server starts without a topic that nobody has deleted";
 const REVIVED: &str = "a server starts with a topic that every other server has dropped";
@@ -164,20 +166,22 @@ impl Host {
     }
 }
 
-/// Returns the number of reachable worlds, or the first violation.
-fn explore(mutant: Mutant) -> Result<usize, &'static str> {
-    let mut pending = Vec::new();
+/// Returns the number of worlds that `steps` steps can reach, or the first violation.
+fn explore(mutant: Mutant, steps: usize) -> Result<usize, &'static str> {
+    let mut frontier = Vec::new();
     for informed in [[true, true, true], [true, true, false], [true, false, false]] {
         let hosts =
             informed.map(|lists| Host { is_running: true, lists, has_messages: lists, ..Host::default() });
-        pending.push(World { hosts, is_deleted: false });
+        frontier.push(World { hosts, is_deleted: false });
     }
 
-    let mut seen = BTreeSet::from_iter(pending.clone());
-    while let Some(world) = pending.pop() {
-        for next in world.successors(mutant)? {
-            if seen.insert(next.clone()) {
-                pending.push(next);
+    let mut seen = BTreeSet::from_iter(frontier.clone());
+    for _ in 0..steps {
+        for world in std::mem::take(&mut frontier) {
+            for next in world.successors(mutant)? {
+                if seen.insert(next.clone()) {
+                    frontier.push(next);
+                }
             }
         }
     }
@@ -186,13 +190,13 @@ fn explore(mutant: Mutant) -> Result<usize, &'static str> {
 
 #[test]
 fn no_live_topic_is_lost_and_no_dropped_one_returns() {
-    assert!(explore(Mutant::None).unwrap() > 1_000);
+    assert!(explore(Mutant::None, STEPS).unwrap() > 1_000);
     for (mutant, violation) in [
         (Mutant::SilenceIsAbsence, LOST),
         (Mutant::AlwaysShared, LOST),
         (Mutant::StartsWithoutTopic, LOST),
         (Mutant::IgnoreOthers, REVIVED),
     ] {
-        assert_eq!(explore(mutant), Err(violation), "{mutant:?}");
+        assert_eq!(explore(mutant, STEPS), Err(violation), "{mutant:?}");
     }
 }

@@ -14,15 +14,15 @@ const TRAILER_BYTES: usize = 20;
 /// One entry of the log. The fields are in the order in which release 0.5.0 wrote them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Event {
+    pub(super) event_id: uuid::Uuid,
+    pub(super) timestamp: String,
+    pub(super) version: u32,
+    /// The node id of the server that wrote the event; 0 for `exec`, and for Chronik's transactions.
+    pub(super) created_by_node: u64,
+    pub(super) payload: Value,
     /// What `exec` knows beyond the payload. Chronik ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) agent: Option<AgentFields>,
-    /// The node id of the server that wrote the event; 0 for `exec`, and for Chronik's transactions.
-    pub(super) created_by_node: u64,
-    pub(super) event_id: uuid::Uuid,
-    pub(super) payload: Value,
-    pub(super) timestamp: String,
-    pub(super) version: u32,
 }
 
 /// The fields that version 2 of the agent's segment adds to `TopicCreated` and `TopicDeleted`.
