@@ -124,9 +124,9 @@ impl Deployment {
         self.hosts[host].alone = state;
     }
 
-    fn keep_resume_record(&mut self, host: HostIndex) {
+    fn assessment(&self, host: HostIndex) -> Assessment {
         let status = self.world.machine(host).founding();
-        let assessment = match &status.decision {
+        match &status.decision {
             Decision::Resume(group) if group.established && !group.recovers => Assessment::Confirmed,
             Decision::Wait { reasons } => {
                 let causes: Vec<&str> = reasons.iter().map(|reason| reason.cause()).collect();
@@ -135,7 +135,12 @@ impl Deployment {
             Decision::Resume(_) | Decision::Bootstrap(_) | Decision::Join(_) | Decision::Conflict(_) => {
                 Assessment::Rejected
             }
-        };
+        }
+    }
+
+    fn keep_resume_record(&mut self, host: HostIndex) {
+        let assessment = self.assessment(host);
+        let status = self.world.machine(host).founding();
         if let Some(group) = status.decision.group() {
             let is_voter = |peer: &HostIndex| {
                 !self.world.never_ran(*peer)
@@ -200,8 +205,7 @@ impl Deployment {
     }
 
     fn look_for_successor(&mut self, host: HostIndex) {
-        let is_confirmed =
-            self.has_agent(host) && self.world.machine(host).founding().decision.group().is_some();
+        let is_confirmed = self.has_agent(host) && self.assessment(host) != Assessment::Unknown;
         let answers = self.ask_voters(host);
         let lookout = &self.hosts[host].alone.lookout;
         if self.is_mutant(Mutant::NoLookout)

@@ -60,7 +60,7 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 
         run.inject(FaultKind::ServerStop, 0, 30 * SECOND);
         run.run_for(25 * SECOND);
-        assert_eq!(run.replaced_servers().is_empty(), mutant.is_none(), "{}", run.describe());
+        assert_eq!(run.has_server(1) || run.has_server(2), mutant.is_some(), "{}", run.describe());
     }
 }
 
@@ -159,12 +159,14 @@ fn two_clusters_that_reach_each_other_never_both_write() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
+/// Requests a recovery with every flag that accepts a risk.
 fn request_recovery(run: &mut Deployment, recovery: Recovery) -> Result<(), String> {
     if recovery == Recovery::WithoutStore {
-        run.recover(0)
-    } else {
-        run.restore(0, Request::default()).map(drop)
+        return run.recover(0);
     }
+
+    let request = Request { replace: Some(run.record().cluster_id), force: true, ..Request::default() };
+    run.restore(0, request).map(drop)
 }
 
 /// Takes the majority out of the survivor's sight, requests a recovery, and lets the majority return among faults.

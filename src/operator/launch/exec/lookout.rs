@@ -31,7 +31,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(super) struct AgentView {
     pub(super) voters: Vec<OtherVoter>,
-    /// True if the agent responds, and allows the server to run.
+    /// True if the agent responds and can decide. If it objects, it has the server stopped itself.
     pub(super) is_confirmed: bool,
 }
 

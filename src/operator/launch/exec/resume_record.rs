@@ -161,7 +161,7 @@ impl Recorder {
         let voters = listing.map(|it| other_voters(&self.server, it));
 
         self.agent.send_modify(|view| {
-            view.is_confirmed = allowing.is_some();
+            view.is_confirmed = decision.is_some_and(|it| it.assessment() != Assessment::Unknown);
             if let Some(voters) = voters {
                 view.voters = voters;
             }
