@@ -181,7 +181,7 @@ fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
         ("aws-launch-hook", draft.aws_hooks.launch.clone(), "aws", cfg!(feature = "aws")),
         (
             "aws-report-unhealthy",
-            draft.aws_report_unhealthy.then(|| "true".to_owned()),
+            draft.aws_hooks.reports_unhealthy.then(|| "true".to_owned()),
             "aws",
             cfg!(feature = "aws"),
         ),

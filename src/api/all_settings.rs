@@ -19,9 +19,8 @@ pub(crate) struct AllSettings {
     pub(crate) etcd_enable_auth: bool,
     pub(crate) server_timeout: String,
     pub(crate) statefulset: Option<String>,
-    pub(crate) aws_lifecycle_hook: Option<String>,
-    pub(crate) aws_launch_hook: Option<String>,
-    pub(crate) aws_report_unhealthy: bool,
+    #[serde(flatten)]
+    pub(crate) aws: AwsFlags,
     pub(crate) drain_time: String,
     pub(crate) auto_defrag: bool,
     pub(crate) no_periodic_comparison: bool,
@@ -32,6 +31,13 @@ pub(crate) struct AllSettings {
     pub(crate) datacenter: Option<String>,
     pub(crate) metrics: Option<SocketAddr>,
     pub(crate) dns: Option<SocketAddr>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct AwsFlags {
+    pub(crate) aws_lifecycle_hook: Option<String>,
+    pub(crate) aws_launch_hook: Option<String>,
+    pub(crate) aws_report_unhealthy: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]

@@ -275,8 +275,8 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "On EC2, have the Auto Scaling group terminate and replace an instance whose server cannot be repaired",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.aws_report_unhealthy, parse_value::parse_bool),
-        show: |draft| to_strings(draft.aws_report_unhealthy.then_some(true)),
+        set: |draft, given| given.store_one(&mut draft.aws_hooks.reports_unhealthy, parse_value::parse_bool),
+        show: |draft| to_strings(draft.aws_hooks.reports_unhealthy.then_some(true)),
     },
     Flag {
         name: "replace-failed",

@@ -157,8 +157,6 @@ pub(crate) struct ParsedFlags {
     /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
     pub(crate) statefulset: Option<String>,
     pub(crate) aws_hooks: AwsHooks,
-    /// `--aws-report-unhealthy`.
-    pub(crate) aws_report_unhealthy: bool,
     /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
     pub(crate) datacenter: Option<String>,
     /// `--metrics`: the address of a listener that serves only the metrics, the health checks and the usable servers.
@@ -169,13 +167,15 @@ pub(crate) struct ParsedFlags {
     other_hooks: Vec<AnyEventHook>,
 }
 
-/// The Auto Scaling lifecycle hooks that the agent completes.
+/// What the agent does for its Auto Scaling group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AwsHooks {
     /// `--aws-lifecycle-hook`: the hook to complete once the server has left its cluster.
     pub(crate) termination: Option<String>,
     /// `--aws-launch-hook`: the hook to complete once the server has caught up.
     pub(crate) launch: Option<String>,
+    /// `--aws-report-unhealthy`.
+    pub(crate) reports_unhealthy: bool,
 }
 
 /// `--backup` and the flags that go with it.

@@ -30,7 +30,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 use self::{
-    admin_api::{AdminApi, HEALTH},
+    admin_api::{AdminApi, HEALTH, RAFT, REQUEST_TIMEOUT},
     member_changes::MemberChanges,
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe},
     server_lists::{List, ServerLists, Source},
@@ -43,16 +43,11 @@ use super::{
         ServerRequestError, UpMembersFuture,
     },
     health_check_results::MemberHealth,
-    kind::{DefaultEndpoint, Kind},
+    kind::Kind,
     running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
 use crate::os::clock::now;
 
-/// The Raft port, by which members identify each other.
-const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
-
-/// Timeout for each of the three requests of a poll.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);

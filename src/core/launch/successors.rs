@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Answer;
+use super::answer::Answer;
 
 /// The answer of another voter's server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,15 +61,16 @@ pub struct Replaced {
 impl Lookout {
     /// Returns true if the voters must be asked.
     ///
-    /// Once all have been seen, an agent that confirms the server takes over. It hears of a recovery through gossip, and
+    /// Once all have been seen, an agent that can decide takes over, and the server `is_supervised`.
+    /// It hears of a recovery through gossip, and
     /// is not misled by an unrelated server that inherits a lost voter's address and host name.
-    pub fn is_due<'a>(&self, mut voters: impl Iterator<Item = &'a str>, is_confirmed: bool) -> bool {
-        !is_confirmed || voters.any(|name| !self.seen.contains(name))
+    pub fn is_due<'a>(&self, mut voters: impl Iterator<Item = &'a str>, is_supervised: bool) -> bool {
+        !is_supervised || voters.any(|name| !self.seen.contains(name))
     }
 
     /// Takes the answers of all other voters.
-    pub fn observe(&mut self, answers: &[VoterAnswer], is_confirmed: bool) -> Option<Replaced> {
-        let is_watched = |it: &VoterAnswer| !is_confirmed || !self.seen.contains(&it.name);
+    pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<Replaced> {
+        let is_watched = |it: &VoterAnswer| !is_supervised || !self.seen.contains(&it.name);
         let successor = answers.iter().find(|it| it.answer == Answer::Successor && is_watched(it));
 
         let peers: Vec<&VoterAnswer> = answers.iter().filter(|it| it.answer.is_own_cluster()).collect();
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_server_is_not_stopped_by_the_heir_of_a_lost_voter() {
+    fn supervised_server_is_not_stopped_by_the_heir_of_a_lost_voter() {
         let mut lookout = Lookout::default();
         assert_eq!(lookout.observe(&answers(Answer::Closed, Answer::ListsServer), true), None);
         assert_eq!(lookout.observe(&answers(Answer::ListsServer, Answer::Successor), true), None);

@@ -7,7 +7,7 @@
 mod model_check;
 
 use super::{
-    Answer,
+    answer::Answer,
     obstacle::{Obstacle, ObstacleKind},
     successors::{VoterAnswer, is_majority_with_local},
 };

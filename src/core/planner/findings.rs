@@ -126,6 +126,11 @@ impl Findings<'_> {
         };
         let running = || self.observation.list.members.values().filter(|it| it.is_up());
         let most = running().filter_map(groups).max();
+        // Long lists are read rarely, so the hosts' counts can be minutes apart.
+        if most.is_some_and(|most| most > 100) {
+            return Vec::new();
+        }
+
         let describe = |ClusterMemberEntry { name, .. }: &ClusterMemberEntry| {
             let message = format!(
                 "the server of {name} does not know where all data is, so its share may be unreadable, and a client can make it \

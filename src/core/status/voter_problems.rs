@@ -70,8 +70,8 @@ fn finding(situation: &Situation<'_>, voter: &VoterState, codes: &[Code]) -> Opt
     found.map(|(_, finding)| finding.into())
 }
 
-fn ejected(voter: &VoterState) -> Option<Problem> {
-    if !voter.is_ejected {
+fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    if !situation.facts.is_ejected(voter.id?) {
         return None;
     }
 
@@ -92,7 +92,7 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
         let degrades = is_down(voter) || voter.progress != Some(Progress::Current);
         return Some(Problem { degrades, ..condition.describe(name, is_local) });
     }
-    if let Some(problem) = ejected(voter) {
+    if let Some(problem) = ejected(situation, voter) {
         return Some(Problem { next, ..problem });
     }
     if voter.has_other_key {

@@ -38,7 +38,6 @@ pub struct VoterState {
     pub(super) condition: Option<Condition>,
     /// True if its host sends gossip with another key.
     pub(super) has_other_key: bool,
-    pub(super) is_ejected: bool,
     pub(super) endpoints: Endpoints,
     /// The recorded and the announced peer address, if they differ and the server cannot adopt the new one by itself.
     pub(super) moved: Option<(String, String)>,
@@ -126,6 +125,10 @@ impl Facts<'_> {
         }
     }
 
+    pub(super) fn is_ejected(&self, id: NodeId) -> bool {
+        self.server.as_ref().is_some_and(|server| server.unmanaged.is_ejected(id, self.membership))
+    }
+
     fn has_other_key(&self, voter: &Voter) -> bool {
         let endpoints = voter.endpoints.values().filter_map(|it| it.parse::<SocketAddr>().ok());
         let mut addresses =
@@ -207,7 +210,6 @@ impl Facts<'_> {
             is_in_contact: reporter.is_some(),
             is_ranked: reporter.and_then(Position::of).and_then(Position::index).is_some(),
             has_other_key: reporter.is_none() && self.has_other_key(voter),
-            is_ejected: unmanaged.is_some_and(|it| it.is_ejected(voter, membership)),
             responds_locally: reported == Some(true),
             condition,
             endpoints: agent.map_or(&voter.endpoints, |agent| &agent.endpoints).clone(),

@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use super::{Position, Unmanaged};
+use super::{position::Position, unmanaged::Unmanaged};
 use crate::{
     bootstrap::{Attestation, RecoveryRequest, Voter},
     machine::Machine,

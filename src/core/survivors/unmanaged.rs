@@ -39,22 +39,18 @@ impl Unmanaged {
         unmanaged_addresses(voter, membership).iter().any(|address| self.listening.contains(address))
     }
 
-    pub fn is_ejected(&self, voter: &Voter, membership: &Membership) -> bool {
-        let agent = membership.agent_of(voter);
-        if agent.is_some_and(announces_ejection) {
-            return true;
-        }
-
-        let id = agent.map(|agent| agent.id).or(voter.id);
-        id.is_some_and(|id| self.ejected.0.contains(&id))
+    pub fn is_ejected(&self, id: NodeId, membership: &Membership) -> bool {
+        self.ejected.0.contains(&id) || membership.members.get(&id).is_some_and(announces_ejection)
     }
 
     /// Returns the voters beside which a recovery would make a second cluster.
     pub fn majority(&self, voters: &[Voter], membership: &Membership) -> Option<UnmanagedMajority> {
         let mut majority = UnmanagedMajority::default();
         for voter in voters {
-            let name = membership.agent_of(voter).map_or_else(|| voter.to_string(), |it| it.name.to_string());
-            if self.is_ejected(voter, membership) {
+            let agent = membership.agent_of(voter);
+            let name = agent.map_or_else(|| voter.to_string(), |it| it.name.to_string());
+            let id = agent.map(|it| it.id).or(voter.id);
+            if id.is_some_and(|id| self.is_ejected(id, membership)) {
                 majority.ejected.push(name);
             } else if self.is_running(voter, membership) {
                 majority.running.push(name);

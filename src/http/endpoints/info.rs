@@ -13,7 +13,7 @@ use super::{bootstrap, local_server, members::coordinate};
 use crate::{
     api::{
         self,
-        all_settings::{AllSettings, BackupFlags},
+        all_settings::{AllSettings, AwsFlags, BackupFlags},
     },
     http::{
         limits::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
@@ -112,9 +112,11 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         etcd_enable_auth: config.draft.etcd_enable_auth,
         statefulset: config.draft.statefulset.clone(),
         server_timeout: humantime::format_duration(config.draft.server_timeout()).to_string(),
-        aws_lifecycle_hook: config.draft.aws_hooks.termination.clone(),
-        aws_launch_hook: config.draft.aws_hooks.launch.clone(),
-        aws_report_unhealthy: config.draft.aws_report_unhealthy,
+        aws: AwsFlags {
+            aws_lifecycle_hook: config.draft.aws_hooks.termination.clone(),
+            aws_launch_hook: config.draft.aws_hooks.launch.clone(),
+            aws_report_unhealthy: config.draft.aws_hooks.reports_unhealthy,
+        },
         backup: BackupFlags {
             backup: config.draft.backup.url.as_ref().map(ToString::to_string),
             backup_interval: humantime::format_duration(config.draft.backup.interval).to_string(),

@@ -9,6 +9,7 @@ mod local_server;
 mod lookout;
 mod old_data;
 mod preconditions;
+mod recorder;
 mod recovery;
 mod resume_record;
 mod running_settings;

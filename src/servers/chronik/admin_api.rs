@@ -7,11 +7,17 @@ use chronik_providers::Address;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::{RAFT, raft_config_comparison::ChronikMemberView};
+use super::raft_config_comparison::ChronikMemberView;
 use crate::servers::{
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{Fault, PROBE_TIMEOUT, ServerRequestError},
+    kind::DefaultEndpoint,
 };
+
+/// The Raft port, by which members identify each other.
+pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
+/// Timeout for each of the three requests of a poll.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 pub(super) const HEALTH: &str = "/admin/health";
 pub(super) const ADD: &str = "/admin/add-node";

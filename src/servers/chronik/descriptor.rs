@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use super::{
-    Chronik, RAFT, admin_api::AdminApi, default_data_dir, merge_user_config, start_guard::ChronikStartGuard,
+    Chronik,
+    admin_api::{AdminApi, RAFT},
+    default_data_dir, merge_user_config,
+    start_guard::ChronikStartGuard,
 };
 use crate::servers::{
     client::url::Url,

@@ -10,8 +10,7 @@ use tokio::{
 };
 
 use super::{
-    REQUEST_TIMEOUT,
-    admin_api::{ADD, AdminApi, REMOVE},
+    admin_api::{ADD, AdminApi, REMOVE, REQUEST_TIMEOUT},
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews},
 };
 use crate::servers::{

@@ -211,6 +211,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("`chronik-agent status` names that data", Test("test_double_changes_need_consent")),
         ("`chronik-agent bootstrap` there says why it cannot yet", Informational),
+        ("`chronik-agent bootstrap` says why it cannot yet", Informational),
         (
             "`chronik-agent voters replace {member} --i-will-lose-data` on a running voter",
             Test("test_double_replacement_keeps_the_node_id"),

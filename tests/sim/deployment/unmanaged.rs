@@ -205,16 +205,16 @@ impl Deployment {
     }
 
     fn look_for_successor(&mut self, host: HostIndex) {
-        let is_confirmed = self.has_agent(host) && self.assessment(host) != Assessment::Unknown;
+        let is_supervised = self.has_agent(host) && self.assessment(host) != Assessment::Unknown;
         let answers = self.ask_voters(host);
         let lookout = &self.hosts[host].alone.lookout;
         if self.is_mutant(Mutant::NoLookout)
-            || !lookout.is_due(answers.iter().map(|it| &*it.name), is_confirmed)
+            || !lookout.is_due(answers.iter().map(|it| &*it.name), is_supervised)
         {
             return;
         }
 
-        if let Some(replaced) = self.hosts[host].alone.lookout.observe(&answers, is_confirmed) {
+        if let Some(replaced) = self.hosts[host].alone.lookout.observe(&answers, is_supervised) {
             self.note(format_args!("n{host} stops its server: {replaced:?}"));
             self.check_successors(host).unwrap_err();
             self.raft.servers[host].process = None;

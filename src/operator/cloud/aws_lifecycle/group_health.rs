@@ -61,7 +61,7 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let flags = &config.draft;
     if flags.aws_hooks.termination.is_none()
         && flags.aws_hooks.launch.is_none()
-        && !flags.aws_report_unhealthy
+        && !flags.aws_hooks.reports_unhealthy
     {
         return;
     }
@@ -70,7 +70,7 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let mut was_failing = false;
     loop {
         sleep(INTERVAL).await;
-        let result = Box::pin(health.exchange(flags.aws_report_unhealthy)).await;
+        let result = Box::pin(health.exchange(flags.aws_hooks.reports_unhealthy)).await;
         if let (Err(error), false) = (&result, was_failing) {
             tracing::warn!(
                 error,

@@ -32,7 +32,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct AgentView {
     pub(super) voters: Vec<OtherVoter>,
     /// True if the agent responds and can decide. If it objects, it has the server stopped itself.
-    pub(super) is_confirmed: bool,
+    pub(super) is_supervised: bool,
 }
 
 /// Returns only if the server must stop, with the reason.
@@ -44,7 +44,7 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
     let mut lookout = Lookout::default();
     let mut identity = None;
     loop {
-        let is_due = |it: &AgentView| lookout.is_due(it.voters.iter().map(|it| &*it.name), it.is_confirmed);
+        let is_due = |it: &AgentView| lookout.is_due(it.voters.iter().map(|it| &*it.name), it.is_supervised);
         let Ok(view) = agent.wait_for(is_due).await.map(|it| it.clone()) else {
             return std::future::pending().await;
         };
@@ -58,7 +58,7 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
             let mut answers = voter_check::ask(&server, Some(me), &view.voters).await;
             disregard_former_members(&server, &view.voters, &mut answers);
 
-            if let Some(replaced) = lookout.observe(&answers, view.is_confirmed) {
+            if let Some(replaced) = lookout.observe(&answers, view.is_supervised) {
                 let reason = format!("{} runs another cluster, as after a recovery", replaced.by);
                 let cluster = me.group.clone();
                 let stored = spawn_blocking(move || store(&server, &cluster, &answers, &replaced));

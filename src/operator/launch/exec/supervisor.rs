@@ -33,8 +33,9 @@ use tokio::{
 
 use super::{
     local_server::LocalServer,
+    recorder::Recorder,
     recovery::Restorer,
-    resume_record::{Recorder, ResumeRecord},
+    resume_record::ResumeRecord,
     space,
     tls::{ServerTls, has_started_badly},
 };

@@ -14,7 +14,6 @@ use tokio::{
 use super::{
     decision::Decision,
     local_server::{LocalServer, now},
-    voter_check::OtherVoter,
 };
 use crate::{
     api::bootstrap::DecisionName,
@@ -198,7 +197,7 @@ async fn still_needed(last: &[Certificate], server: &LocalServer, decision: &Dec
 ///
 /// Its cluster cannot be read then. That it serves at all shows that it has found a quorum without this host, because etcd
 /// completes no handshake on its client port before that.
-pub(super) async fn serves_under_newer_ca(server: &LocalServer, voter: &OtherVoter) -> bool {
+pub(super) async fn serves_under_newer_ca(server: &LocalServer, name: &str, endpoints: &Endpoints) -> bool {
     let (Some(own), Some(peers)) = (host_certificate(server, &Endpoints::new()), server.peer_inspection())
     else {
         return false;
@@ -214,8 +213,7 @@ pub(super) async fn serves_under_newer_ca(server: &LocalServer, voter: &OtherVot
     let is_named_after_host = read_certificates(&cert).first().is_some_and(|it| it.has_name(own_name));
     let files = TlsFiles { ca: Some(ca), cert: Some(cert), key: Some(key), secret: None };
 
-    let Some((_, address)) = voter.endpoints.iter().find(|(name, _)| name.as_str().ends_with("client"))
-    else {
+    let Some((_, address)) = endpoints.iter().find(|(key, _)| key.as_str().ends_with("client")) else {
         return false;
     };
     let chain = presented_chain(address, &files, false).await.unwrap_or_default();
@@ -227,10 +225,10 @@ pub(super) async fn serves_under_newer_ca(server: &LocalServer, voter: &OtherVot
     let is_newer =
         leaf.subject.contains(HOST_NAME) && issuers.iter().any(|it| it.validity.not_before > newest);
     // An unrelated deployment that has taken over the address has another host name.
-    let is_same_host = !is_named_after_host || leaf.has_name(&voter.name);
+    let is_same_host = !is_named_after_host || leaf.has_name(name);
 
     // In the middle of a rotation, the voter still accepts this host.
-    is_newer && is_same_host && peers.rejects_certificate(&voter.endpoints, &files).await
+    is_newer && is_same_host && peers.rejects_certificate(endpoints, &files).await
 }
 
 async fn reload(script: &str, pid: u32) -> Result<(), String> {

@@ -89,7 +89,7 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
 
     let listed = timeout(ANSWER_TIMEOUT, peers.members_at(&voter.endpoints, &server.command)).await;
     let Ok(Some((cluster, members))) = listed else {
-        let has_newer_ca = tls::serves_under_newer_ca(server, voter).await;
+        let has_newer_ca = tls::serves_under_newer_ca(server, &voter.name, &voter.endpoints).await;
         return if has_newer_ca { Answer::Successor } else { port };
     };
     if cluster == me.group {

@@ -8,8 +8,9 @@ use serde::Deserialize as _;
 use super::{
     decision::{Decision, Node, Prepared},
     local_server::{LocalServer, Location, NewerInfo},
+    recorder::Recorder,
     recovery::Restorer,
-    resume_record::{DataIdentity, Recorder, ResumeRecord},
+    resume_record::{DataIdentity, ResumeRecord},
     server_config::ServerConfigArgs,
     supervisor::Supervised,
     tls::{self, ServerTls},
